@@ -53,7 +53,7 @@ def test_every_old_spelling_is_listed():
 
 
 @pytest.mark.parametrize(("old", "new", "arguments"), RENAMED)
-def test_both_spellings_are_one_command(old, new, arguments, capsys):
+def test_old_and_new_spellings_parse_alike_and_print_the_same_help(old, new, arguments, capsys):
     """The command cannot tell them apart, wherever the global flags stand."""
     flags = "--context backup --insecure --host=127.0.0.1:1"
     expected = parse(f"{flags} {new} {arguments}")
@@ -66,14 +66,14 @@ def test_both_spellings_are_one_command(old, new, arguments, capsys):
         assert run(form.format(old), capsys) == run(form.format(new), capsys)
 
 
-def test_arguments_are_not_respelled():
+def test_arguments_named_like_a_deprecated_command_are_not_rewritten():
     """A file or a project may have the name of a command."""
     assert parse("backup restore").file == "restore"
     assert parse("volume recover recover").volume == "recover"
     assert parse("-p cost risks") == parse("-p cost cluster risks") == parse("risks -p cost")
 
 
-def test_recorded_commands_are_found(capsys):
+def test_every_command_of_earlier_releases_still_prints_its_help(capsys):
     """Every command and action of the recorded releases is reached by its spelling of then."""
     for command in sorted(RECORDED):
         status, out, err = run(f"{command} --help", capsys)

@@ -55,7 +55,7 @@ def test_documented_dev_sh_commands_exist() -> None:
     assert not found, tree.report(found)
 
 
-def test_readme_shows_the_two_commands() -> None:
+def test_the_readme_shows_the_demo_and_test_commands() -> None:
     """The README has both commands in a block that can be copied."""
     blocks = [
         body for kind, body in FENCE.findall((tree.TOP / "README.md").read_text()) if kind in SHELLS

@@ -83,7 +83,7 @@ def test_wheel_holds_every_module(wheel: Path) -> None:
     }
 
 
-def test_an_install_from_git_finds_the_programs() -> None:
+def test_git_tracks_the_symlinks_that_the_build_needs() -> None:
     """Git keeps the links through which a build reaches them."""
     command = ["git", "-c", "safe.directory=*", "ls-files", "-s", "dray", *PROGRAMS]
     listed = subprocess.run(command, cwd=tree.TOP, capture_output=True, text=True, check=True)
@@ -114,7 +114,7 @@ def test_wheel_works_without_the_source_tree(wheel: Path, tmp_path: Path) -> Non
     assert all(line.startswith(str(tmp_path)) for line in done.stdout.split()), done.stdout
 
 
-def test_source_archive_can_build_a_wheel(distributions: Path) -> None:
+def test_the_sdist_has_the_build_files_and_no_tests(distributions: Path) -> None:
     """The source archive holds what building needs and none of the tests."""
     (found,) = distributions.glob("*.tar.gz")
     with tarfile.open(found) as archive:
@@ -182,7 +182,7 @@ def test_each_extra_installs_only_its_dependencies(
     assert not brought & absent
 
 
-def test_programs_are_imported_by_one_name() -> None:
+def test_no_program_is_imported_without_the_dray_prefix() -> None:
     """No module imports a program by its directory's name: it would be loaded twice."""
     found = [
         tree.shown(path, node.lineno, ast.unparse(node))
@@ -204,7 +204,7 @@ def test_a_bundle_has_the_packages_that_dray_needs(about):
     assert pinned ^ needed <= {"backports-zstd"}  # Python 3.14 needs none
 
 
-def test_a_wheel_makes_the_same_bundle_as_its_checkout(wheel, tmp_path):
+def test_the_wheel_and_the_checkout_derive_the_same_source_version(wheel, tmp_path):
     """It holds the content of the links among the builder's inputs."""
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(tmp_path)  # noqa: S202 - our own archive

@@ -12,7 +12,7 @@ STEPS = read_steps((tree.TOP / "README.md").read_text())
 GUIDE = (tree.TOP / "docs/guides/install.md").read_text()
 
 
-def test_the_quick_start_steps_match_the_vm_tests() -> None:
+def test_the_quick_start_has_install_init_node_add_up_and_https_steps() -> None:
     """`./dev.sh machines` builds the bundle itself, and types the rest."""
     assert STEPS["bundle"].commands == ("pipx install .",)
     init, add = STEPS["cluster"].commands

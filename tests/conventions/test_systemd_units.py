@@ -99,7 +99,7 @@ def test_a_unit_creates_the_directories_that_its_daemon_uses(program: str) -> No
     assert service["StateDirectoryMode"] == "0700"
 
 
-def test_containers_and_their_secrets_outlive_the_nodes_daemon() -> None:
+def test_the_node_unit_keeps_its_runtime_directory_and_is_not_bound_to_docker() -> None:
     """A stop ends the daemon alone, and what containers have mounted stays where it is."""
     service, found = unit("node")["Service"], settings("node")
     assert isinstance(found, NodeSettings)
@@ -138,7 +138,7 @@ def test_the_etcd_unit_always_restarts() -> None:
     assert Path("/var/lib", etcd["Service"]["StateDirectory"]) == HostLayout().manager_directory
 
 
-def test_dockers_api_is_served_where_nodes_look_for_it() -> None:
+def test_the_docker_api_units_match_the_daemons_sockets_and_command() -> None:
     """In the folder of its daemon, by a unit that says the same as what `dray init` makes."""
     daemon = DAEMONS["docker-api"]
     text = (FOLDER / "dray-docker-api.socket").read_text()
@@ -154,7 +154,7 @@ def test_dockers_api_is_served_where_nodes_look_for_it() -> None:
 
 
 @pytest.mark.parametrize("program", ["docker-api", "node"])
-def test_the_docker_api_socket_has_no_start_limit(program: str) -> None:
+def test_units_have_no_start_limit_and_enough_file_descriptors(program: str) -> None:
     """A start limit would end the socket's unit, too; 500 streams need more than 1,024 files."""
     assert unit(program)["Unit"]["StartLimitIntervalSec"] == "0"
     assert int(unit(program)["Service"]["LimitNOFILE"]) >= 4 * CONNECTIONS_MAX

@@ -346,7 +346,7 @@ def test_addresses_have_one_canonical_encoding(host: str) -> None:
     assert BinaryReader(writer.to_bytes()).read_ip_address() == host
 
 
-def test_a_full_node_fits_its_facts() -> None:
+def test_the_508_endpoints_of_a_full_node_fit_one_gossip_value() -> None:
     """All 508 tasks of a node, in one service, with usual names, fit one fact's limit."""
     endpoints = tuple(
         Endpoint(

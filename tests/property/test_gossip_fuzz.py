@@ -10,7 +10,7 @@ INPUTS = 2_500  # `python -m benchmarks.node.gossip fuzz` gives it a million
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_hostile_inputs_do_no_harm(seed: int) -> None:
+def test_fuzzed_packets_need_the_key_to_decrypt_and_use_bounded_memory(seed: int) -> None:
     """Strangers' inputs never open; an insider's raise nothing and keep every limit."""
     found = fuzz(INPUTS, seed)
     inputs, opened = found["inputs"], found["opened"]

@@ -231,7 +231,7 @@ def test_parsing_an_unknown_key_never_raises(text: str) -> None:
     assert parsed is None or all(parsed.parts)
 
 
-def test_a_key_of_a_newer_version_is_left_alone() -> None:
+def test_an_unknown_key_is_skipped_and_a_damaged_known_value_raises() -> None:
     """What is not known is not decoded; what is known and damaged is refused with its key."""
     item = Item("/dray/v1/wonders/1", b"\xff", StoreRevision(1), StoreRevision(1))
     assert decode(item) is None
@@ -239,7 +239,7 @@ def test_a_key_of_a_newer_version_is_left_alone() -> None:
         decode(dataclasses.replace(item, key=keys.CLUSTER_KEY))
 
 
-def test_a_full_node_takes_less_than_30_kb() -> None:
+def test_a_packed_assignment_takes_less_than_36_bytes_per_task() -> None:
     """328 tasks, the share of a node among 6,100 with 2,000,000 tasks, take 30 bytes each."""
     tasks = [
         TaskAssignment(

@@ -34,7 +34,7 @@ NOW_S = 1_700_000_000.0
 AHEAD_S = NOW_S + 70 * 86_400.0
 
 
-def test_a_login_that_was_renewed_too_early_works_again(tmp_path):
+def test_a_future_dated_login_falls_back_to_its_previous_certificate(tmp_path):
     """A command on a manager renews it with the manager's clock."""
     authority, key, contexts = (
         CertificateAuthority.new(NOW_S),
@@ -60,7 +60,7 @@ def test_a_login_that_was_renewed_too_early_works_again(tmp_path):
     assert not renewal.is_outside_validity_period(restored, NOW_S)
 
 
-def test_a_new_token_deletes_none_that_only_looks_expired():
+def test_adding_a_token_under_a_fast_clock_keeps_unexpired_tokens():
     """It admits again after the correction."""
     token = JoinToken("a", TokenKind.WORKER, expires_unix_s=NOW_S + 3_600.0)
     snapshot = replace(with_routes(()), tokens={"a": TokenRecord(token, b"a")})
@@ -70,7 +70,7 @@ def test_a_new_token_deletes_none_that_only_looks_expired():
     assert draft.snapshot_after.tokens.keys() == {"a", "b"}
 
 
-def test_a_user_who_was_added_too_early_can_log_in():
+def test_issuing_a_certificate_corrects_a_users_future_valid_from():
     """Certificates from before `valid_from_unix_s` are refused."""
     user = User("eve", Role.VIEWER, valid_from_unix_s=AHEAD_S)
     snapshot = replace(with_routes(()), users={"eve": user}, mod_revisions={user_key("eve"): 1})

@@ -64,7 +64,9 @@ def test_hosts_with_a_public_default_route_join_by_private_address(lab_factory: 
 
 
 @pytest.mark.parametrize("cause", ["tunnel", "address"])
-def test_join_fails_without_a_link(lab_factory: LabFactory, cause: str) -> None:
+def test_join_fails_while_udp_is_blocked_and_succeeds_afterwards(
+    lab_factory: LabFactory, cause: str
+) -> None:
     """The error names the cause, and the command succeeds once that is fixed."""
     lab = lab_factory(2)
     first, second = lab.hosts

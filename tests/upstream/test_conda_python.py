@@ -47,7 +47,7 @@ def test_conda_python_has_every_platform_function_that_dray_uses(python: Path) -
     assert "os.pidfd_open" not in used
 
 
-def test_the_guard_stops_containers(
+def test_the_singleton_guard_stops_a_container_when_its_lease_expires(
     python: Path, host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The guard process runs on the daemon's interpreter."""

@@ -32,7 +32,7 @@ def is_published_port_served(cluster: Cluster) -> bool:
     return {outcome[0] for outcome in json.loads(output)} == set(cluster.boxes)
 
 
-def test_published_ports_survive_a_switch(lab_factory: LabFactory) -> None:
+def test_published_ports_survive_a_firewall_backend_switch(lab_factory: LabFactory) -> None:
     """Docker leaves the policy DROP and its jump to DOCKER-USER, but removes its accept rules."""
     with cluster_of(lab_factory(2, releases=(releases.DOCKER_29,) * 2)) as cluster:
         cluster.start_web()
@@ -44,7 +44,9 @@ def test_published_ports_survive_a_switch(lab_factory: LabFactory) -> None:
             cluster.wait_until_reached()
 
 
-def test_doctor_warns_that_docker_will_not_start(lab_factory: LabFactory) -> None:
+def test_doctor_warns_that_docker_with_nftables_will_not_start_after_a_reboot(
+    lab_factory: LabFactory,
+) -> None:
     """The nftables backend needs IP forwarding at boot; only API 1.49 reports the backend."""
     with cluster_of(lab_factory(1, releases=(releases.DOCKER_29,))) as cluster:
         cluster.start_web()

@@ -163,7 +163,7 @@ def stop_after_commit(manager: StoreMachine) -> None:
 
 
 @pytest.mark.parametrize("snapshot_count", [10_000, 3], ids=["from the log", "from a snapshot"])
-def test_upgrade_keeps_moves_removals_and_real_learners(
+def test_upgrade_keeps_address_changes_removals_and_learners(
     tmp_path: Path, etcd: dict[str, Path], snapshot_count: int
 ) -> None:
     """Debian 13's etcd does not record a new address either. Rejected changes stay rejected."""
@@ -224,7 +224,7 @@ def test_upgrade_drops_the_members_from_before_a_restore(
     ("saved_with", "restored_with"),
     [("3.4", "3.4"), ("3.5", "3.5"), ("3.6", "3.6"), ("3.4", "3.6"), ("3.6", "3.5")],
 )
-def test_backup_and_restore_need_only_the_server(
+def test_a_restore_keeps_key_revisions_and_lets_a_new_manager_join(
     tmp_path: Path,
     etcd: dict[str, Path],
     monkeypatch: pytest.MonkeyPatch,

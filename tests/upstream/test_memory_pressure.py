@@ -21,7 +21,7 @@ def _service(megabytes, **keys):
 
 
 @pytest.mark.timeout(400)
-def test_a_full_node_spares_its_database_and_the_victim_moves(lab_factory, tmp_path):
+def test_oom_kills_spare_the_database_and_the_killed_task_moves(lab_factory, tmp_path):
     """The database is the largest process, and both kinds of kill are told apart."""
     lab = lab_factory(2)
     small = lab.host(1)

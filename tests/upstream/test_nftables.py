@@ -23,4 +23,4 @@ def test_a_large_service_is_balanced(suite, monkeypatch):
     monkeypatch.setattr(
         nft, "start_program", lambda command, **rest: start_program((*prefix, *command), **rest)
     )
-    large_service.test_load_is_even_and_connections_last()
+    large_service.test_scaling_keeps_load_even_and_connections_open()

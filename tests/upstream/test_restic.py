@@ -34,7 +34,9 @@ def bucket_url(tmp_path):
 
 
 @pytest.mark.timeout(600)
-def test_both_releases_share_a_bucket(tmp_path, monkeypatch, bucket_url):
+def test_current_restic_restores_an_s3_backup_made_by_debians_restic(
+    tmp_path, monkeypatch, bucket_url
+):
     """Debian's restic writes, and the current one reads."""
     (tmp_path / "volume").mkdir()
     (tmp_path / "volume/file").write_text("data")

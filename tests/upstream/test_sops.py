@@ -108,7 +108,7 @@ def test_the_largest_binary_secret_is_decrypted(sops):
     assert sources.decrypt(sops.encrypt("bin", plaintext=plaintext), "file") == plaintext
 
 
-def test_a_changed_file_is_refused(sops):
+def test_a_tampered_file_is_refused_without_leaking_its_content(sops):
     """The error does not quote the line that was added."""
     sources = SecretSources.for_deployment(sops.environment)
     for line in (b"C=hunter2\n", b"C_unencrypted=hunter2\n"):
@@ -138,7 +138,7 @@ def test_only_a_deployment_contacts_the_key_service_of_a_file(sops, vault, monke
         assert requests == expected
 
 
-def test_a_file_without_an_age_key_names_the_missing_key(sops, vault):
+def test_a_file_without_an_age_recipient_fails_with_no_matching_key(sops, vault):
     """No key is left in its metadata."""
     argv = ("sops", "encrypt", *vault[0], "--filename-override", "x.env")
     with pytest.raises(FailedPrecondition, match="none of its keys"):

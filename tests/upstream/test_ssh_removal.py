@@ -45,7 +45,7 @@ def test_an_interrupted_removal_of_a_manager_is_finished(world):
     assert [world.on(number, "ufw status") for number in (1, 2)] == before
 
 
-def test_a_volume_keeps_its_node_even_without_a_task(world):
+def test_removing_a_node_with_a_volume_needs_force_and_keeps_the_data(world):
     """The host can be added again, and --force leaves the data on it."""
     world.dray(f"node add --yes {N2}")
     world.on(2, MAKE_IMAGE)
@@ -58,7 +58,7 @@ def test_a_volume_keeps_its_node_even_without_a_task(world):
     assert not world.on(2, REMAINS)
 
 
-def test_a_host_of_another_cluster_stays(world):
+def test_removing_a_host_of_another_cluster_is_refused(world):
     """Once it has left that, its rules in firewalld are removed."""
     world.on(3, f"{RESTORE_PYTHON}; apt-get update")
     world.on(3, "apt-get install -y --no-install-recommends firewalld; systemctl start firewalld")

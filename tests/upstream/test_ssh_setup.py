@@ -55,7 +55,7 @@ def test_init_resumes_after_dropped_connections(world):
     assert "worker_token" in world.dray(f"init --yes --format json {N1}")
 
 
-def test_all_problems_are_reported_at_once(world):
+def test_node_add_reports_all_preflight_failures_and_installs_nothing(world):
     """The healthy host is not changed either."""
     world.on(2, "useradd -m ann && cp -r ~/.ssh ~ann && chown -R ann ~ann && usermod -p '*' ann")
     world.on(3, "mount -t tmpfs -o size=100m tmpfs /opt")

@@ -52,7 +52,7 @@ GROUPS: Final = {
             "unit/scheduler/nodes/test_*lease*.py",
             "unit/node/agent/test_singletons.py",
             "unit/node/agent/test_*lease*.py",
-            "property/test_write_leases.py",
+            "property/test_volume_write_leases.py",
         ),
     ),
     "permissions": Group(

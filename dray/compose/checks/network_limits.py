@@ -1,6 +1,7 @@
 """Finds the services that gossip, DNS or nftables could not carry.
 
-`tests/unit/node/test_largest_service_fits.py` sends the largest valid services through all three.
+`tests/unit/node/test_service_size_and_port_limits.py` sends the largest valid services through all
+three.
 """
 
 from __future__ import annotations

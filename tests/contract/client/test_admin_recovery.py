@@ -54,7 +54,7 @@ async def recover(made):
     ],
     ids=["removed", "demoted", "damaged"],
 )
-async def test_a_former_admin_is_not_reinstated(change):
+async def test_recovery_uses_a_separate_user_instead_of_reinstating_a_former_admin(change):
     """Whoever has that user's certificate would be an admin again."""
     async with cluster(authority=CA) as made:
         await made.write(change)
@@ -82,7 +82,7 @@ async def test_recovery_works_after_a_ca_rotation_and_is_audited_once():
     assert (line["account"], line["by"], line["log_level"]) == ("root", "root on m2", "warning")
 
 
-async def test_a_context_follows_the_managers(tmp_path):
+async def test_a_context_gains_new_managers_and_drops_removed_ones(tmp_path):
     """Any call adds a new manager, and the daily renewal drops a removed one."""
     environment = {"HOME": str(tmp_path)}
     contexts = ContextStore(config_directory(environment))

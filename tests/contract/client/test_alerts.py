@@ -98,7 +98,7 @@ async def wait_until_stored(made, holds):
             await mirror.wait_changed(mirror.snapshot.revision)
 
 
-async def test_a_crash_loop_outlasts_a_failing_target_and_two_leaders():
+async def test_a_crash_loop_alert_survives_a_failing_target_and_leader_changes():
     """Its message has the log lines; the third leader sends only the recovery."""
     task = a_task(1, a_slot(1))
     looping = replace(running(task), restarts=3, short_runs_s=(1.0,) * 3)
@@ -160,7 +160,7 @@ async def test_a_problem_whose_symptom_is_gone_is_listed_as_no_longer_seen(monke
     assert (after.next_step, after.ended_unix_s) == ("", 0)
 
 
-async def test_a_target_without_logs_gets_no_output_in_the_cause():
+async def test_alerts_to_a_target_that_omits_logs_quote_no_container_output():
     """A task's reason quotes its last line."""
     task = a_task(1, a_slot(1))
     failed = replace(running(task), state=AttemptState.FAILED, reason="exit code 1: password=x")
@@ -247,14 +247,14 @@ async def test_log_lines_cannot_inject_markup_into_alerts():
 @pytest.mark.parametrize(
     "url", ["mailto://a:b@tail@", "mailto://a@b.test:tail@", "http://a:b#tail@"]
 )
-async def test_a_login_that_is_not_percent_encoded_is_refused(url):
+async def test_a_target_url_with_unencoded_credentials_is_refused(url):
     """A part of it would be taken for the server's name."""
     with pytest.raises(InvalidRequest, match="write @ as %40") as refusal:
         await identify_service(f"{url}127.0.0.1?from=a@a.test&to=b@a.test", is_heartbeat=False)
     assert "tail" not in str(refusal.value)
 
 
-async def test_a_percent_encoded_login_is_accepted():
+async def test_a_target_url_with_percent_encoded_credentials_is_accepted():
     """Addresses in the path and the query need no encoding."""
     url = "mailtos://a%40b.test:c%23d@127.0.0.1/b@a.test?from=a@a.test"
     assert await identify_service(url, is_heartbeat=False) == "E-Mail"
@@ -276,7 +276,7 @@ async def test_a_failed_mail_has_its_cause(start, to, cause):
 
 
 @pytest.mark.parametrize(("count", "last"), [(8, "shop/web7: @"), (300, "more. `dray status`")])
-async def test_a_message_fits_its_chat_service(count, last):
+async def test_an_alert_is_truncated_to_mattermosts_length_limit(count, last):
     """Mattermost takes 4,000 characters. Problems are listed rather than their log lines."""
     problems = [Problem("crash-loop", f"shop/web{n}", message="@x" * 200) for n in range(count)]
     message = build_message(problems, dict.fromkeys(problems, [b"y" * 200] * 5), "n1")

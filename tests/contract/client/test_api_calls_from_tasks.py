@@ -64,7 +64,7 @@ async def test_a_task_without_a_known_user_may_only_read() -> None:
             await client.scale_services("shop", {"none": 2})
 
 
-async def test_a_machine_gains_nothing_that_outlasts_its_task() -> None:
+async def test_even_an_admins_task_cannot_create_certificates_tokens_or_users() -> None:
     """No certificate, no login and no token, even for the task of an admin."""
     async with applied() as (made, root, node):
         async with made.client(tls=root) as client:

@@ -118,7 +118,7 @@ async def test_a_stop_reports_services_that_keep_running() -> None:
         assert (status, err) == (ExitCode.CONVERGED, "dray: nothing to stop\n")
 
 
-async def test_a_stop_stops_the_service_but_not_its_one_off_run() -> None:
+async def test_stopping_a_service_leaves_its_one_off_runs_running() -> None:
     """A service is stopped although somebody runs a command of it, which goes on."""
     clock = ServiceExtensions(schedule="@every 60s")
     job = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
@@ -146,7 +146,7 @@ async def test_a_stop_stops_the_service_but_not_its_one_off_run() -> None:
         assert await ending() == ["dump-run-1", "web-run-1", "web-run-2"]
 
 
-async def test_a_service_scaled_to_zero_before_a_stop_stays_off() -> None:
+async def test_start_skips_a_service_that_was_scaled_to_zero_before_the_stop() -> None:
     """It was switched off on purpose, and is named."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(a_service("web", replicas=2), a_service("worker")))
@@ -322,7 +322,7 @@ async def test_a_container_on_a_cut_off_node_is_not_reported_as_stopped(
 @pytest.mark.parametrize(
     ("ended_unix_s", "expected"), [(50.0, ExitCode.CONVERGED), (101.0, ExitCode.TIMED_OUT)]
 )
-async def test_a_stop_remembers_a_task_that_a_failover_left_behind(
+async def test_stop_fails_while_a_replaced_task_may_still_run_on_a_down_node(
     ended_unix_s: float, expected: ExitCode
 ) -> None:
     """So does a second stop. A task that ended before its node went down does not count."""
@@ -337,7 +337,7 @@ async def test_a_stop_remembers_a_task_that_a_failover_left_behind(
             assert (await run_command(made, "stop", "shop/web"))[0] == expected
 
 
-async def test_a_start_does_not_succeed_while_the_service_is_down() -> None:
+async def test_start_times_out_while_the_services_only_node_is_down() -> None:
     """There is nothing to start, but a script that goes on would find no service."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)

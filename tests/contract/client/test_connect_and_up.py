@@ -116,7 +116,7 @@ async def test_invalid_input_and_timeouts_raise_their_errors(admin):
             await client.up(timeout_s=0.05)
 
 
-async def test_connect_explains_a_context_that_cannot_be_used(admin, monkeypatch):
+async def test_connect_reports_an_expired_certificate_or_unknown_context(admin, monkeypatch):
     """It reads the variables of the CLI."""
     async with connected(admin):
         await admin.change(cert_expires_unix_s=NOW_S - 1)
@@ -163,7 +163,7 @@ def run_up(*flags, answer=None):
         ((), None, False, 2),
     ],
 )
-async def test_up_asks_before_it_uses_other_files(
+async def test_up_asks_before_redeploying_with_a_different_env_file(
     admin, monkeypatch, flags, answer, asks, revision
 ):
     """After a no, not even an image is built."""
@@ -181,7 +181,7 @@ async def test_up_asks_before_it_uses_other_files(
         assert (await client.get_service("shop", "web")).service.record.revision == revision
 
 
-async def test_the_source_follows_deployments_and_reverts(admin):
+async def test_the_recorded_env_files_follow_deployments_and_reverts(admin):
     """Other writes keep it, and changing it alone creates no service revision."""
     async with connected(admin) as (made, client):
 

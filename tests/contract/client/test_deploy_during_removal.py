@@ -39,7 +39,7 @@ async def test_up_waits_for_the_removal_of_the_previous_project() -> None:
         assert [each.service for each in reply.services] == ["web"]
 
 
-async def test_another_refusal_is_not_waited_for() -> None:
+async def test_a_revision_conflict_or_a_removal_past_the_timeout_raises() -> None:
     """Nor is a project that stays longer than anybody waits."""
     context = Context(CliSettings(), io.StringIO(), io.StringIO())
     async with cluster() as made, made.client() as client:

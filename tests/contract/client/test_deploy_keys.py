@@ -108,7 +108,7 @@ async def test_a_new_user_does_not_inherit_the_keys_of_a_removed_one(by_older_sc
         assert list(made.first.mirror.snapshot.deploy_keys) == [new.token.token_id]
 
 
-async def test_not_even_an_admins_key_gives_lasting_access():
+async def test_even_an_admins_deploy_key_cannot_create_tokens_keys_or_users():
     """Neither its certificate nor one that the key signs itself, with the admin's name."""
     async with serve_cluster() as (made, root):
         key, csr = await add_key(made, root, "root"), create_csr(generate_private_key())
@@ -160,7 +160,7 @@ async def test_a_key_outlasts_ca_rotations():
         assert made.first.mirror.snapshot.authority.retired_cross_signatures == ()
 
 
-async def test_handshakes_work_with_the_most_keys_and_tokens():
+async def test_a_login_works_with_the_maximum_of_deploy_keys_and_100_tokens():
     """A handshake names each of them, and one transaction deletes all those of a user."""
     async with serve_cluster() as (made, root):
         for number in range(KEYS_MAX // 20):
@@ -177,7 +177,7 @@ async def test_handshakes_work_with_the_most_keys_and_tokens():
 
 
 @pytest.mark.timeout(180)  # each command is a process
-async def test_commands_and_the_library_need_only_the_variable(tmp_path, monkeypatch):
+async def test_the_cli_and_library_need_only_the_deploy_key_variable(tmp_path, monkeypatch):
     """The commands that print a token or a key also print JSON."""
     admin, job = [await asyncio.to_thread(Person, tmp_path / name) for name in ("admin", "job")]
 

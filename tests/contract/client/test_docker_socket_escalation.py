@@ -84,7 +84,7 @@ async def deploy_as(deployer: str) -> AsyncIterator[Scene]:
 
 
 @pytest.mark.parametrize("action", ["restart", "scale", "apply", "revert", "restore", "run"])
-async def test_an_admins_change_leaves_the_deployers_rights(action: str) -> None:
+async def test_a_task_keeps_its_deployers_rights_after_an_admins_change(action: str) -> None:
     """The task also loses them with that deployer."""
     async with deploy_as("dan") as scene:
         admin, name = scene.users["root"], "all"
@@ -108,7 +108,7 @@ async def test_an_admins_change_leaves_the_deployers_rights(action: str) -> None
             await scene.task.list_services()
 
 
-async def test_a_record_of_an_older_version_keeps_its_user() -> None:
+async def test_a_service_stored_by_an_older_release_keeps_its_deployers_rights() -> None:
     """It names only the user who made it."""
     async with deploy_as("dan") as scene:
         key = ServiceKey("shop", "all")
@@ -119,7 +119,7 @@ async def test_a_record_of_an_older_version_keeps_its_user() -> None:
         assert await scene.list_changeable_projects() == {"shop", "blog"}
 
 
-async def test_two_deployers_share_only_their_common_projects() -> None:
+async def test_a_task_changed_by_two_deployers_gets_only_their_common_projects() -> None:
     """So does a service that their task creates."""
     async with deploy_as("dan") as scene:
         await scene.users["eve"].restart_services("shop")
@@ -133,7 +133,7 @@ async def test_two_deployers_share_only_their_common_projects() -> None:
     ("removed", "successor", "projects"),
     [("ann", "root", PROJECTS), ("dan", "root", set()), ("dan", "eve", {"shop", "bank"})],
 )
-async def test_a_removed_user_is_not_replaced_by_a_higher_role(
+async def test_restarting_a_removed_users_service_does_not_raise_its_rights(
     removed: str, successor: str, projects: set[str]
 ) -> None:
     """Except behind a `:ro` socket, where both see the same."""

@@ -13,7 +13,9 @@ from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.support.builders import a_service, a_task
 
 
-async def test_a_dry_run_is_about_its_project(tmp_path: Path) -> None:
+async def test_a_dry_run_omits_other_projects_and_shows_an_update_as_replace(
+    tmp_path: Path,
+) -> None:
     """Another project's warnings are left out, and an update in place is not a move."""
     file = tmp_path / "compose.yaml"
     await asyncio.to_thread(
@@ -35,7 +37,7 @@ async def test_a_dry_run_is_about_its_project(tmp_path: Path) -> None:
         assert out.splitlines()[-1].split()[:2] == ["shop/web.1", "replace"]
 
 
-async def test_explain_names_a_scheduled_job() -> None:
+async def test_explain_tells_scheduled_suspended_and_scaled_to_zero_apart() -> None:
     """Only its runs have tasks, so it has no slots to count."""
     job = a_service(
         "backup",

@@ -26,7 +26,7 @@ async def amounts(client: Client, node: str, image: ImageFetch = IMAGE) -> list[
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])
-async def test_a_node_is_asked_to_fetch_an_image(asked: int) -> None:
+async def test_a_nodes_pull_progress_and_errors_reach_the_client(asked: int) -> None:
     """By way of any scheduler; what the node refuses is told as it said it."""
     async with cluster(2) as made, made.client(made.schedulers[asked]) as client:
         await with_nodes(made, 2)

@@ -46,7 +46,7 @@ class Nodes:
             self.loads.append((node, relay.inputs))
 
 
-async def test_a_second_copy_is_made_once():
+async def test_an_image_left_on_one_node_is_copied_once_to_a_second_node():
     """Also after the loss of a node; two copies are enough."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 4)

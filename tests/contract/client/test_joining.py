@@ -82,7 +82,9 @@ async def test_a_host_that_cannot_encrypt_joins_a_plain_cluster() -> None:
         assert [node.record.name for node in (await root.list_nodes()).nodes] == ["n1"]
 
 
-async def test_a_new_machine_takes_a_restored_cluster_over(tmp_path: Path) -> None:
+async def test_a_restored_clusters_first_manager_registers_beside_the_old_nodes(
+    tmp_path: Path,
+) -> None:
     """Its registry has the old machines, so the first manager's node joins like any other."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     steps = SetupSteps(

@@ -105,7 +105,7 @@ async def test_a_project_larger_than_a_grpc_message_is_applied(new_store: NewSto
     await _lives(new_store, 48, ENVIRONMENT_BYTES)
 
 
-async def test_a_large_project_that_was_stored_before_is_changed_and_removed(
+async def test_a_large_project_stored_in_format_1_can_be_updated_and_removed(
     new_store: NewStore,
 ) -> None:
     """Put together from small writes, in the form of format 1: every service whole, in its key."""
@@ -139,7 +139,7 @@ async def test_a_project_with_a_hundred_services_is_applied(new_store: NewStore)
     await _lives(new_store, 100, 0)
 
 
-async def test_a_large_project_is_applied_once() -> None:
+async def test_a_large_apply_retried_at_another_scheduler_is_applied_once() -> None:
     """Repeated with its id, at another scheduler, it is answered and not carried out again."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as other:
         write = Write(RequestId(an_id(5)))
@@ -153,7 +153,7 @@ async def test_a_large_project_is_applied_once() -> None:
             await other.apply_project(_project(49, size_bytes=ENVIRONMENT_BYTES), write)
 
 
-async def test_a_large_project_is_planned_by_the_leader() -> None:
+async def test_a_large_dry_run_through_a_follower_returns_a_plan_and_stores_nothing() -> None:
     """Whichever scheduler is asked; nothing is written."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as other:
         await with_nodes(made, 2)

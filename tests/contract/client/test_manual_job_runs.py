@@ -44,7 +44,7 @@ async def ended(made: Cluster, job: str, number: int, exit_code: int) -> None:
     await made.write(Put(keys.run_key(key, number), encode(verdict)))
 
 
-async def test_a_service_is_run_once_more_with_another_command() -> None:
+async def test_a_manual_run_is_a_job_with_the_given_command_and_no_health_check() -> None:
     """It has what the service has, but for its endpoints, its check and its replicas."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(BACKUP, WEB))

@@ -45,7 +45,7 @@ async def test_rotate_key_prints_the_current_and_accepted_keys() -> None:
         assert await dray(made, "node", "rotate-key") == (0, told)
 
 
-async def test_a_removed_node_is_not_listed() -> None:
+async def test_a_ready_node_is_removed_only_with_force() -> None:
     """`rm --force` ends a node that is ready; without it the answer says why not."""
     async with cluster() as made:
         await with_nodes(made, 2)

@@ -189,7 +189,7 @@ async def test_a_service_that_is_scaled_up_from_zero_finds_its_data():
         assert rig.pins == {"shop_data": "n3"}
 
 
-async def test_more_pins_than_a_transaction_takes_are_all_stored():
+async def test_all_140_pins_are_stored_despite_the_transaction_size_limit():
     """They are written before the project."""
     paths = [f"/srv/{number}" for number in range(140)]
     async with three_nodes() as rig:
@@ -199,7 +199,7 @@ async def test_more_pins_than_a_transaction_takes_are_all_stored():
         assert rig.pins == dict.fromkeys(paths, "n3")
 
 
-async def test_absent_and_silent_nodes_are_named(monkeypatch):
+async def test_apply_warns_of_nodes_that_could_not_be_checked_for_data(monkeypatch):
     """They do not stop the apply."""
     monkeypatch.setattr(inventory, "SEARCH_TIMEOUT_S", 0.05)
     async with three_nodes() as rig:
@@ -208,7 +208,7 @@ async def test_absent_and_silent_nodes_are_named(monkeypatch):
         assert "may start empty: n2, n3 could not be checked" in await rig.deploy()
 
 
-async def test_the_volume_of_an_earlier_release_is_found_in_its_listing():
+async def test_a_volume_on_a_node_of_an_older_release_is_found_and_pinned():
     """Such a node knows no inventory."""
     async with three_nodes() as rig:
         rig.respond(3, Unimplemented("unknown purpose"))
@@ -218,7 +218,7 @@ async def test_the_volume_of_an_earlier_release_is_found_in_its_listing():
         assert rig.pins == {"shop_data": "n3"}
 
 
-async def test_a_second_project_on_a_database_is_refused():
+async def test_a_second_project_on_the_same_database_directory_is_refused():
     """Also while its node is absent: the second one would start empty."""
     async with three_nodes() as rig:
         rig.store(2, database("/srv/db"))
@@ -232,7 +232,7 @@ async def test_a_second_project_on_a_database_is_refused():
             await rig.apply(text, "second")
 
 
-async def test_a_running_compose_container_refuses_the_apply_until_it_stops():
+async def test_apply_is_refused_while_a_compose_container_runs_the_database():
     """A dry run warns, and a backup tool is no obstacle."""
     old = DataWriter("shop-db-1", "shop", "db", TARGET, is_running=True)
     tool = DataWriter("shop-backup-1", "shop", "backup", TARGET, is_running=True)
@@ -245,7 +245,7 @@ async def test_a_running_compose_container_refuses_the_apply_until_it_stops():
         assert await rig.deploy() == ""
 
 
-async def test_an_anonymous_volume_of_compose_is_named():
+async def test_a_database_in_composes_anonymous_volume_gets_a_warning():
     """The new container does not get it."""
     async with three_nodes() as rig:
         rig.store(2, database("f" * 64, writers=(DataWriter("shop-db-1", "shop", "db", TARGET),)))
@@ -279,7 +279,7 @@ async def test_a_node_is_told_which_volumes_a_tenant_has_named(as_tenant):
 
 
 @pytest.mark.parametrize("mounts", ["[]", "['data:/var/lib/postgresql']"])
-async def test_a_database_that_compose_down_has_orphaned_is_named(mounts):
+async def test_a_database_volume_orphaned_by_compose_down_gets_a_warning(mounts):
     """One of another engine is not."""
     async with three_nodes() as rig:
         rig.store(3, database("f" * 64), database("e" * 64, database="MySQL"))
@@ -313,7 +313,7 @@ async def test_a_constraint_away_from_an_external_volume_is_refused():
         assert "db starts empty on n1" in await rig.deploy("external", ON_N1)
 
 
-async def test_a_missing_external_volume_replaces_no_deployed_service():
+async def test_a_missing_external_volume_fails_an_update_but_warns_a_new_service():
     """A new service only gets a warning."""
     async with three_nodes() as rig:
         assert "which no node has" in await rig.deploy("external")
@@ -365,7 +365,7 @@ async def test_a_wrong_choice_of_two_copies_is_corrected_by_a_failover(kind):
         assert (await rig.client.recover_volume("shop", source, node="n3")).stale_nodes == ("n1",)
 
 
-async def test_a_database_on_a_node_that_returns_is_a_problem_until_it_is_gone(monkeypatch):
+async def test_a_second_database_on_a_returning_node_is_a_problem_until_removed(monkeypatch):
     """The service has started elsewhere meanwhile."""
     monkeypatch.setattr(copy_search, "RETRY_INTERVAL_S", 0.0)
     async with three_nodes() as rig:
@@ -428,7 +428,7 @@ async def test_the_leader_keeps_the_volumes_of_unselected_services():
     ("target", "pgdata", "is_missed"),
     [("/var/lib/postgresql", "", True), (TARGET, f"{TARGET}/pgdata", True), ("/pg", "/pg", False)],
 )
-async def test_a_server_that_looks_beside_its_database_gets_a_warning(
+async def test_a_pgdata_path_that_misses_the_existing_database_gets_a_warning(
     is_deployed, target, pgdata, is_missed
 ):
     """The deployed spec shows where the database is, or else its files do."""
@@ -450,7 +450,7 @@ async def test_a_new_volume_in_place_of_an_anonymous_one_gets_a_warning():
         assert "does not get the database in its anonymous volume" in await rig.deploy()
 
 
-async def test_a_stopped_server_of_compose_is_named():
+async def test_a_stopped_compose_database_container_gets_a_docker_rm_hint():
     """A reboot may start it before the task."""
     async with three_nodes() as rig:
         rig.store(2, database(writers=(DataWriter("shop-db-1", "shop", "db", TARGET, False, "."),)))

@@ -16,7 +16,7 @@ from tests.contract.client.tenants import call_all, two_tenants
 from tests.unit.scheduler.commands.cluster import build_project, route
 
 
-async def test_contents_are_copied_only_with_consent():
+async def test_another_project_gets_a_config_or_secret_only_while_it_is_shared():
     """A refused secret is not stored, and a withdrawn config gets no new value."""
     async with (
         two_tenants() as (made, log_in),
@@ -43,7 +43,7 @@ async def test_contents_are_copied_only_with_consent():
         assert (await shop.get_config("shop", "x")).content == b"1"
 
 
-async def test_one_of_two_concurrent_applies_gets_a_host():
+async def test_only_one_of_two_racing_tenants_gets_the_same_host_name():
     """Through different schedulers; a conflict does not name the other tenant's project."""
     async with (
         two_tenants() as (made, log_in),

@@ -172,7 +172,7 @@ async def test_a_revert_does_not_restore_volume_loss_accept(how: str) -> None:
         assert spec.dray.volume_loss is VolumeLoss.WAIT
 
 
-async def test_a_whole_apply_is_undone_but_its_secrets_stay() -> None:
+async def test_a_project_revert_restores_configs_but_keeps_secrets_and_scaling() -> None:
     """The failed apply that it corrected goes with it; scaling since then stays."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -214,7 +214,7 @@ async def test_undoing_an_apply_that_was_rolled_back_keeps_the_tasks_that_serve(
         assert newest.spec.keeps_tasks_of(first.spec)
 
 
-async def test_an_apply_that_cannot_be_undone_whole_changes_nothing() -> None:
+async def test_a_project_revert_that_needs_a_deleted_secret_changes_nothing() -> None:
     """The earlier release needs a secret that is gone."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -258,7 +258,7 @@ async def test_a_follower_marks_a_failed_first_revision_too() -> None:
         assert (await client.list_revisions("shop", "web")).revisions[1].outcome is FAILED
 
 
-async def test_a_follower_retries_a_failed_service_too() -> None:
+async def test_an_unchanged_apply_through_a_follower_replaces_a_failed_task() -> None:
     """An unchanged apply replaces a task that has failed for good, whichever scheduler gets it."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
         await with_nodes(made, 1)

@@ -147,7 +147,7 @@ async def test_all_streams_of_a_removed_user_end(scheduler):
 
 
 @by_scheduler
-async def test_a_client_that_does_not_read_loses_its_shell(scheduler):
+async def test_a_removed_users_exec_ends_even_if_the_client_is_not_reading(scheduler):
     """Otherwise it could still type into it."""
     async with connect_eve(scheduler) as (made, eve, relays):
         relays.flood = ExecOutput(stdout=CHUNK)
@@ -201,7 +201,7 @@ async def test_port_forward_exits_when_a_connection_is_revoked(monkeypatch):
         writer.close()
 
 
-async def test_expiry_ends_streams_and_later_calls_on_the_same_connection():
+async def test_certificate_expiry_ends_streams_and_calls_on_an_open_connection():
     """TLS checks the dates only when it connects."""
     async with connect_eve() as (made, eve, _):
         watch = eve.watch([WatchKind.SERVICE])

@@ -43,7 +43,7 @@ async def test_stopped_services_resume_but_those_scaled_to_zero_do_not(commands,
         assert [service.record.spec.mode.replicas for service in services] == replicas
 
 
-async def test_start_undoes_the_stop_of_an_earlier_release():
+async def test_start_resumes_a_service_stopped_by_an_older_client():
     """That scales to 0 without a flag. What a file sets to 0 afterwards stays off."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(PAIR)
@@ -67,7 +67,7 @@ async def test_start_replaces_a_service_that_has_exited():
             assert (await client.get_service("shop", "web")).service.record.revision == revision
 
 
-async def test_a_grace_period_has_a_limit():
+async def test_down_refuses_a_grace_period_longer_than_a_day():
     """The scheduler refuses more than a day."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(PAIR)
@@ -75,7 +75,7 @@ async def test_a_grace_period_has_a_limit():
         assert (status, "86400" in err) == (1, True)
 
 
-async def test_only_new_hook_failures_count():
+async def test_only_new_pre_stop_failures_of_the_named_service_are_reported():
     """Those of earlier commands and of other services do not."""
     old = Event(
         1,

@@ -74,7 +74,7 @@ async def test_taints_are_set_listed_and_removed() -> None:
         (2, False, *["moves or stops once there is a leader"] * 2),
     ],
 )
-async def test_evictions_are_listed_first(
+async def test_no_execute_without_yes_lists_evictions_and_changes_nothing(
     nodes: int, has_leader: bool, agent: str, web: str
 ) -> None:
     """Neither a dry run nor a script without --yes changes anything."""

@@ -33,7 +33,7 @@ async def stream_nothing():
     yield b""
 
 
-async def test_writes_and_streams_need_the_allowance():
+async def test_a_tenant_needs_an_allowance_for_privileged_services_and_exec():
     """The command in the refusal is sufficient, and a withdrawal applies at once."""
     project = project_of(a_service("vpn", container=CONTAINER))
     async with (
@@ -79,7 +79,7 @@ async def test_writes_and_streams_need_the_allowance():
         assert not made.first.relays.opened
 
 
-async def test_image_calls_reach_the_node_with_the_project():
+async def test_a_tenants_image_calls_are_scoped_to_its_project_unless_allowed():
     """Only an allowed repository is looked up among all images of the node."""
     built = ImageIdentity("base:dray-0123456789ab", "sha256:1")
     async with two_tenants() as (made, log_in):

@@ -28,7 +28,7 @@ async def test_a_client_skips_a_hanging_scheduler() -> None:
             assert (await client.list_projects()).projects == ()
 
 
-async def test_silent_addresses_are_not_tried_in_turn() -> None:
+async def test_eight_hanging_addresses_do_not_make_a_call_time_out() -> None:
     """Their connect timeouts together would outlast the call."""
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(8)]
@@ -41,7 +41,7 @@ async def test_silent_addresses_are_not_tried_in_turn() -> None:
             assert (await client.list_projects()).projects == ()
 
 
-async def test_a_leader_that_does_not_answer_is_not_waited_for() -> None:
+async def test_tasks_are_listed_as_unknown_when_the_leader_is_gone() -> None:
     """When the leader is gone the reply comes from the store, unobserved, in bounded time."""
     async with cluster(1) as made, made.client() as client:
         await with_nodes(made, 1)

@@ -41,7 +41,7 @@ async def test_recreation_follows_the_flags(tmp_path):
         assert await deploy(made, tmp_path, "--no-recreate", own=2, status=1) == both
 
 
-async def test_a_changed_config_of_another_service_is_not_lost(tmp_path, capsys):
+async def test_a_skipped_services_config_change_is_deferred_or_warned_about(tmp_path, capsys):
     """It is deployed with that service; a shared one gets a warning."""
     async with cluster() as made:
         await with_nodes(made, 1)
@@ -62,7 +62,7 @@ async def test_services_of_inactive_profiles_are_no_orphans(tmp_path):
             assert before.keys() - after.keys() == {"old"}
 
 
-async def test_a_new_job_is_explained_once(tmp_path, capsys):
+async def test_the_note_that_a_job_is_retried_is_printed_by_only_one_of_two_ups(tmp_path, capsys):
     """Compose would neither retry it nor remove its container."""
     more = "app: {image: app, depends_on: {web: {condition: service_completed_successfully}}}"
     async with cluster() as made:

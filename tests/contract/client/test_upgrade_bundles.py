@@ -65,7 +65,9 @@ def release(tmp_path, monkeypatch):
     return directory
 
 
-async def test_a_second_admin_gets_the_bundle_from_the_cluster(release, tmp_path):
+async def test_the_cluster_serves_only_an_intact_bundle_of_the_right_version_and_arch(
+    release, tmp_path
+):
     """Never one of another version or architecture, and never a damaged one."""
     settings = SimpleNamespace(environment={"DRAY_BUNDLE_CACHE": str(tmp_path / "cache")})
     context = SimpleNamespace(settings=settings, warn=[].append)

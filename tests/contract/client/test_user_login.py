@@ -135,7 +135,7 @@ async def test_dns_takes_the_project_from_the_service(authority, admin, eve):
         assert "eve may not see the project bank" in err
 
 
-async def test_a_token_goes_through_a_pipe(authority, admin, eve):
+async def test_login_reads_its_token_from_stdin_or_an_environment_variable(authority, admin, eve):
     """It is all of the output, and is read from standard input or a variable."""
     async with administered(authority, admin) as made:
         text = await admin.does("token", "--user", "root", "--uses", "2", "--ttl", "1h")

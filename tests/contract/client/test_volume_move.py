@@ -101,7 +101,7 @@ async def test_without_a_leader_the_stored_labels_decide() -> None:
         await client.move_volume("shop", "shop_data", "n3")
 
 
-async def test_a_node_with_an_idle_volume_is_removed_only_if_the_data_may_be_lost() -> None:
+async def test_keep_data_refuses_to_remove_a_node_with_an_idle_volume() -> None:
     """The response then names the volume."""
     async with database_cluster() as made, made.client() as client:
         await client.move_volume("shop", "shop_data", "n3")

@@ -37,7 +37,7 @@ async def test_the_wait_is_bounded(monkeypatch):
         ]
 
 
-async def test_only_automatic_transitions_are_awaited():
+async def test_a_pending_start_is_awaited_but_a_failed_update_is_not():
     """A start, an update or a restart is; a blocked service or a failed update is not."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(a_service("web", replicas=1)))

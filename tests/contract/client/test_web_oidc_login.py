@@ -61,7 +61,7 @@ async def log_in(
     return await server.post_login(address, code="c", state=query["state"], secret=secret)
 
 
-async def test_an_address_counts_before_a_group_and_only_if_it_is_verified(issuer):
+async def test_an_email_mapping_needs_verification_and_outranks_a_group(issuer):
     """Claims may come from the user info, but not `email_verified` of another address."""
     async with serve_with_provider(issuer) as (root, server):
         unverified = {"sub": "1", "email": "ann@example.com"}

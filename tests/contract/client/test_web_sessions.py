@@ -130,7 +130,7 @@ async def test_only_an_admin_manages_the_logins_of_others():
         assert not await server.is_valid(own)
 
 
-async def test_logging_out_ends_one_session_and_disabling_all():
+async def test_logout_ends_one_session_and_disabling_the_dashboard_ends_all():
     """Enabling the dashboard again revives none."""
     async with serve_dashboard() as (root, server):
         one, other = await server.log_in(root), await server.log_in(root)

@@ -47,7 +47,7 @@ async def test_a_tenant_sees_only_its_containers(caller, count, listener, engine
         assert not engine.heads
 
 
-async def test_without_a_leader_assigned_containers_stay(
+async def test_assigned_containers_stay_listed_without_a_leader(
     listener, engine, tmp_path, monkeypatch
 ) -> None:
     """Only a task that no longer exists leaves the list."""

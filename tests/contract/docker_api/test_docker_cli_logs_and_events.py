@@ -70,7 +70,7 @@ async def test_service_logs_merge_all_nodes_in_time_order(
         assert "its disk is gone" in err
 
 
-async def test_following_ends_with_its_reader(
+async def test_service_logs_follow_prints_lines_of_all_nodes_and_stays_open(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """Lines come while the service runs."""
@@ -134,7 +134,7 @@ class LaterClock(SystemClock):
         return super().monotonic_s() + self.ahead_s
 
 
-async def test_certificates_are_reloaded_periodically() -> None:
+async def test_the_client_is_replaced_after_an_hour_without_closing_one_in_use() -> None:
     """A server that runs for months connects again, and ends no call for that."""
     clock = LaterClock()
     async with cluster() as made:

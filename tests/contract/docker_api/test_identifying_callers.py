@@ -41,7 +41,7 @@ class FixedCluster:
         return GetClusterInfoResponse(engine_access=self.response)
 
 
-async def test_the_last_response_holds_through_an_outage_and_a_restart(tmp_path: Path) -> None:
+async def test_the_last_access_decision_survives_an_outage_and_a_restart(tmp_path: Path) -> None:
     """A proxy keeps its routes without managers, and a refused task stays refused."""
     store, outage = AccessStore(tmp_path / "access", task_id(1)), Unavailable("no scheduler")
 

@@ -108,7 +108,7 @@ async def test_root_acts_as_the_user_it_has_logged_in_as(
             assert code == 0, err
 
 
-async def test_settings_may_be_variables(
+async def test_node_settings_can_come_from_environment_variables(
     listeners: list[socket.socket], engine: EngineDouble, tmp_path: Path
 ) -> None:
     """A cluster with an etcd of its own has no file for its nodes."""

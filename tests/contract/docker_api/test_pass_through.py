@@ -240,7 +240,7 @@ async def test_non_http_input_is_refused(listener: socket.socket, engine: Engine
     assert not engine.heads
 
 
-async def test_without_an_engine_its_calls_say_so(
+async def test_without_an_engine_its_routes_return_503_but_ping_works(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """The rest is served: a laptop needs no engine to look at the cluster."""

@@ -60,7 +60,7 @@ async def test_an_automatic_rollback_restores_the_spec(
     assert service.record.spec == replace(expected, labels=(("a", "b"),))
 
 
-async def test_a_new_image_after_a_rollback_loses_the_old_pin(
+async def test_a_new_image_after_a_rollback_drops_the_old_digest_pin(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
     """Otherwise the old image would run under the new name."""

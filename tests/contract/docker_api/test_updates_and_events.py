@@ -50,7 +50,7 @@ async def test_one_update_applies_both_replicas_and_force(
         assert (spec.mode.replicas, spec.task.force) == (2, 1)
 
 
-async def test_one_setting_of_updates_leaves_the_others_at_their_defaults(
+async def test_update_delay_leaves_the_other_update_settings_at_their_defaults(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """They are not told, so `docker` fills them in. A zero would update all replicas at once."""
@@ -72,7 +72,7 @@ async def test_one_setting_of_updates_leaves_the_others_at_their_defaults(
         assert (shown["Spec"]["RollbackConfig"]["Parallelism"], shown["Spec"]["Labels"]) == (1, {})
 
 
-async def test_a_run_is_no_job_for_swarm_cronjob(
+async def test_a_run_inherits_its_jobs_labels_except_those_of_swarm_cronjob(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """It would give each run a schedule of its own. Other labels are the job's."""

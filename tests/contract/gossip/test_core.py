@@ -87,7 +87,7 @@ def test_the_same_events_and_seed_give_the_same_effects() -> None:
     assert traces[0] == traces[1] != traces[2]
 
 
-def test_a_core_draws_from_its_own_generator_only() -> None:
+def test_gossip_does_not_use_the_global_random_generator() -> None:
     """The process's shared generator is as it was."""
     before = random.getstate()
     whole_cluster().world.run_for(5.0)
@@ -118,7 +118,7 @@ def test_timers_are_not_in_the_past() -> None:
         assert not isinstance(effect, ArmTimer) or effect.at_s >= cluster.world.now_s
 
 
-def test_effects_end_with_one_view() -> None:
+def test_view_changed_is_emitted_at_most_once_and_as_the_last_effect() -> None:
     """At most one `ViewChanged` an event, last, with the number of the view of then."""
     core = new_core()
     core.start(0.0)
@@ -298,7 +298,7 @@ def test_facts_and_their_deletions_reach_every_node() -> None:
         assert cluster.world.run_until_true(lambda w=wanted: read() == w, 30.0)  # type: ignore[misc]
 
 
-def test_an_unchanged_value_costs_nothing() -> None:
+def test_publishing_an_unchanged_value_has_no_effects() -> None:
     """Publishing what is published already, or deleting what is not there, has no effect."""
     core = new_core()
     core.start(0.0)

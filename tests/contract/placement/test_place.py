@@ -127,7 +127,7 @@ def test_replicas_are_kept_apart_from_those_that_run() -> None:
     assert names == ["n2"]
 
 
-def test_replicas_are_kept_apart_beside_a_node_that_shrank() -> None:
+def test_replicas_are_spread_even_onto_a_node_with_overbooked_memory() -> None:
     """A node far below zero in a resource that is not asked for is not preferred to apartness."""
     shrunk = a_placement_node(1, memory_gib=0, running=(a_share("db", 1, reserving(0, 64)),))
     names, _ = placed_by([shrunk, a_placement_node(2)], a_group(slots=2))
@@ -145,7 +145,7 @@ def test_new_replicas_are_kept_apart_beside_the_old_ones() -> None:
     ("replicas", "machines", "most", "used"),
     [(3, 3, 1, 3), (3, 9, 1, 3), (20, 5, 4, 5), (22, 5, 5, 5), (20, 40, 2, 10), (40, 9, 5, 9)],
 )
-def test_a_node_gets_at_most_one_replica_or_a_tenth_of_them(
+def test_replicas_per_node_are_capped_at_one_or_a_tenth_if_nodes_suffice(
     replicas: int, machines: int, most: int, used: int
 ) -> None:
     """While there are nodes for it; then they share evenly. No more nodes are used than needed."""
@@ -232,7 +232,7 @@ def test_capacity_used_by_one_group_is_unavailable_to_the_next() -> None:
     assert [unplaced.slots for unplaced in result.unplaced] == [(a_slot(1, "c"),)]
 
 
-def test_a_node_that_shrank_takes_nothing_that_it_lacks() -> None:
+def test_a_node_with_overbooked_cpu_takes_only_tasks_that_reserve_no_cpu() -> None:
     """With less than nothing left of a resource, only tasks that do not ask for it fit."""
     nodes = [a_placement_node(1, cpus=1, running=(a_share("db", 1, reserving(cpus=4)),))]
     asking = a_group(a_service(reservations=ResourceReservations(cpu_millis=1)))
@@ -341,7 +341,7 @@ def test_platforms_restrict_the_nodes(
     assert set(placed_by(nodes, a_group(spec, slots=2))[0]) == expected
 
 
-def test_nodes_of_older_releases_get_no_placeholders() -> None:
+def test_services_with_placeholders_avoid_nodes_of_older_releases() -> None:
     """They would pass them on as they are."""
     nodes = [replace(a_placement_node(1), supports_placeholders=False), a_placement_node(2)]
     spec = a_service(placement=Placement(replicas_per_node_max=1))

@@ -184,7 +184,7 @@ def test_a_host_port_is_taken_once_a_node() -> None:
     assert {name: len(rows) for name, rows in placed(nodes, *addresses).items()} == {"b": 2, "c": 2}
 
 
-def test_a_range_of_host_ports_takes_as_many_tasks() -> None:
+def test_a_host_port_range_allows_one_task_per_port_on_a_node() -> None:
     """Two ports to choose from take two tasks on a node; running ones count."""
     group = with_port("a", published_end=8081)
     assert placed([a_placement_node(1)], group) == {"a": ["n1", "n1"]}
@@ -261,7 +261,7 @@ def test_self_affinity_keeps_replicas_in_one_zone() -> None:
 
 
 @pytest.mark.parametrize("anti", [False, True])
-def test_preferences_choose_among_nodes_that_will_do(anti: bool) -> None:
+def test_preferred_affinities_rank_nodes_by_weight_and_exclude_none(anti: bool) -> None:
     """A preferred rule decides where it can, by weight, and refuses nothing."""
     nodes = [
         a_placement_node(1, labels={"disk": "hdd"}, running=(a_share("db"),)),
@@ -363,7 +363,7 @@ def test_groups_are_placed_by_priority_then_size() -> None:
     assert placed(nodes, small, large, urgent) == {"urgent": ["n1"], "small": ["n1"]}
 
 
-def test_replicas_spread_over_racks_within_zone_limits() -> None:
+def test_all_replicas_are_placed_when_spread_racks_cut_across_zones() -> None:
     """Zones that may hold only half cut across racks: what can be even is."""
     nodes = [
         a_placement_node(number, labels={"zone": zone, "rack": rack})

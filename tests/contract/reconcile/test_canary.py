@@ -128,7 +128,7 @@ def test_a_failed_task_rolls_the_canary_back() -> None:
     assert "web.1 failed: exit code 1" in verdict(world).message
 
 
-def test_a_restart_of_the_machine_is_no_failure() -> None:
+def test_a_node_reboot_does_not_fail_the_canary() -> None:
     """A step may last for days."""
     world = an_update(STEPS)
     go(world)
@@ -138,7 +138,7 @@ def test_a_restart_of_the_machine_is_no_failure() -> None:
     assert verdict(world).state is RolloutState.RUNNING
 
 
-def test_promoting_ends_the_steps() -> None:
+def test_promoting_the_current_step_finishes_and_another_step_is_ignored() -> None:
     """Said of the step that it is at: of an earlier one, nothing happens."""
     world = an_update(STEPS)
     go(world)

@@ -67,7 +67,7 @@ def test_a_closed_port_gets_no_traffic_and_is_rolled_back(canary):
     assert running(world) == {1: [1], 2: [1]}
 
 
-def test_a_slow_start_is_waited_for():
+def test_a_canary_gets_traffic_once_its_slow_starting_port_opens():
     """The share follows when the port opens."""
     world = an_update(STEPS)
     observe(world, ports=())
@@ -103,7 +103,7 @@ def test_a_step_waits_for_successful_requests(old, new, awaited):
 
 
 @pytest.mark.parametrize("old_requests", [0, 900])
-def test_open_streams_count_while_no_request_has_ended(old_requests):
+def test_open_streams_advance_a_step_only_if_no_request_has_completed(old_requests):
     """WebSockets may outlast every step; beside short requests they prove nothing."""
     world = an_update(STEPS)
     observe(world)
@@ -134,7 +134,7 @@ def test_without_routes_a_reply_or_a_health_check_is_needed(evidence):
     assert step(world) == (2, 25)
 
 
-def test_a_service_without_declared_ports_keeps_all_fixed_ones():
+def test_without_declared_ports_a_canary_must_listen_on_the_old_fixed_ports():
     """Other services may use any of them."""
     world = without_routes()
     observe(world)

@@ -163,7 +163,7 @@ def test_a_group_that_fits_no_node_starts_apart(reason: str) -> None:
     assert homes["a"] != homes["b"]
 
 
-def test_each_replica_follows_its_own_data() -> None:
+def test_replicas_with_per_slot_volumes_are_colocated_by_slot() -> None:
     """`{{.Task.Slot}}` in a name: the first replicas are together, the second ones, and so on."""
     own = "v-{{.Task.Slot}}"
     specs = [

@@ -102,7 +102,7 @@ def test_a_migration_waits_for_the_new_database(order, replicas):
     assert stack.run(40) == [*["db:2"] * replicas, "migrate:2", "web:2"]
 
 
-def test_an_update_waits_through_unchanged_services():
+def test_an_update_waits_for_the_update_of_a_transitive_dependency():
     """The worker depends on the migration and the database only through `web`."""
     stack = shop(worker={"depends_on": {"web": STARTED}})
     stack.behaviour["db", 2] = "starting"
@@ -150,7 +150,7 @@ def test_an_optional_dependency_that_has_exited_is_not_waited_for(is_required):
     assert ("web:2" in stack.run(20)) is not is_required
 
 
-def test_a_service_whose_task_has_ended_waits_too():
+def test_updating_an_exited_service_waits_for_its_migration():
     """It has no rollout that could wait."""
     stack = shop(web={"depends_on": {"migrate": COMPLETED}, "restart": "no"})
     stack.behaviour |= {("web", 1): "failed", ("migrate", 2): "failed"}

@@ -126,7 +126,7 @@ def test_activating_a_drained_node_keeps_the_healthy_task(state):
     assert [action.task_id for action in world.plan().actions] == [new.task_id]
 
 
-def test_a_global_task_waits_for_its_node_for_a_while():
+def test_a_global_task_on_a_down_node_is_kept_until_the_return_timeout():
     """No other node could replace it; after minutes it is forgotten."""
     world, number, task = settled(a_service(mode=ServiceMode(ServiceModeKind.GLOBAL, 0)))
     world.conditions[number] = NodeCondition.DOWN
@@ -239,7 +239,7 @@ def test_an_update_does_not_wait_for_a_node_without_an_engine():
     assert create.service_revision == 2
 
 
-def test_a_stop_first_rollback_keeps_the_task_that_start_first_has_kept():
+def test_rolling_back_a_start_first_update_keeps_the_running_old_task():
     """Stop-first is the default order of rollbacks."""
     update = UpdatePolicy(order=UpdateOrder.START_FIRST, failure_action=FailureAction.ROLLBACK)
     world, _, old = settled(a_service(update=update))

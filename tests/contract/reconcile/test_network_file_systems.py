@@ -79,14 +79,14 @@ def test_a_task_follows_its_data_when_its_node_dies() -> None:
     assert homes(world) == [2]
 
 
-def test_another_export_at_the_same_path_is_other_data() -> None:
+def test_replicas_avoid_a_node_with_another_export_at_the_same_path() -> None:
     """The first task decides, and the others go where the same is."""
     world = a_world(mounting(replicas=2), mounts={1: FILES, 2: OTHERS, 3: FILES})
     assert world.settle() == []
     assert homes(world) == [1, 3]
 
 
-def test_a_node_that_mounts_something_else_does_not_take_the_data_along() -> None:
+def test_the_recorded_export_changes_only_when_no_node_mounts_it_any_more() -> None:
     """As long as others have it. When nobody does, its server has got another name."""
     world = a_world(mounting(), mounts={1: FILES, 2: FILES})
     world.settle()
@@ -111,7 +111,7 @@ def test_a_local_submount_counts_as_node_data() -> None:
     assert exports(world) == {"/srv/shop": ""}
 
 
-def test_data_that_an_older_release_has_pinned_is_set_free() -> None:
+def test_pinned_data_can_fail_over_once_its_node_reports_it_as_nfs() -> None:
     """As soon as its node says what it is; of a node that says nothing it stays pinned."""
     world = a_world(mounting(), mounts={})
     world.settle()

@@ -71,7 +71,7 @@ def running_in(world: World) -> set[tuple[str, int, int]]:
     }
 
 
-def test_an_update_does_not_wait_for_what_never_completes() -> None:
+def test_an_update_does_not_wait_for_a_non_job_dependency_to_complete() -> None:
     """An earlier release stored such a dependency as a service, not as a job."""
     world = migrated()
     web, migrate = a_key("web"), a_key("migrate")

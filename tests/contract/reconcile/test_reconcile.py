@@ -242,7 +242,7 @@ def test_of_two_tasks_of_a_slot_the_one_that_need_not_move_stays() -> None:
     assert [task.task_id for task in world.all_tasks()] == [task_id(1)]
 
 
-def test_a_loss_during_an_update_keeps_the_old_task_that_serves() -> None:
+def test_start_first_keeps_the_old_task_when_the_new_ones_node_goes_down() -> None:
     """With START_FIRST the old task is not given up because the new one's node went down."""
     world = World.of(a_record(a_service(update=START_FIRST), revision=2))
     world.tasks[1] = [a_task(1)]
@@ -339,7 +339,7 @@ def test_the_leader_leaves_a_failed_container_to_its_node() -> None:
         assert world.plan().actions == ()
 
 
-def test_only_a_reported_end_is_forgotten() -> None:
+def test_a_stopping_task_is_forgotten_only_after_its_final_exit_is_reported() -> None:
     """A task that was told to stop stays listed until it ended and its node will not restart it."""
     world = World.of()
     world.tasks[1] = [a_task(1, stop=True)]

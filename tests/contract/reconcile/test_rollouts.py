@@ -120,7 +120,9 @@ def fail_new(world: World, rounds: int = 30) -> None:
 @pytest.mark.parametrize(
     ("restarts", "expected"), [(0, RolloutState.RUNNING), (1, RolloutState.PAUSED)]
 )
-def test_a_woken_replica_is_not_a_rollout_failure(restarts: int, expected: RolloutState) -> None:
+def test_waking_from_scale_to_zero_is_not_a_rollout_failure(
+    restarts: int, expected: RolloutState
+) -> None:
     """Its second attempt says nothing against it, unless the first one failed."""
     dray = ServiceExtensions(autoscale=Autoscale(0, 3, connections_target=50))
     update = UpdatePolicy(monitor_s=900.0)
@@ -249,7 +251,7 @@ def test_an_update_that_adds_data_moves_no_task_before_its_turn() -> None:
     assert sorted(old) == [2, 3]
 
 
-def test_slots_that_are_gone_count_as_no_failures() -> None:
+def test_failures_of_scaled_away_replicas_do_not_pause_a_rollout() -> None:
     """Two of ten may fail; scaled to four, it is still none of them."""
     world = a_rollout(10, UpdatePolicy(failure_ratio_max=0.3, parallelism=3))
     for _ in range(40):
@@ -317,7 +319,7 @@ def test_a_failed_rollback_keeps_its_restored_tasks() -> None:
     assert restored
 
 
-def test_a_rollback_takes_no_address_of_another_service() -> None:
+def test_a_rollback_pauses_if_another_service_has_its_old_static_address() -> None:
     """What the revision before had may be another's by now: it is not put back, and says why."""
     world = a_rollout(1, UpdatePolicy(failure_action=FailureAction.ROLLBACK))
     old = world.revisions[a_key(), a_record().revision]

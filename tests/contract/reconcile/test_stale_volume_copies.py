@@ -172,7 +172,7 @@ def test_routine_operations_stay_with_the_current_copy(operation: Callable[[Worl
     assert nodes_of(world) == current
 
 
-def test_a_node_that_joins_again_is_not_used_before_or_after_it_reports_its_old_copy() -> None:
+def test_failover_skips_a_node_until_it_reports_having_no_old_copy() -> None:
     """It has a new id and name, so only its report shows the copy."""
     world = running(service(), nodes=2)
     (home,) = nodes_of(world)
@@ -203,7 +203,7 @@ def test_a_down_node_is_awaited_for_the_volume_loss_grace() -> None:
     assert reconcile(world.snapshot(), observed, early.wake_at_unix_s, world.ids).actions
 
 
-def test_a_stopped_service_gives_nothing_up() -> None:
+def test_a_stopped_service_keeps_its_volume_through_a_node_outage() -> None:
     """Nothing is lost until a task starts elsewhere."""
     world = running(service())
     (home,) = nodes_of(world)
@@ -216,7 +216,7 @@ def test_a_stopped_service_gives_nothing_up() -> None:
     assert world.snapshot().volume_pins[DATA].generation == 1
 
 
-def test_one_service_does_not_accept_the_loss_for_another() -> None:
+def test_shared_volumes_do_not_fail_over_while_one_service_refuses_data_loss() -> None:
     """All that share volumes wait, until the volumes are recovered; then they stay together."""
     strict = service("db", "data", "logs", loss=VolumeLoss.WAIT)
     world = running(service("backup"), strict, service("shipper", "logs"))
@@ -229,7 +229,7 @@ def test_one_service_does_not_accept_the_loss_for_another() -> None:
     assert home not in nodes_of(world)
 
 
-def test_each_replica_avoids_only_its_own_old_copy() -> None:
+def test_only_per_slot_volumes_on_the_lost_node_get_a_new_generation() -> None:
     """The other replica keeps its data."""
     world = running(service("db", "data{{.Task.Slot}}", replicas=2))
     before = world.snapshot().volume_pins
@@ -249,7 +249,7 @@ def test_a_replica_does_not_start_on_the_stale_directory_of_another() -> None:
     assert first not in nodes_of(world)
 
 
-def test_recover_gives_up_a_copy_once() -> None:
+def test_a_manual_recovery_does_not_cover_the_next_node_loss() -> None:
     """The next loss is waited for again."""
     world = running(service(loss=VolumeLoss.WAIT))
     with pytest.raises(FailedPrecondition, match="is not lost"):
@@ -274,7 +274,7 @@ def test_a_copy_that_was_given_up_is_kept_if_its_node_returns_first() -> None:
     assert (nodes_of(world), pin.generation, pin.is_given_up) == ({1}, 1, False)
 
 
-def test_recover_selects_the_current_copy() -> None:
+def test_recovering_from_a_stale_copy_makes_it_current_and_the_other_stale() -> None:
     """Not under a running service; the copy that was current is stale afterwards."""
     world, old = failed_over(service())
     with pytest.raises(FailedPrecondition, match="uses the volume"):
@@ -317,7 +317,7 @@ def test_removing_the_current_copy_does_not_promote_a_stale_one() -> None:
     assert world.snapshot().volume_pins[DATA].generation == 3
 
 
-def test_a_rollback_does_not_restore_volume_loss_accept() -> None:
+def test_the_newest_revisions_volume_loss_policy_applies_to_older_tasks() -> None:
     """The newest revision decides, also while tasks run an older one."""
     world = running(service())
     key = a_key("db")

@@ -68,7 +68,7 @@ async def test_wait_returns_at_once_for_an_exited_container(rig: Rig) -> None:
         assert await runtime.wait(found.container_id) == found
 
 
-async def test_other_exits_are_not_reported_as_oom_kills(rig: Rig) -> None:
+async def test_a_failed_or_missing_container_is_not_reported_as_oom_killed(rig: Rig) -> None:
     """Nor was one that does not exist."""
     async with rig.runtime() as runtime:
         found = await ended(runtime, rig.request(rigs.FAILS))
@@ -185,7 +185,7 @@ async def test_remove_kills_a_running_container(rig: Rig) -> None:
         assert await runtime.inspect(container_id) is None
 
 
-async def test_containers_are_adopted_by_their_labels(rig: Rig) -> None:
+async def test_a_new_adapter_lists_containers_by_cluster_and_task_labels(rig: Rig) -> None:
     """A new adapter finds all containers of its cluster, in any state, and no others."""
     async with rig.runtime() as runtime:
         first = await created(runtime, rig.request(name=f"{rig.name()}-b", attempt=7))
@@ -300,7 +300,7 @@ async def test_a_taken_port_is_refused_and_can_be_tried_again(rig: Rig) -> None:
         assert await runtime.start(second) == StartResult(second)
 
 
-async def test_a_request_that_the_engine_would_misread_is_refused(rig: Rig) -> None:
+async def test_port_bindings_on_the_host_network_are_refused(rig: Rig) -> None:
     """A request that the engine would misread is refused before anything is made."""
     async with rig.runtime() as runtime:
         network = ContainerNetwork("host", ports=(HostPortBinding(80, 18081),))

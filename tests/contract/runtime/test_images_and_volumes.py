@@ -86,7 +86,7 @@ async def test_another_platform_is_refused(rig: Rig) -> None:
         assert refused.kind is RefusalKind.WRONG_PLATFORM
 
 
-async def test_concurrent_pulls_are_merged_and_all_get_progress(rig: Rig) -> None:
+async def test_concurrent_pulls_return_one_digest_and_report_consistent_progress(rig: Rig) -> None:
     """Five who want the same image all get it; layers and bytes done never exceed the totals."""
     async with rig.runtime() as runtime:
         image = ImageOptions(await rig.offer_image())
@@ -116,7 +116,7 @@ async def test_a_cancelled_pull_does_not_end_that_of_others(rig: Rig) -> None:
             await given_up
 
 
-async def test_a_volume_is_made_once_and_never_of_another_driver(rig: Rig) -> None:
+async def test_ensure_volume_is_idempotent_and_refuses_another_driver(rig: Rig) -> None:
     """Making a volume again is fine; another driver under its name is refused."""
     async with rig.runtime() as runtime:
         name = rig.name()
@@ -156,7 +156,7 @@ async def test_a_volume_without_data_is_recreated_with_new_options(rig: Rig) -> 
         assert found.options == MEMORY
 
 
-async def test_a_volume_with_data_is_not_taken_for_another_one(rig: Rig) -> None:
+async def test_new_options_are_refused_for_a_data_volume_unless_it_is_unmanaged(rig: Rig) -> None:
     """Nor is it removed; what somebody has made by hand is as they want it."""
     async with rig.runtime() as runtime:
         ours, theirs = rig.name(), rig.name()

@@ -131,7 +131,7 @@ async def test_largest_transaction_is_accepted(rig: Rig) -> None:
         assert {len(item.value) for item in outcome.current_items} == {len(value)}
 
 
-def test_transaction_above_a_limit_is_a_bug() -> None:
+def test_an_oversized_or_duplicate_key_transaction_fails_an_assertion() -> None:
     """What etcd would refuse is refused where it is made, with the figure."""
     puts = tuple(Put(f"/{number}", b"") for number in range(TXN_KEYS_MAX + 1))
     compares = tuple(Compare(f"/{n}", CHANGED, NEVER) for n in range(TXN_KEYS_MAX + 2))

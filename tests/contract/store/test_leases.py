@@ -38,7 +38,7 @@ async def test_item_names_its_lease(rig: Rig) -> None:
         assert item.lease == LeaseId(0)
 
 
-async def test_revoked_lease_takes_its_keys_in_one_revision(rig: Rig) -> None:
+async def test_revoking_a_lease_deletes_its_keys_in_one_revision(rig: Rig) -> None:
     """Exactly its own keys, in the order of the keys, seen by a watch as deletes."""
     async with rig.store() as store:
         lease, other = await store.grant_lease(LONG_S), await store.grant_lease(LONG_S)

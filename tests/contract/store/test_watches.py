@@ -45,7 +45,7 @@ async def test_one_transaction_is_one_watch_response(rig: Rig) -> None:
             assert keys == [rig.key(name) for name in ("w/c", "w/a", "w/b", "w/gone")]
 
 
-async def test_history_since_a_revision_comes_first(rig: Rig) -> None:
+async def test_a_watch_from_a_past_revision_replays_history_before_new_changes(rig: Rig) -> None:
     """A watch may start in the past; what was known is not repeated, what was not is not lost."""
     async with rig.store() as store:
         revisions = [await commit(store, rig.put("a", str(n).encode())) for n in range(50)]
@@ -118,7 +118,7 @@ async def test_changes_larger_than_a_message_arrive_complete(rig: Rig) -> None:
         assert seen_late == seen_slowly
 
 
-async def test_giving_up_a_wait_loses_nothing(rig: Rig) -> None:
+async def test_a_timed_out_watch_read_loses_no_changes(rig: Rig) -> None:
     """A reader that comes back after a timeout goes on where it was."""
     async with rig.store() as store, rig.store() as writer:
         start = (await store.list(rig.prefix)).revision
@@ -180,7 +180,7 @@ async def test_compacted_history_is_refused(rig: Rig) -> None:
         assert item.value == b"4"
 
 
-async def test_delete_at_the_compacted_revision_is_not_lost_in_silence(rig: Rig) -> None:
+async def test_a_watch_that_missed_a_delete_at_the_compacted_revision_raises(rig: Rig) -> None:
     """A watch that has not seen it is told `Compacted`: etcd itself forgets it without a word."""
     async with rig.store() as store:
         seen = await commit(store, rig.put("a"), rig.put("b"))

@@ -185,7 +185,7 @@ async def test_a_commit_waits_for_a_running_migration(remote, monkeypatch, endin
         await rig.wait(lambda sync: sync.commit == commit)
 
 
-async def test_a_failed_pull_names_the_login_of_the_sync(remote, monkeypatch):
+async def test_a_failed_pull_suggests_the_registry_auth_flag(remote, monkeypatch):
     """`docker login` alone does not reach a sync."""
 
     async def refuse(*_):
@@ -218,7 +218,7 @@ async def test_manual_changes_are_drift(remote):
         assert (sync.state, len(sync.drift)) == (SyncState.DRIFTED, 2)
 
 
-async def test_a_large_project_is_recorded_with_its_commit(remote):
+async def test_a_commit_with_71_services_is_synced(remote):
     """Its write is staged."""
     async with sync_rig(remote) as rig:
         sync = await rig.add(compose(1, *(f"s{number}" for number in range(70))))

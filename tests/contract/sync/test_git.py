@@ -11,7 +11,7 @@ from dray.views import SyncCredentials, SyncSpec
 from tests.contract.sync.rig import fetch
 
 
-def test_unusable_files_are_omitted(remote, tmp_path):
+def test_symlinks_lfs_pointers_and_large_files_are_omitted(remote, tmp_path):
     """Links, LFS pointers and large files; the others arrive unchanged."""
     usable = {"a b/ü\n": "1\n\n2", "empty": ""}
     unusable = {
@@ -79,14 +79,16 @@ def test_invalid_syncs_are_refused(changes):
     assert "hunter2" not in str(caught.value)
 
 
-def test_a_fetch_works_on_the_python_of_the_bundle(remote, tmp_path, monkeypatch):
+def test_a_fetch_works_without_os_memfd_create(remote, tmp_path, monkeypatch):
     """It is built for a glibc without `memfd_create`."""
     monkeypatch.delattr("os.memfd_create", raising=False)
     commit = remote.commit({"compose.yaml": "services: {}"})
     assert fetch(tmp_path, remote.directory).commit == commit
 
 
-def test_a_git_that_ignores_the_checked_addresses_is_refused(tmp_path, monkeypatch):
+def test_a_git_too_old_to_pin_addresses_is_refused_unless_the_name_is_allowed(
+    tmp_path, monkeypatch
+):
     """Unless the name itself is allowed, wherever it leads."""
     url, addresses = "https://localhost:1/shop.git", ["127.0.0.1", "::1"]
     with pytest.raises(Unavailable, match="ls-remote"):

@@ -50,7 +50,7 @@ def test_the_demo_refuses_bad_input() -> None:
     assert "--keep" in done.stderr
 
 
-def test_the_command_works_on_every_host(lab: Lab) -> None:
+def test_dray_reports_the_same_version_on_every_lab_host(lab: Lab) -> None:
     """`dray` runs on each of several hosts, which differ by name, and says its version."""
     answers = [_version_on(host) for host in lab.hosts]
     assert len(answers) == len(lab.hosts) >= 2

@@ -22,7 +22,7 @@ volumes: {data: {}}
 
 
 @pytest.mark.timeout(180)
-def test_a_foreign_volume_gets_one_server_and_outlives_its_project(cluster: Cluster) -> None:
+def test_an_adopted_volume_waits_for_its_old_container_and_survives_down(cluster: Cluster) -> None:
     """Only its files show that it has a database. It is moved before the removal."""
     host = cluster.lab.host(2)
     run = ["docker", "run", "-d", "--name", "old-db", "-v", "heir_data:/pg", "dray-test/busybox:1"]

@@ -18,7 +18,7 @@ SECRET: Final = ("--passphrase-file", "/run/passphrase")
 
 
 @pytest.mark.timeout(420)
-def test_a_machine_that_was_no_manager_takes_over(lab_factory: LabFactory) -> None:
+def test_a_worker_or_new_host_restores_the_cluster_from_a_backup(lab_factory: LabFactory) -> None:
     """A new one does with `dray init`, a worker with `dray readdress`."""
     lab = lab_factory(3)
     lost, worker, new = lab.hosts

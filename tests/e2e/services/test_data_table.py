@@ -260,7 +260,7 @@ def create_fast_repository(directory, scratch):
     shutil.copytree(second / "keys", directory / "keys", dirs_exist_ok=True)
 
 
-def test_every_kind_and_event_has_its_cells():
+def test_the_expectation_table_covers_every_event_and_kind_of_data():
     """A new event or kind needs its expectations."""
     assert {f"on_{event}" for event in TABLE} == {n for n in dir(Database) if n.startswith("on_")}
     assert {len(row) for row in TABLE.values()} == {len(KINDS)}

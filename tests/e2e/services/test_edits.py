@@ -18,7 +18,9 @@ EDITS = 20
 
 
 @pytest.mark.timeout(240)
-def test_engines_run_what_the_file_says(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_containers_match_the_compose_file_after_each_accepted_edit(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """Containers, mounts, files and ports are those of the file, or an edit was refused."""
     lab = lab_factory(1)
     (host,) = lab.hosts

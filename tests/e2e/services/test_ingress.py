@@ -52,7 +52,9 @@ def _asked(on: Host, address: str, host: str, path: str, authority: Path) -> tup
 
 
 @pytest.mark.timeout(300)
-def test_names_lead_to_services_on_every_node(cluster: Cluster, tmp_path: Path) -> None:
+def test_every_node_routes_host_names_with_one_shared_acme_certificate(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """Public ones with a certificate that was ordered once, others with the cluster's own."""
     first, second = cluster.lab.hosts
     archive = image_archive([Image(CADDY, program_files("caddy"))])

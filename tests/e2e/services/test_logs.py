@@ -63,7 +63,7 @@ def test_logs_of_the_first_release_survive_three_deploys(cluster: Cluster) -> No
 
 
 @pytest.mark.timeout(300)
-def test_rotated_lines_are_reported(cluster: Cluster) -> None:
+def test_logs_warns_of_lines_lost_to_rotation(cluster: Cluster) -> None:
     """The file's own limits apply."""
     cluster.up(NOISY)
     cluster.wait(lambda: "2000" in cluster.dray("logs", "-n", "1", "noisy/count"), "it has counted")

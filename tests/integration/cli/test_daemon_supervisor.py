@@ -152,7 +152,9 @@ async def test_other_commands_start_and_stop_daemons(machine: Machine) -> None:
         assert (await machine.events(5))[4:] == ["start"]
 
 
-async def test_a_daemon_of_another_release_does_not_stop_the_supervisor(machine: Machine) -> None:
+async def test_the_supervisor_survives_requests_for_daemons_it_does_not_know(
+    machine: Machine,
+) -> None:
     """An upgrade restarts what it has; who runs the daemons may be older, or newer."""
     asked: list[str] = []
 
@@ -180,7 +182,9 @@ async def test_a_daemon_of_another_release_does_not_stop_the_supervisor(machine:
                 await asyncio.sleep(0.01)
 
 
-async def test_no_daemon_runs_without_the_supervisor(machine: Machine) -> None:
+async def test_without_a_supervisor_the_failure_message_suggests_dray_daemon(
+    machine: Machine,
+) -> None:
     """A machine can be set up before somebody starts `dray run`; an error then names it."""
     services = machine.services
     assert not await services.is_supervisor_running()
@@ -289,7 +293,7 @@ async def test_a_daemon_without_its_program_says_so(tmp_path: Path) -> None:
     await supervisor.stop_all(first=DAEMON_STOP_ORDER)
 
 
-async def test_a_trial_lasts_for_one_start(tmp_path: Path) -> None:
+async def test_a_crashed_trial_command_is_followed_by_the_regular_command(tmp_path: Path) -> None:
     """After its crash the program's own command runs again."""
     said: list[str] = []
     program = Program("node", ("sleep", "600"))

@@ -122,7 +122,7 @@ time.sleep(60)
 """
 
 
-async def test_a_slow_start_is_waited_for(tmp_path: Path) -> None:
+async def test_a_cpu_busy_child_may_exceed_its_readiness_timeout(tmp_path: Path) -> None:
     """What works, or would if it had a processor, may take longer than its limit."""
     path = tmp_path / "told"
     command = (sys.executable, "-c", WORKS, str(path))
@@ -133,7 +133,7 @@ async def test_a_slow_start_is_waited_for(tmp_path: Path) -> None:
     await supervisor.stop_all()
 
 
-async def test_a_child_that_only_waits_is_given_up(tmp_path: Path) -> None:
+async def test_an_idle_child_fails_at_its_readiness_timeout(tmp_path: Path) -> None:
     """The message says that it waited, and that it has written nothing."""
     command = (sys.executable, "-c", "import time; time.sleep(60)")
     program = Program(
@@ -154,7 +154,7 @@ async def test_a_child_without_its_program_is_fatal(tmp_path: Path) -> None:
     await supervisor.stop_all()
 
 
-async def test_a_child_that_is_not_ready_stops_in_order(tmp_path: Path) -> None:
+async def test_children_stop_in_reverse_order_after_a_readiness_timeout(tmp_path: Path) -> None:
     """A readiness timeout after a restart is fatal, and later programs still stop first."""
     path = tmp_path / "events"
 

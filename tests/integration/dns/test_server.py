@@ -384,7 +384,7 @@ async def test_a_forwarding_loop_is_detected() -> None:
         assert await rig.addresses("www.example") == ["192.0.2.200"]
 
 
-async def test_identical_upstream_queries_are_merged_and_limited() -> None:
+async def test_identical_upstream_queries_are_merged_and_a_flood_gets_servfail() -> None:
     """Equal questions are asked once; who asks too much at once is told so, others are served."""
     async with (
         an_upstream(Manner.HOLDS) as upstream,

@@ -55,7 +55,7 @@ def _with_root(value: Any) -> Any:
     return json.loads(text.replace(str(_CORPUS / "cases"), "${ROOT}"))
 
 
-def test_accepted_files_are_equal() -> None:
+def test_files_that_the_official_loader_accepts_give_the_same_config() -> None:
     """Every file that the official loader takes comes out the same."""
     differing = []
     for file in _cases("accept"):
@@ -69,7 +69,7 @@ def test_accepted_files_are_equal() -> None:
     assert len(_cases("accept")) == 208
 
 
-def test_refused_files_are_refused() -> None:
+def test_files_that_the_official_loader_rejects_are_rejected_with_positions() -> None:
     """Every file that it refuses is refused, with the cause and its place."""
     refused = set(_cases("reject")) - _RAW_ENV_FILE
     for file in sorted(refused):

@@ -66,7 +66,9 @@ def test_a_bundle_by_url_is_verified_retried_and_cached(server, workspace, tmp_p
     assert "secret" not in str(printed)
 
 
-def test_a_mac_gets_only_the_pinned_compiler(server, workspace, tmp_path, monkeypatch):
+def test_the_macos_go_toolchain_must_match_its_pinned_checksum(
+    server, workspace, tmp_path, monkeypatch
+):
     """It comes from the user's module proxy."""
     monkeypatch.setattr(go_toolchain, "find_local_platform", lambda: ("darwin", "arm64"))
     workspace.environment["GOPROXY"] = f"{server.url},direct"

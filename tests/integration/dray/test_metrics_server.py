@@ -18,7 +18,7 @@ class _Metrics(Collector):
         return [GaugeMetricFamily("dray_answer", "What it is.", value=42.0)]
 
 
-def test_metrics_are_made_by_the_first_request() -> None:
+def test_metrics_are_created_lazily_on_the_first_scrape() -> None:
     """Nobody asks: nothing is made. Whoever asks gets them, and the server ends when it is told."""
     made: list[_Metrics] = []
 

@@ -67,7 +67,7 @@ async def test_cancellation_stops_the_process(turns) -> None:
 
 
 @pytest.mark.parametrize(("trap", "grace_s", "status"), STOPS)
-async def test_a_process_is_killed_after_its_grace_period(trap, grace_s, status) -> None:
+async def test_async_stop_process_kills_after_the_grace_period(trap, grace_s, status) -> None:
     """The caller learns whether that was needed."""
     process = await start_process(("sh", "-c", f"{trap} echo; exec sleep 600"), stdout=PIPE)
     await process.stdout.readline()
@@ -76,7 +76,7 @@ async def test_a_process_is_killed_after_its_grace_period(trap, grace_s, status)
 
 
 @pytest.mark.parametrize(("trap", "grace_s", "status"), STOPS)
-def test_a_program_is_killed_after_its_grace_period(trap, grace_s, status) -> None:
+def test_blocking_stop_program_kills_after_the_grace_period(trap, grace_s, status) -> None:
     """The blocking form does the same."""
     with start_program(("sh", "-c", f"{trap} echo; exec sleep 600"), stdout=PIPE) as process:
         process.stdout.readline()
@@ -84,7 +84,7 @@ def test_a_program_is_killed_after_its_grace_period(trap, grace_s, status) -> No
         assert process.returncode == status
 
 
-async def test_a_worker_is_not_blocked_by_its_errors() -> None:
+async def test_large_stderr_output_does_not_block_a_worker_and_is_truncated() -> None:
     """Only their end is kept."""
     async with await Worker.start(("sh", "-c", "seq 200000 >&2; cat")) as worker:
         worker.stdin.write(b"one\ntwo\n")

@@ -88,7 +88,7 @@ async def test_of_several_addresses_the_one_that_answers_is_used() -> None:
             assert await _echo(channel) == b"hello"
 
 
-async def test_a_refused_server_opened_nothing() -> None:
+async def test_a_non_loopback_server_without_tls_is_refused_before_it_listens() -> None:
     """A server beyond loopback without TLS is refused while its port is still free."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))

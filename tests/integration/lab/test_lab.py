@@ -116,7 +116,7 @@ def test_the_leak_audit_detects_every_kind_of_lab_resource(lab: Lab) -> None:
     assert found == {"cgroup", "directory", "process", "namespace", "mount"}
 
 
-def test_a_host_is_a_machine_of_its_own(lab: Lab) -> None:
+def test_each_host_has_its_own_name_processes_machine_id_and_engine(lab: Lab) -> None:
     """Name, processes, files, cgroups, identity and engine settings are the host's own."""
     first, second = lab.host(1), lab.host(2)
     assert first.exec(["hostname"]).stdout == "host1\n"

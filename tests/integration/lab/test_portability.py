@@ -22,7 +22,7 @@ HYBRID = """\
 """
 
 
-def test_one_unified_hierarchy_is_mounted_as_such() -> None:
+def test_a_cgroup_v2_host_mounts_one_unified_hierarchy() -> None:
     """On a cgroup v2 machine a host mounts the one hierarchy at the usual place."""
     tree = CgroupTree("id", parse_mountinfo(DEBIAN_12))
     assert tree.problems() == []

@@ -49,7 +49,7 @@ def test_a_host_is_upgraded_while_its_containers_run(lab_factory: LabFactory) ->
     assert _python(host.exec([sys.executable, "-c", VERSIONS]).stdout) == (3, 13)
 
 
-def test_a_release_root_is_built_once_unless_broken_or_old(
+def test_a_release_root_is_built_once_and_a_partial_build_is_discarded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that a killed run has left half made, or that has grown old, is recreated."""

@@ -107,7 +107,7 @@ def test_a_registry_with_credentials_refuses_others(lab: Lab, tmp_path: Path) ->
         client.images.remove(reference)
 
 
-def test_a_registry_serves_on_loopback_too(tmp_path: Path) -> None:
+def test_a_registry_without_a_lab_gets_a_loopback_address(tmp_path: Path) -> None:
     """Without a lab the registry listens on a free loopback port, and ends with the block."""
     with Registry(tmp_path) as local:
         assert local.address.startswith("127.0.0.1:")

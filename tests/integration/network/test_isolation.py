@@ -146,7 +146,7 @@ def matrix_faults(cluster: Cluster) -> list[tuple[str, str, Outcome]]:
     return found
 
 
-def test_exactly_the_allowed_pairs_work(cluster: Cluster) -> None:
+def test_only_containers_that_share_a_network_reach_each_other(cluster: Cluster) -> None:
     """Every pair of 12 containers, by address and by name: those that share a network alone.
 
     All others are refused, and their names do not exist for who may not reach them.
@@ -269,7 +269,7 @@ def test_containers_are_kept_off_a_control_plane_without_tls(cluster: Cluster) -
             node.ask("ensure", node.config)
 
 
-def test_a_static_address_leads_to_its_service(cluster: Cluster) -> None:
+def test_a_static_address_is_reachable_only_from_its_own_network(cluster: Cluster) -> None:
     """From its network, on the same host and across, also after a restart at another address.
 
     Containers of other networks are refused, as all are while nobody serves it.
@@ -311,7 +311,7 @@ def test_published_ports_are_open_to_all_containers(cluster: Cluster) -> None:
         assert outcome[0] in ("edge.1", "edge.2")
 
 
-def test_a_container_that_gossip_does_not_know_yet_tries_again(cluster: Cluster) -> None:
+def test_a_connection_opened_before_gossip_knows_its_source_succeeds(cluster: Cluster) -> None:
     """A connection begun before its source is known is not refused, and comes through."""
     cluster.services["late"] = service(7)
     box = cluster.start(cluster.nodes[1], "late", 1, ("front",))
@@ -341,7 +341,7 @@ def test_a_container_that_gossip_does_not_know_yet_tries_again(cluster: Cluster)
         del cluster.services["late"]
 
 
-def test_isolation_holds_after_faults(cluster: Cluster) -> None:
+def test_isolation_holds_after_an_engine_crash_link_flap_and_daemon_kill(cluster: Cluster) -> None:
     """The engine restarts, the link flaps, the daemon dies: the same pairs work and no others."""
     node = cluster.nodes[0]
     node.host.kill_engine()

@@ -74,7 +74,7 @@ def count_connections(listener, frontend, tries):
     return counts
 
 
-def test_load_is_even_and_connections_last():
+def test_scaling_keeps_load_even_and_connections_open():
     """No change makes the firewall fall back to replacing the table."""
 
     def story(stack, listener):

@@ -163,7 +163,7 @@ def test_an_interface_is_detached_until_it_joins_a_bridge() -> None:
     assert states == ["True", "False", "True", "False", "False", "False"]
 
 
-def test_ports_of_the_bridge_become_hairpins() -> None:
+def test_hairpin_mode_is_enabled_on_bridge_ports() -> None:
     """Also one that comes again under its old name, and nothing is amiss without a bridge."""
     assert said(HAIRPINS) == ["00", "11", "11"]
 
@@ -173,7 +173,7 @@ def test_connectivity_is_probed_from_a_containers_viewpoint() -> None:
     assert said(INSIDE) == ["refused 1450 0", "silent 1450 0", "False dray0"]
 
 
-def test_programs_of_earlier_daemons_are_detached() -> None:
+def test_bpf_programs_of_earlier_daemons_are_detached() -> None:
     """From the tunnel and the bridge's ports; filters of others stay."""
     assert said(FORMER_BPF) == ["2 2 0", "1 1 0"]
 

@@ -207,7 +207,7 @@ def test_connections_to_a_dead_endpoint_end(cluster: Cluster) -> None:
                 process.communicate()
 
 
-def test_connections_that_have_ended_are_soon_forgotten(cluster: Cluster) -> None:
+def test_closed_connections_soon_leave_conntrack(cluster: Cluster) -> None:
     """Docker would find them when their container ends, and take the client's next one for them."""
     cluster.services["web"] = service(1, (published(8080),))
     box = cluster.start(cluster.nodes[0], "web", 1)

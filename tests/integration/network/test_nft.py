@@ -78,7 +78,9 @@ def test_external_table_changes_are_seen(inside: ThreadPoolExecutor) -> None:
     inside.submit(do).result()
 
 
-def test_a_table_is_written_changed_and_found_whole(inside: ThreadPoolExecutor) -> None:
+def test_a_flushed_chain_is_detected_and_a_rebuild_restores_the_table(
+    inside: ThreadPoolExecutor,
+) -> None:
     """A changed element leaves it whole; without a chain's rules it is not; a new one is."""
 
     def do() -> None:
@@ -133,7 +135,9 @@ def test_connections_to_a_sleeping_container_are_held_and_reported(
     inside.submit(do).result()
 
 
-def test_a_bridge_neighbour_wakes_a_sleeping_container(inside: ThreadPoolExecutor) -> None:
+def test_a_packet_from_the_same_bridge_to_a_sleeping_container_is_reported(
+    inside: ThreadPoolExecutor,
+) -> None:
     """Also where bridged packets pass nftables: then nobody forwards them."""
     gateway, vip = ipaddress.ip_address(LAYOUT.gateway), "10.224.0.9"
     neighbour, sleeper = f"{gateway + 3}/23", str(gateway + 4)
@@ -314,7 +318,9 @@ def test_an_unresponsive_helper_is_killed(
     kernel.close()
 
 
-def test_a_table_is_repaired_after_its_process_ended(inside: ThreadPoolExecutor) -> None:
+def test_a_table_is_repaired_when_the_helper_dies_during_an_update(
+    inside: ThreadPoolExecutor,
+) -> None:
     """A change that nobody knows the fate of is followed by the whole table."""
     firewall, tables = Firewall(), NftTableState(LAYOUT)
     inside.submit(firewall.rebuild_table, tables).result()

@@ -84,7 +84,7 @@ def test_datagrams_are_answered_while_a_new_daemon_starts(proxy, tmp_path):
         assert client.recv(65_536) == b"X" * 9_000
 
 
-def test_a_taken_port_is_reported_and_retried(proxy):
+def test_a_busy_port_is_reported_and_retried(proxy):
     """The message names the service, so that `dray up` shows it."""
     with socket.create_server(("::1", 0), family=socket.AF_INET6) as other:
         owners = {PortClaim("tcp", "::1", other.getsockname()[1]): "shop/web"}

@@ -134,7 +134,7 @@ def test_the_host_keeps_its_own_traffic_inside_a_range():
     run_on_host(scenario)
 
 
-def test_a_range_that_others_have_is_refused():
+def test_a_range_held_by_another_program_or_service_is_refused():
     """Docker's proxies may still hold it, or another service."""
 
     def scenario(host):

@@ -101,7 +101,7 @@ def is_all_well(cluster: Cluster) -> bool:
     return not unreached(cluster, timeout_s=2.0)
 
 
-def test_programs_of_nodes_and_of_outside_reach_services(cluster: Cluster) -> None:
+def test_hosts_reach_vips_and_external_clients_only_published_ports(cluster: Cluster) -> None:
     """A node's own programs use VIPs and 127.0.0.1; strangers use published ports, and no more."""
     web = {name for name in cluster.boxes if name.startswith("web")}
     for node in cluster.nodes:
@@ -121,7 +121,7 @@ def test_programs_of_nodes_and_of_outside_reach_services(cluster: Cluster) -> No
     assert (tcp, udp) == ("TimeoutError", "TimeoutError")
 
 
-def test_packets_are_as_large_as_the_tunnel_takes(cluster: Cluster) -> None:
+def test_containers_get_the_tunnel_mtu_and_full_size_datagrams_pass(cluster: Cluster) -> None:
     """Containers know the tunnel's packet size, so the first full datagram passes unharmed."""
     boxes = cluster.boxes
     source, target = boxes["web.3"], boxes["web.7"]
@@ -287,7 +287,7 @@ def move_host(host: Host, old: str, new: str) -> None:
         host.exec(["ip", "route", "replace", *way.split()])
 
 
-def test_a_node_with_another_address_is_found_again(cluster: Cluster) -> None:
+def test_a_node_is_reachable_after_its_address_changes(cluster: Cluster) -> None:
     """All routes lead to the new one, its old one may use the tunnel no more, and back."""
     node, other = cluster.nodes[1], cluster.nodes[0]
     old = node.config.address
@@ -302,7 +302,7 @@ def test_a_node_with_another_address_is_found_again(cluster: Cluster) -> None:
         assert f"{before} " not in peers
 
 
-def test_leftovers_of_a_crash_are_put_right(cluster: Cluster) -> None:
+def test_a_stale_tunnel_routes_and_table_are_diagnosed_and_repaired(cluster: Cluster) -> None:
     """A tunnel of another form, stale routes and half a table; the doctor names them before."""
     node = cluster.nodes[0]
     node.stop(kill=True)
@@ -351,7 +351,7 @@ def test_a_firewalled_tunnel_is_reported(cluster: Cluster) -> None:
     assert node.ask("unreachable_peers") == []
 
 
-def test_ranges_that_the_machine_uses_are_refused(cluster: Cluster) -> None:
+def test_a_host_route_overlapping_the_cluster_range_fails_network_setup(cluster: Cluster) -> None:
     """A network of the machine's own within the range stops the node's network with a message."""
     node = cluster.nodes[0]
     node.host.exec(["ip", "link", "add", "office", "type", "bridge"])
@@ -369,7 +369,7 @@ def test_ranges_that_the_machine_uses_are_refused(cluster: Cluster) -> None:
     assert node.ask("problems") == []
 
 
-def test_a_node_that_lost_power_comes_back_whole(cluster: Cluster) -> None:
+def test_connectivity_returns_after_a_node_power_cut(cluster: Cluster) -> None:
     """After a boot its network is recreated, and containers start again with their addresses."""
     node = cluster.nodes[2]
     mine = cluster.lose_power(node)

@@ -67,7 +67,7 @@ async def find_allowed_callers(made, callers):
     return allowed
 
 
-async def test_only_the_named_daemon_may_call():
+async def test_each_rpc_admits_only_its_listed_callers_before_and_after_node_removal():
     """Not even an admin may; a new RPC fails here until it is in the table."""
     assert TABLE.keys() == RPCS.keys()
     async with secure() as made, made.root() as root:

@@ -93,7 +93,7 @@ async def _through_websocket(port: int, said: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("shared_from", [1, 100])
-async def test_requests_are_treated_as_the_route_says(
+async def test_route_options_are_applied_and_requests_are_counted_per_route(
     caddy_program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shared_from: int
 ) -> None:
     """Each option does its work, and leaves other routes alone; also where many share a handler."""

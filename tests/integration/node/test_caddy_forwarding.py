@@ -67,7 +67,7 @@ async def test_services_get_the_client_that_a_trusted_proxy_saw(
 
 
 @pytest.mark.parametrize("shared_from", [1, 100])
-async def test_a_balancer_that_ends_tls_causes_no_redirect_loop(
+async def test_a_tls_terminating_load_balancer_causes_no_redirect_loop(
     caddy_program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shared_from: int
 ) -> None:
     """Port 80 serves its HTTPS requests, and redirects all others; the access log shows them."""

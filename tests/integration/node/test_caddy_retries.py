@@ -94,7 +94,7 @@ async def test_requests_wait_for_a_replica(caddy_program: str, tmp_path: Path, v
     assert [request.start_line for request in replica.requests] == ["GET /x HTTP/1.1"] * 2
 
 
-async def test_each_service_has_its_own_waiting_time(
+async def test_each_route_has_its_own_retry_timeout(
     caddy_program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where routes share handlers: one request gives up while an earlier one still waits."""

@@ -119,7 +119,7 @@ def test_the_copy_follows_random_changes(data: Path, seed: int) -> None:
         assert describe(data.with_name("copy")) == describe(data)
 
 
-def test_a_write_through_a_mapping_is_copied(data: Path) -> None:
+def test_a_write_through_mmap_is_copied(data: Path) -> None:
     """The second write to a dirty page changes no timestamp."""
     (data / "db").write_bytes(bytes(4096))
     mirror = make_mirror(data)
@@ -153,13 +153,13 @@ def mount_tmpfs(path: Path, size: str) -> Iterator[None]:
         subprocess.run(["umount", path], check=True)
 
 
-def test_another_file_system_is_refused(data: Path) -> None:
+def test_a_mount_point_inside_the_directory_fails_the_capture(data: Path) -> None:
     """A mount inside the directory is neither copied nor skipped silently."""
     with mount_tmpfs(data / "inner", "1m"), pytest.raises(DrayError, match="is mounted in"):
         asyncio.run(capture(FakeRig(), data))
 
 
-def test_a_copy_that_would_use_the_reserve_is_refused(tmp_path: Path) -> None:
+def test_a_copy_that_would_leave_too_little_disk_space_is_refused(tmp_path: Path) -> None:
     """Both before it begins, and when the files grow afterwards."""
     data = tmp_path / "disk/data"
     with mount_tmpfs(data.parent, "90m"):
@@ -240,7 +240,7 @@ def writer(request: pytest.FixtureRequest, data: Path) -> Iterator[Writer]:
 
 
 @pytest.mark.parametrize("is_paused_by_user", [False, True])
-def test_a_writer_is_paused_and_left_as_it_was(
+def test_a_capture_is_consistent_and_restores_the_writers_pause_state(
     writer: Writer, data: Path, is_paused_by_user: bool
 ) -> None:
     """The copy shows one instant, and a user's pause stays."""

@@ -87,7 +87,7 @@ def renewal_of(node: Daemon, certificate: CertificateStore, made: Secure) -> Cer
     )
 
 
-async def test_a_certificate_is_renewed_while_the_stream_stays(
+async def test_certificate_renewal_keeps_the_node_session_connected(
     tmp_path: Path, files: TlsFiles, engine: FakeEngine
 ) -> None:
     """Again and again; what connects afterwards shows the new one, and the leader takes it."""
@@ -283,7 +283,7 @@ async def test_a_session_ends_when_its_ca_is_retired() -> None:
         assert "stream revoked" in [line["event"] for line in logged]
 
 
-async def test_a_removed_machine_joins_again_as_a_new_node(
+async def test_a_removed_host_rejoins_with_a_new_node_id(
     tmp_path: Path, files: TlsFiles, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a new token and another id, as gossip never takes back the old one."""
@@ -309,7 +309,9 @@ async def test_a_removed_machine_joins_again_as_a_new_node(
             assert node.session.identity.node_id == new_id
 
 
-async def test_a_node_finds_out_why_tls_refuses_it(files: TlsFiles) -> None:
+async def test_an_expired_certificate_a_foreign_ca_and_clock_skew_are_diagnosed(
+    files: TlsFiles,
+) -> None:
     """With an ended certificate, one of another cluster, or a wrong clock."""
     async with secure() as made:
         now_s, schedulers = made.clock.unix_s(), (made.address,)

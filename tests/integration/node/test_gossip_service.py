@@ -103,7 +103,7 @@ async def test_services_are_seen_everywhere_and_withdrawn() -> None:
         await until(lambda: b.discovery.view().service(WEB) is None)
 
 
-async def test_withdrawn_without_peers_returns_at_once() -> None:
+async def test_waiting_for_propagation_without_peers_returns_promptly() -> None:
     """Nobody is there to be told, and gossip may not even run yet."""
     one = Daemon("a")
     async with asyncio.timeout(3.0):
@@ -146,7 +146,7 @@ async def test_leaving_stops_gossip_and_marks_the_node_left() -> None:
         await until(lambda: a.holds("b") is MemberState.LEFT)
 
 
-async def test_the_keyring_rotates_while_it_runs() -> None:
+async def test_keyring_rotation_causes_no_suspicion() -> None:
     """New key beside the old, new key first, old key gone: nobody is suspected meanwhile."""
     async with daemons("a", "b") as (a, b):
         beside = GossipKey(2, bytes(32))
@@ -160,7 +160,7 @@ async def test_the_keyring_rotates_while_it_runs() -> None:
         assert a.service.counted()["suspicions"] == b.service.counted()["suspicions"] == 0
 
 
-async def test_a_new_key_reaches_the_nodes_in_any_order() -> None:
+async def test_nodes_with_old_and_new_keyrings_keep_communicating() -> None:
     """One ring after the other, and one node away all the time: nobody is suspected meanwhile."""
     ring = (NEW_KEY, GossipKey(1, KEYS[0].material))
     async with daemons("a", "b", "c") as (a, b, c):
@@ -198,7 +198,7 @@ async def test_endpoints_outlast_a_restart_of_their_daemon() -> None:
             await restarted.stop()
 
 
-async def test_peers_are_found_again_without_seeds(tmp_path: Path) -> None:
+async def test_a_restarted_node_rejoins_through_saved_peers_without_seeds(tmp_path: Path) -> None:
     """A restarted node joins by the addresses that it saved, in a new life, and keeps its place."""
     path = tmp_path / "peers"
     async with daemons("a") as (a,):
@@ -232,7 +232,7 @@ async def test_restarted_gossip_republishes_its_facts() -> None:
         assert a.discovery.view().service(WEB) == web(5)
 
 
-async def test_a_removed_node_is_gone_for_good() -> None:
+async def test_peers_mark_a_removed_node_as_left_while_it_still_runs() -> None:
     """What an operator removed is LEFT to everybody, though it still speaks."""
     async with daemons("a", "b", "c") as (a, b, _c):
         a.discovery.remove_nodes([node_id_of("c")])

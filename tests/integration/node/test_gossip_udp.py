@@ -132,7 +132,7 @@ async def test_a_connection_that_is_accepted_while_the_driver_closes_is_ended(st
                 assert await asyncio.get_running_loop().sock_recv(peer, 1) == b""
 
 
-async def test_accepting_goes_on_after_the_kernel_has_refused(
+async def test_accept_is_retried_after_emfile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Out of files, the driver pauses instead of spinning; the connection waits in the queue."""
@@ -170,7 +170,7 @@ async def test_large_facts_are_pulled_by_tcp() -> None:
             await late.driver.close()
 
 
-async def test_a_daemon_that_stands_still_is_stalled_then_dead() -> None:
+async def test_a_hung_daemon_is_marked_stalled_then_dead() -> None:
     """Its kernel accepts and nothing answers: STALLED to the others, and dead only much later."""
     async with three_nodes(KEY) as (a, b, c):
         host, port = c.address.host, c.address.port
@@ -203,7 +203,7 @@ async def test_a_node_with_another_key_cannot_communicate() -> None:
             await stranger.driver.close()
 
 
-async def test_junk_on_the_stream_is_closed() -> None:
+async def test_a_tcp_connection_sending_junk_is_closed_without_a_response() -> None:
     """Whoever sends no sealed message gets no answer, a closed connection, and no room."""
     async with three_nodes(KEY) as (a, _b, _c):
         for data in (b"GET / HTTP/1.0\r\n\r\n", b"\xff\xff\xff\xff", b"\x00\x00\x00\x04junk"):
@@ -231,7 +231,7 @@ async def test_a_busy_address_is_a_retryable_error() -> None:
     bound.close()
 
 
-async def test_the_kernel_accepts_for_a_daemon_that_stands_still() -> None:
+async def test_the_listen_backlog_holds_400_connections_while_the_loop_is_blocked() -> None:
     """Hundreds of witnesses' connects succeed while the loop does nothing: no silence, no death."""
     async with three_nodes(KEY) as (a, _b, _c):
         with contextlib.ExitStack() as stack:
@@ -249,7 +249,7 @@ async def test_a_connect_noticed_after_its_deadline_counts_as_accepted() -> None
         assert await sockets.send_tcp_request(to, b"x", 0.0) == (ReachKind.ACCEPTED, b"")
 
 
-async def test_the_driver_probes_a_neighbour_whose_kernel_falls_silent(
+async def test_missing_icmp_replies_trigger_an_early_probe(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """No loopback address can lose power, so the replies are played; it answers, and stays."""

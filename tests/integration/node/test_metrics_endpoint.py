@@ -38,7 +38,9 @@ async def fetch(path: str) -> MetricsDocument:
     ],
     ids=["plain", "gzip", "unknown", "down", "damaged", "post", "tls"],
 )
-async def test_each_request_gets_a_status(head: bytes, status: int, body: bytes) -> None:
+async def test_requests_get_the_expected_response_while_another_client_idles(
+    head: bytes, status: int, body: bytes
+) -> None:
     """A client that sends nothing delays no other, and ends with the server."""
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))

@@ -68,7 +68,9 @@ async def test_the_second_node_gets_the_bundle_from_the_first(monkeypatch, tmp_p
 
 @pytest.mark.parametrize("leader", ["current", "older"])
 @pytest.mark.parametrize("is_full", [False, True])
-async def test_a_task_gets_the_archive_and_its_own_error(monkeypatch, leader, is_full):
+async def test_a_peer_image_fetch_delivers_the_archive_and_keeps_the_load_error(
+    monkeypatch, leader, is_full
+):
     """The leader's response keeps only the message of the error."""
     images, loaded = PeerImages(lambda: None), []
 

@@ -30,7 +30,7 @@ async def _pong(node: Node) -> None:
     await node.send(pong=node_pb2.Pong(sequence=ping.sequence))
 
 
-async def test_a_copy_does_not_displace_a_node_that_answers() -> None:
+async def test_a_cloned_host_is_refused_while_the_original_node_responds() -> None:
     """Although its life is the later one, whether it asks first or not."""
     async with listening() as (cluster, address), client_channel(address, None) as channel:
         ask = partial(

@@ -30,7 +30,7 @@ sys.stdin.read()
 """
 
 
-def test_only_unanswered_connections_of_others_are_busy():
+def test_only_inbound_connections_awaiting_a_response_are_busy():
     """Outbound connections, and those of the container to itself, are not listed."""
     command = ["unshare", "--net", sys.executable, "-c", SERVER]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:

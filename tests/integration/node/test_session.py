@@ -176,7 +176,7 @@ async def test_a_new_daemon_resends_everything_with_a_higher_boot_number(
             assert len(engine.containers) == 1
 
 
-async def test_a_follower_redirects_the_node_to_the_leader(
+async def test_a_node_skips_an_unreachable_scheduler_and_connects_to_the_next(
     tmp_path: Path, engine: FakeEngine
 ) -> None:
     """It follows the redirection, and goes on looking when nobody is there."""
@@ -205,7 +205,7 @@ async def test_a_node_reports_that_the_last_leaders_host_is_silent(
         assert epoch == EPOCH
 
 
-async def test_the_leader_knows_what_a_node_pulls(tmp_path: Path, engine: FakeEngine) -> None:
+async def test_image_pull_progress_reaches_the_leader(tmp_path: Path, engine: FakeEngine) -> None:
     """Until it is over: reports of tasks meanwhile do not end it. Sizes are all there or unsaid."""
     async with (
         scheduler() as (cluster, address),
@@ -296,7 +296,9 @@ async def test_a_removed_volume_is_reported_at_once(tmp_path, engine) -> None:
         await until(lambda: not reported())
 
 
-async def test_a_copy_reaches_the_engine_when_it_is_complete(tmp_path, engine, monkeypatch) -> None:
+async def test_an_uploaded_archive_is_unpacked_only_once_fully_received(
+    tmp_path, engine, monkeypatch
+) -> None:
     """The engine removes the old file first, so it must not see the start of an upload alone."""
     events = []
     write_archive, receive = FakeRuntime.write_archive, relay_module.Relay.receive_archive
@@ -346,7 +348,9 @@ async def test_the_leader_fetches_a_nodes_usage_history(tmp_path: Path, engine: 
         assert (told.step_s, told.machine.cpu_millis, told.slots) == (60.0, (0,), ())
 
 
-async def test_a_node_runs_on_while_the_leader_is_away(tmp_path: Path, engine: FakeEngine) -> None:
+async def test_tasks_keep_running_without_a_leader_and_are_reported_in_the_next_term(
+    tmp_path: Path, engine: FakeEngine
+) -> None:
     """The end of a stream says nothing; the next leader hears all of it."""
     folder = tmp_path / "n"
     async with scheduler() as (cluster, address), daemon(folder, engine, (address,)) as node:
@@ -387,7 +391,7 @@ async def test_a_removed_node_stops_its_tasks(
             await until(lambda: not any(each.is_running for each in engine.containers.values()))
 
 
-async def test_a_node_that_goes_away_waits_for_its_tasks_to_move(
+async def test_a_leaving_node_waits_until_its_tasks_are_unassigned(
     tmp_path: Path, engine: FakeEngine
 ) -> None:
     """The leader knows that it leaves; it obeys to the end, and does not connect again."""

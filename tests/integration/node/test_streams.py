@@ -73,7 +73,7 @@ async def test_a_node_is_registered_welcomed_and_reports() -> None:
         )
 
 
-async def test_an_assignment_is_pushed_with_what_it_runs() -> None:
+async def test_assignment_pushes_carry_each_spec_once_per_stream() -> None:
     """The newest one, complete; later ones without what the stream has carried."""
     async with leading() as (cluster, stub):
         node = Node(stub, 1)
@@ -157,7 +157,7 @@ async def test_a_node_whose_leader_is_silent_waits_for_the_next_one() -> None:
         assert (await asking).WhichOneof("message") == "welcome"
 
 
-async def test_a_node_of_another_cluster_is_refused_unheard() -> None:
+async def test_a_node_of_another_cluster_is_refused_and_its_evidence_ignored() -> None:
     """The epochs of its cluster mean nothing here: the election must not learn of them."""
     async with serving() as (cluster, stub):
         seen = state_pb2.WitnessEvidence(
@@ -204,7 +204,7 @@ async def test_a_refused_hello_gets_its_reason_and_the_stream_ends(
         assert await node.read() is grpc.aio.EOF
 
 
-async def test_a_suspect_answers_a_ping() -> None:
+async def test_a_suspected_node_is_pinged_and_disconnected_once_it_stops_replying() -> None:
     """A report of another node makes the leader ask, and the answer keeps it ready."""
     async with leading() as (cluster, stub):
         one, two = Node(stub, 1), Node(stub, 2)
@@ -317,7 +317,7 @@ async def test_a_relay_carries_a_call_to_the_node_and_its_answer_back() -> None:
 
 
 @pytest.mark.parametrize("how", ["closed", "cancelled"])
-async def test_a_relay_that_is_lost_says_so(how: str) -> None:
+async def test_an_interrupted_relay_raises_an_incomplete_output_error(how: str) -> None:
     """What ends without its last message is not whole."""
     async with leading() as (cluster, stub):
         node = Node(stub, 1)
@@ -357,7 +357,7 @@ async def test_a_relay_needs_a_node_and_a_leader() -> None:
                 raise AssertionError("opened")
 
 
-async def test_a_relay_is_claimed_once_and_by_its_node() -> None:
+async def test_a_relay_claim_with_the_wrong_boot_number_is_denied() -> None:
     """A guess, another life, and a second claim are refused."""
     async with leading() as (cluster, stub):
         node = Node(stub, 1)
@@ -377,7 +377,7 @@ async def test_a_relay_is_claimed_once_and_by_its_node() -> None:
         await asyncio.wait({asking})
 
 
-async def test_a_node_is_welcomed_while_reports_wait() -> None:
+async def test_a_node_is_welcomed_while_the_report_throttle_is_saturated() -> None:
     """After an election, hundreds of nodes report at once while the others still connect."""
     async with leading() as (cluster, stub), contextlib.AsyncExitStack() as turns:
         for _ in range(TURNS_PER_ITERATION):

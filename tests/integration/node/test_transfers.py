@@ -122,7 +122,9 @@ async def test_an_older_node_is_relayed(monkeypatch):
 
 
 @pytest.mark.parametrize("is_direct", [True, False])
-async def test_the_failure_of_either_node_is_the_result(monkeypatch, is_direct):
+async def test_a_source_or_target_error_fails_the_transfer_and_stores_nothing(
+    monkeypatch, is_direct
+):
     """The target never takes half of a stream for all of it."""
 
     async def send_half(relay, _):
@@ -244,7 +246,7 @@ async def test_a_source_without_the_grants_certificate_is_refused(monkeypatch):
                 pass
 
 
-async def test_a_grant_that_has_ended_is_refused():
+async def test_closing_a_listener_ends_its_transfer_and_refuses_new_connections():
     """Its channel ends too."""
     async with granted() as (transport, grant), contextlib.AsyncExitStack() as stack:
         async with transport.listen(grant):
@@ -272,7 +274,7 @@ async def test_a_stream_with_a_wrong_checksum_fails_at_both_ends():
             await ending
 
 
-async def test_all_transfers_share_the_rate():
+async def test_concurrent_transfers_share_one_rate_limit():
     """Idle time is not saved up for a burst."""
     waits = []
     clock = SimpleNamespace(

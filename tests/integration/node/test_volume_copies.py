@@ -132,7 +132,9 @@ def _tar(path: Path, *entries: tuple[str, bytes, str], size_bytes: int = 0) -> P
     return path
 
 
-def test_everything_survives_a_backup_and_a_move(cluster: Cluster, tmp_path: Path) -> None:
+def test_content_and_metadata_survive_backup_restore_and_move(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """Also a file of a terabyte with holes, and a path that no system call takes."""
     fill(cluster.first)
     fill_deep(cluster.first)
@@ -194,7 +196,7 @@ def test_any_damage_to_a_backup_is_detected(cluster: Cluster, tmp_path: Path) ->
     _assert_refused(cluster, damaged, "checksum does not match")
 
 
-def test_a_cut_backup_of_an_earlier_release_is_detected(tmp_path: Path) -> None:
+def test_a_truncated_legacy_backup_is_detected(tmp_path: Path) -> None:
     """Also between two entries, which `tarfile` takes for the end."""
     path = _tar(tmp_path / "backup", ("a", tarfile.REGTYPE, ""), ("b", tarfile.REGTYPE, ""))
     data = path.read_bytes()
@@ -204,7 +206,9 @@ def test_a_cut_backup_of_an_earlier_release_is_detected(tmp_path: Path) -> None:
             local_backups.verify_backup_file(path)
 
 
-def test_an_archive_stays_inside_the_volume(cluster: Cluster, tmp_path: Path) -> None:
+def test_archive_paths_and_links_that_escape_the_volume_are_refused(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """No name and no link leads elsewhere."""
     (cluster.second / "file").write_text("other")
     outside = describe(cluster.second)
@@ -247,7 +251,9 @@ def test_an_interruption_leaves_the_old_data(cluster: Cluster, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("checks_before", [1, 2])
-def test_a_container_that_starts_meanwhile_keeps_its_data(cluster, tmp_path, checks_before) -> None:
+def test_a_container_starting_during_a_restore_fails_it_and_old_data_is_kept(
+    cluster, tmp_path, checks_before
+) -> None:
     """Before the swap the restore is refused; right after it the old files are not removed."""
     answers = iter([()] * checks_before)
 
@@ -283,7 +289,9 @@ def test_a_move_is_refused_if_the_target_cannot_store_something(cluster: Cluster
     ("is_new", "has_arrived", "stays"),
     [(True, False, False), (True, True, True), (False, False, True)],
 )
-def test_a_crash_leaves_no_empty_copy(cluster, is_new, has_arrived, stays) -> None:
+def test_crash_cleanup_removes_only_new_volumes_whose_data_never_arrived(
+    cluster, is_new, has_arrived, stays
+) -> None:
     """A volume that existed before stays, however empty it is."""
     _move(cluster)
     Path(new_staging_path(str(cluster.second), is_new_volume=is_new)).mkdir()
@@ -293,7 +301,7 @@ def test_a_crash_leaves_no_empty_copy(cluster, is_new, has_arrived, stays) -> No
     assert bool(cluster.engines["n2"].volumes) == stays
 
 
-def test_a_move_compares_the_file_systems(cluster: Cluster) -> None:
+def test_a_move_fails_if_the_copy_differs_from_the_source(cluster: Cluster) -> None:
     """A difference that no archive has seen refuses it."""
     cluster.before_manifest = lambda: [os.utime(path) for path in cluster.second.iterdir()]
     with pytest.raises(FailedPrecondition, match="/old differs in modification time"):
@@ -341,7 +349,7 @@ def test_a_failed_backup_leaves_no_file_and_replaces_none(cluster: Cluster, tmp_
     assert (backups / "backup").read_text() == "another"
 
 
-def test_a_volume_on_an_older_node_is_backed_up_but_not_replaced(
+def test_an_older_nodes_volume_can_be_backed_up_but_not_compared(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     """It answers every request with the engine's archive."""

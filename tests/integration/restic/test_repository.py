@@ -128,7 +128,7 @@ def test_initialize_adds_the_extra_password_once(tmp_path):
     assert len(list(tmp_path.glob("new/target/keys/*"))) == 2
 
 
-def test_no_repository_is_created_in_an_unmounted_directory(tmp_path, target, volume):
+def test_a_non_empty_or_missing_target_and_a_wrong_passphrase_are_refused(tmp_path, target, volume):
     """An unmounted directory must not get a new repository."""
     assert "not empty" in fail(open_repository(tmp_path, volume).initialize("x"), None).message
     error = fail(back_up(open_repository(tmp_path, tmp_path / "nfs"), volume), "no-repository")
@@ -212,7 +212,7 @@ def test_stale_locks_are_removed(repository, target, volume):
     assert not list(target.glob("locks/*"))
 
 
-def test_a_live_lock_stays_and_does_not_stop_a_restore(
+def test_a_live_lock_blocks_a_backup_but_not_a_restore(
     tmp_path, monkeypatch, repository, target, volume
 ):
     """The error names its holder."""
@@ -316,7 +316,7 @@ def test_a_full_local_disk_is_distinguished_from_damaged_data(tmp_path, reposito
 
 
 @pytest.mark.parametrize(("size", "reason"), [("100k", "local-disk-full"), ("64m", "unreadable")])
-def test_a_file_without_a_cause_is_not_blamed_for_a_full_disk(
+def test_an_empty_restic_error_is_classified_by_free_local_disk_space(
     tmp_path, monkeypatch, repository, target, volume, size, reason
 ):
     """The workers of restic 0.14 race, and the one that has no cause may report first."""

@@ -68,7 +68,7 @@ def left_on_host(host: Host) -> int:
     return len(host.containers("dray.cluster-id", with_ended=True))
 
 
-async def test_a_daemon_that_is_killed_adopts_its_containers(rig: Rig, host: Host) -> None:
+async def test_a_restarted_daemon_adopts_running_containers(rig: Rig, host: Host) -> None:
     """None is started again, and all are known within two seconds of the new daemon's start."""
     tasks = [a_task(number) for number in range(1, TASKS + 1)]
     entry = an_entry(image=IMAGE, command=OBEYS)
@@ -155,7 +155,9 @@ async def handled(agent: Agent) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_volumes_go_with_their_project_when_nothing_needs_them(rig: Rig, host: Host) -> None:
+async def test_project_volume_removal_skips_in_use_and_foreign_volumes(
+    rig: Rig, host: Host
+) -> None:
     """Those of a running task and those of others stay, whatever the leader names."""
     mounts = (Mount(MountKind.VOLUME, "data", "/data"),)
     entry = an_entry(image=IMAGE, command=OBEYS, mounts=mounts)

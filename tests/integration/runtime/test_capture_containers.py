@@ -85,7 +85,9 @@ async def test_a_capture_of_a_busy_sqlite_database_is_consistent(
             await asyncio.to_thread(check_accounts, tmp_path / str(number) / "db")
 
 
-async def test_a_pause_is_no_failure_of_the_task(rig: DockerRig, tmp_path: Path) -> None:
+async def test_health_check_failures_during_a_capture_pause_are_ignored(
+    rig: DockerRig, tmp_path: Path
+) -> None:
     """Checks that fail during it are ignored, later ones are not, and a stop waits for the thaw."""
     node = await asyncio.to_thread(Rig, tmp_path / "node", rig.connect, network="bridge")
     node.wait_s = 40.0

@@ -229,7 +229,7 @@ def _on_this_host(value: Any, volume: str) -> Any:
     return {"/s": "/etc", "v": volume}.get(value, value) if isinstance(value, str) else value
 
 
-def test_every_field_is_shown_again_by_the_engine(rig: DockerRig) -> None:
+def test_inspect_returns_each_create_field_as_sent(rig: DockerRig) -> None:
     """Each row of the table of `test_spec` that it is new enough for is shown as it was told."""
     wrong: dict[str, str] = {}
     seen: set[str] = set()

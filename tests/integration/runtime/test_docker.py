@@ -149,7 +149,7 @@ async def _lines(runtime: DockerRuntime | Any, container_id: str) -> list[LogChu
 
 
 @pytest.mark.parametrize("tty", [False, True])
-async def test_long_lines_come_in_parts_and_whole(rig: DockerRig, tty: bool) -> None:
+async def test_long_log_lines_arrive_complete_in_partial_chunks(rig: DockerRig, tty: bool) -> None:
     """A line of 40,000 bytes arrives byte for byte, with a terminal and without."""
     command = "echo before; head -c 40000 /dev/zero | tr '\\0' x; echo; echo after"
     printer = Program(("busybox", "sh", "-c", command), CHILD)
@@ -190,7 +190,7 @@ async def test_followed_logs_can_resume_after_an_engine_restart(rig: DockerRig) 
         assert [int(line.data) for line in seen] == list(range(1, len(seen) + 1))
 
 
-async def test_a_link_is_read_as_such_or_followed(rig: DockerRig) -> None:
+async def test_reading_an_archive_follows_a_symlink_only_on_request(rig: DockerRig) -> None:
     """Copying what it points at takes that, under its own name; a missing path is not found."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
@@ -267,7 +267,9 @@ async def test_a_frozen_engine_gives_a_timeout_error(rig: DockerRig) -> None:
         await runtime.close()
 
 
-async def test_a_command_may_leave_its_input_unread(rig: DockerRig) -> None:
+async def test_an_exec_that_ignores_stdin_still_returns_output_and_exit_code(
+    rig: DockerRig,
+) -> None:
     """Whatever becomes of who still writes, output and status are there."""
     request = ExecRequest(("sh", "-c", "echo first; exit 3"), stdin=True)
     async with rig.runtime() as runtime, asyncio.timeout(30):
@@ -335,7 +337,7 @@ async def test_a_missing_or_dead_socket_raises_unavailable(tmp_path: Path, aband
             await runtime.close()
 
 
-async def test_hundreds_of_waits_hold_no_threads(rig: DockerRig) -> None:
+async def test_hundreds_of_waits_use_a_bounded_number_of_threads(rig: DockerRig) -> None:
     """Three hundred waits and stops at once need few threads, and all end."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request(SLEEPS))
@@ -351,7 +353,7 @@ async def test_hundreds_of_waits_hold_no_threads(rig: DockerRig) -> None:
         assert codes == {137}
 
 
-async def test_a_container_removed_by_others_is_gone(rig: DockerRig) -> None:
+async def test_external_container_removal_ends_pending_waits_and_stops(rig: DockerRig) -> None:
     """What somebody removes with Docker's own tool ends waits and stops alike."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request(SLEEPS))

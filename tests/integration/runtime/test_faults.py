@@ -328,7 +328,7 @@ def small_disk(machine: tuple[Host, Registry]) -> Iterator[tuple[Host, Registry]
         host.start_engine()
 
 
-async def test_a_full_disk_of_the_engine_is_waited_for(
+async def test_tasks_blocked_by_a_full_docker_disk_start_once_space_is_freed(
     small_disk: tuple[Host, Registry], rig: Rig
 ) -> None:
     """What runs goes on; what cannot start says why, and starts once there is room."""
@@ -376,7 +376,7 @@ def filled(rig: Rig) -> Path:
     return fill
 
 
-async def test_a_full_disk_of_the_node_is_waited_for(
+async def test_a_full_node_disk_refuses_assignments_until_space_is_freed(
     machine: tuple[Host, Registry], small_rig: Rig
 ) -> None:
     """What runs goes on; a new assignment is refused with the reason; room is all it needs."""
@@ -414,7 +414,7 @@ def short_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", folder], check=True)
 
 
-async def test_a_disk_that_runs_short_is_a_fault_until_there_is_room(short_disk: Path) -> None:
+async def test_low_disk_space_or_inodes_is_a_fault_until_freed(short_disk: Path) -> None:
     """Room and files apart, each with the disk's name."""
     clock = SystemClock()
     faults = FaultRegistry(clock, get_logger("faults"))

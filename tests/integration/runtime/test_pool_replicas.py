@@ -45,7 +45,9 @@ async def run(*command: object, check: bool = True) -> str:
 
 
 @pytest.mark.parametrize("flush", ["fsync", "fdatasync", None])
-async def test_writes_that_survive_a_power_cut_are_kept(tmp_path: Path, flush: str | None) -> None:
+async def test_demotion_after_a_power_cut_keeps_fsynced_writes(
+    tmp_path: Path, flush: str | None
+) -> None:
     """They are only in the file system's log, whose replay does not mark the volume as changed."""
     async with open_node(tmp_path) as node:
         await node.create()
@@ -227,7 +229,7 @@ async def test_the_pool_grows_without_the_daemon(tmp_path: Path) -> None:
     assert not await asyncio.to_thread(grower.is_running, image)
 
 
-async def test_writes_count_before_their_transaction_is_committed(tmp_path: Path) -> None:
+async def test_uncommitted_btrfs_writes_reduce_the_reported_free_space(tmp_path: Path) -> None:
     """Otherwise a fast writer fills the pool before it grows: a commit comes only every 30 s."""
     async with open_node(tmp_path, size_bytes=512 * MIB) as node:
         await node.create()

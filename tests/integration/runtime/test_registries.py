@@ -90,7 +90,7 @@ async def test_an_identity_token_logs_in(rig: DockerRig, private_image: str) -> 
         assert isinstance(pulled, PullResult), pulled
 
 
-async def test_the_nodes_own_login_serves_when_the_projects_has_expired(
+async def test_the_nodes_registry_login_is_the_fallback_for_an_expired_one(
     rig: DockerRig, private_image: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """For lookups as for pulls; it is read from Docker's `config.json`."""

@@ -57,7 +57,9 @@ async def test_volumes_outlive_their_container_and_a_prune(rig: DockerRig) -> No
         assert await asyncio.to_thread(rig.host.containers, with_ended=True) == []
 
 
-async def test_keepers_return_after_a_prune_of_containers(rig: DockerRig) -> None:
+async def test_volume_keeper_containers_are_recreated_after_a_container_prune(
+    rig: DockerRig,
+) -> None:
     """Volumes that are not the cluster's get none."""
     async with rig.runtime() as runtime:
         ours, theirs = rig.name(), rig.name()
@@ -71,7 +73,9 @@ async def test_keepers_return_after_a_prune_of_containers(rig: DockerRig) -> Non
         assert await prune(rig) == {ours}
 
 
-async def test_a_keeper_never_creates_its_volume(rig: DockerRig, monkeypatch) -> None:
+async def test_a_keeper_container_does_not_recreate_a_concurrently_removed_volume(
+    rig: DockerRig, monkeypatch
+) -> None:
     """An empty volume in place of one that was removed at that moment would hide the loss."""
     find, name = VolumeKeepers._find, rig.name()
 
@@ -107,7 +111,9 @@ async def run_daemon(rig: DockerRig, directory):
             task.cancel()
 
 
-async def test_only_released_volumes_are_free(rig: DockerRig, tmp_path) -> None:
+async def test_prune_removes_only_released_volumes_even_after_a_daemon_restart(
+    rig: DockerRig, tmp_path
+) -> None:
     """A restart changes nothing, and a volume that a task uses again is protected again."""
     kept, freed, reused, external = (rig.name() for _ in range(4))
     async with rig.runtime() as runtime:

@@ -102,7 +102,7 @@ async def test_another_ca_replaces_a_valid_certificate_only_on_request(
 
 
 @pytest.mark.parametrize("interruption", ["outage", "leader change"])
-async def test_an_issued_certificate_is_collected_later(
+async def test_an_order_interrupted_after_finalizing_resumes_without_a_reissue(
     proxy, pebble, port, tmp_path, interruption
 ):
     """Its order is continued, instead of spending another certificate of the rate limit."""

@@ -276,7 +276,7 @@ async def _stopped_past_its_lease(
         await store.close()
 
 
-async def test_a_leader_that_slept_through_its_lease_cannot_write(
+async def test_a_leader_frozen_past_its_lease_cannot_write(
     etcd: EtcdCluster, tmp_path: Path
 ) -> None:
     """SIGSTOP past the lease between snapshot and commit: the commit is fenced off."""

@@ -116,7 +116,7 @@ def test_a_write_on_one_scheduler_is_read_on_the_other(schedulers: Schedulers) -
             )
 
 
-def test_a_client_outlives_the_leader(schedulers: Schedulers) -> None:
+def test_a_client_fails_over_when_the_leader_is_killed(schedulers: Schedulers) -> None:
     """The leader is killed: reads and writes go on through the other one, each once."""
     with schedulers.client() as client:
         leader = schedulers.leader(client)

@@ -194,7 +194,7 @@ def test_an_invalid_backup_file_changes_nothing(manager: StoreMachine, tmp_path:
 
 
 @pytest.mark.timeout(180)
-def test_the_commands_save_and_restore(
+def test_the_cli_saves_and_restores_cluster_state(
     manager: StoreMachine,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -227,7 +227,7 @@ def test_the_commands_save_and_restore(
     assert "give its IP with --address" in capsys.readouterr().err
 
 
-def test_a_machine_that_is_no_manager_saves_nothing(tmp_path: Path) -> None:
+def test_a_backup_on_a_non_manager_is_refused_and_keeps_the_old_file(tmp_path: Path) -> None:
     """It is told where to run it; an older backup stays."""
     file = tmp_path / "old.backup"
     file.write_bytes(b"old")
@@ -236,7 +236,7 @@ def test_a_machine_that_is_no_manager_saves_nothing(tmp_path: Path) -> None:
     assert file.read_bytes() == b"old"
 
 
-def test_a_backup_that_breaks_off_leaves_the_older_one(
+def test_a_backup_with_etcd_down_fails_and_keeps_the_old_file(
     manager: StoreMachine, tmp_path: Path
 ) -> None:
     """Nothing half written stays behind."""

@@ -198,7 +198,9 @@ async def test_watch_outlives_all_servers(etcd3: EtcdCluster) -> None:
 
 
 @pytest.mark.parametrize("victim", ["follower", "leader"])
-async def test_silent_server_is_left_within_a_bound(etcd3: EtcdCluster, victim: str) -> None:
+async def test_calls_and_watches_fail_over_from_a_hung_server_in_bounded_time(
+    etcd3: EtcdCluster, victim: str
+) -> None:
     """A server that hangs (SIGSTOP) while its kernel accepts: calls and watches use the next."""
     leader = await away(etcd3.leader)
     assert leader is not None
@@ -221,7 +223,7 @@ async def test_silent_server_is_left_within_a_bound(etcd3: EtcdCluster, victim: 
             await away(etcd3.resume, first)
 
 
-async def test_idle_watch_leaves_a_silent_server(etcd3: EtcdCluster) -> None:
+async def test_an_idle_watch_fails_over_from_a_hung_server(etcd3: EtcdCluster) -> None:
     """Nothing but the keepalive tells a watch without changes or calls beside it."""
     leader = await away(etcd3.leader)
     assert leader is not None
@@ -418,7 +420,9 @@ async def test_server_without_quorum_is_noticed(etcd3: EtcdCluster) -> None:
                 assert (await waiting).revision > start
 
 
-async def test_restored_store_is_noticed(etcd1: EtcdCluster, tmp_path: Path) -> None:
+async def test_a_watch_fails_when_etcd_is_restored_to_an_older_revision(
+    etcd1: EtcdCluster, tmp_path: Path
+) -> None:
     """A backup is older than what a watch has seen: it says so instead of waiting forever."""
     prefix = new_prefix()
     async with client(etcd1) as store:
@@ -437,7 +441,7 @@ async def test_restored_store_is_noticed(etcd1: EtcdCluster, tmp_path: Path) -> 
         assert listing.revision < last
 
 
-async def test_restored_store_that_has_caught_up_is_noticed(
+async def test_a_watch_detects_a_restore_even_after_revisions_catch_up(
     etcd1: EtcdCluster, tmp_path: Path
 ) -> None:
     """New writes reach the lost revision before the watch reconnects."""

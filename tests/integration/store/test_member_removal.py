@@ -27,7 +27,7 @@ def obstacle(machine: StoreMachine, managers: list[StoreMachine]) -> str:
 
 
 @pytest.mark.timeout(180)
-def test_managers_leave_one_after_the_other(tmp_path: Path) -> None:
+def test_a_manager_can_leave_etcd_unless_it_is_needed_or_the_last(tmp_path: Path) -> None:
     """Whom the others need stays, and so does the last one; leaving twice is no mistake."""
     assert find_local_etcd_member(HostLayout(tmp_path), []) is None
     with machines(tmp_path, 2) as managers:

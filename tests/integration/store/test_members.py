@@ -130,7 +130,7 @@ def test_an_interrupted_join_resumes(three: list[StoreMachine]) -> None:
         remove_member(first.url, first.tls, "n1")
 
 
-def test_a_member_that_lost_its_data_comes_as_a_new_one(three: list[StoreMachine]) -> None:
+def test_a_member_that_lost_its_data_rejoins_with_a_new_id(three: list[StoreMachine]) -> None:
     """With its data it stays the member that it is."""
     first, second, third = three
     found(first)
@@ -148,7 +148,7 @@ def test_a_member_that_lost_its_data_comes_as_a_new_one(three: list[StoreMachine
     assert old not in {member.member_id for member in members_of(first).values()}
 
 
-def test_a_machine_moves_to_another_address(three: list[StoreMachine]) -> None:
+def test_a_member_accepts_writes_after_an_address_change(three: list[StoreMachine]) -> None:
     """The others are told once; the machine comes back there with its data."""
     first, second, third = three
     found(first)
@@ -167,7 +167,7 @@ def test_a_machine_moves_to_another_address(three: list[StoreMachine]) -> None:
     wait_for(lambda: write(second, "/after"), "it takes writes at its new address")
 
 
-def test_a_new_certificate_is_shown_without_a_restart(three: list[StoreMachine]) -> None:
+def test_etcd_serves_a_renewed_certificate_without_a_restart(three: list[StoreMachine]) -> None:
     """Etcd reads it at each connection, so renewing it disturbs nobody."""
     first = three[0]
     found(first)

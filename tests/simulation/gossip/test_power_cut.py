@@ -37,7 +37,7 @@ def test_all_nodes_soon_suspect_a_powered_off_node(
 
 
 @pytest.mark.parametrize("number", range(8))
-def test_a_machine_that_stands_still_for_a_second_is_never_dead(number: int) -> None:
+def test_a_node_frozen_for_a_second_is_not_declared_dead(number: int) -> None:
     """A virtual machine that is moved does so."""
     cluster = settled(5, number)
     cluster.world.freeze(cluster.host("n1"))
@@ -47,7 +47,7 @@ def test_a_machine_that_stands_still_for_a_second_is_never_dead(number: int) -> 
     assert states(cluster, "n1") == {MemberState.ALIVE}
 
 
-def test_a_daemon_that_ends_on_a_running_machine_hastens_no_probe() -> None:
+def test_a_killed_daemon_on_a_live_host_triggers_no_early_probe() -> None:
     """Its containers still serve, and it may be back in a moment."""
     cluster = settled(5, 1)
     cluster.world.kill(cluster.host("n1"))
@@ -56,7 +56,7 @@ def test_a_daemon_that_ends_on_a_running_machine_hastens_no_probe() -> None:
 
 
 @pytest.mark.parametrize("number", range(8))
-def test_a_node_that_is_cut_off_does_not_hasten_to_accuse_its_neighbour(number: int) -> None:
+def test_early_probes_of_a_partitioned_node_add_no_suspicions(number: int) -> None:
     """All would hear of it when the link is back, and spare a machine that is well."""
     cluster = settled(5, number)
     own, others = [cluster.host("n1")], [cluster.host(name) for name in cluster.names]

@@ -35,7 +35,7 @@ def test_a_silent_path_through_nat_kills_no_node(sizes: tuple[int, ...], silence
     assert {*sites.states("a1").values(), *sites.states("b1").values()} == {MemberState.ALIVE}
 
 
-def test_a_recent_success_of_a_node_that_is_no_witness_delays_no_verdict() -> None:
+def test_a_power_cut_in_a_three_site_cluster_is_detected_within_5_s() -> None:
     """With this seed, c3 hears of the death before its next probe; it used to take 33 s."""
     sites = Sites(12, (3, 3, 3))
     sites.leader.run(20.0)

@@ -51,7 +51,7 @@ def test_a_partitioned_zone_returns_without_harming_any_node(
     assert list_lost_with_zone(sites) == []
 
 
-def test_a_short_cut_is_no_failure_although_the_nodes_return_one_by_one() -> None:
+def test_a_short_partition_with_staggered_recovery_causes_no_failover() -> None:
     """The first node that is back does not expose the others."""
     sites = Sites(2, (7, 2))
     sites.cut_off("b")

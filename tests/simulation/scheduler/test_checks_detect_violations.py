@@ -36,7 +36,7 @@ def test_acting_on_unknown_node_state_is_detected(monkeypatch: pytest.MonkeyPatc
     assert is_found("without a reason", 3)
 
 
-def test_slots_that_are_not_replaced_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_failover_from_a_down_node_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is ever done about a node that is down."""
     monkeypatch.setattr(PlanningContext, "is_down", lambda *_: False)
     monkeypatch.setattr(PlanningContext, "is_given_up", lambda *_, **__: False)

@@ -54,7 +54,7 @@ def test_an_apply_without_a_pin_keeps_the_stored_one() -> None:
         deploy(cluster, ImagePin("latest"))
 
 
-def test_a_run_has_the_pin_of_its_job() -> None:
+def test_a_job_run_uses_its_jobs_pinned_digest() -> None:
     """Every run of a revision has one image."""
     job = a_record(replace(a_service(image="app:1"), image_pin=ImagePin(OLD)))
     run = build_run_service(job, JobRun("web", 1), 0.0)

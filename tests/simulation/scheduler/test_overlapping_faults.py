@@ -89,7 +89,7 @@ def test_no_replica_is_stopped_before_its_successor_serves(number):
 
 
 @pytest.mark.parametrize("down_s", [3.0, 10.0, 20.0])
-def test_a_link_loss_keeps_the_warm_tasks(down_s):
+def test_original_tasks_stay_if_their_node_returns_before_replacements_serve(down_s):
     """The node returns before the replacements serve: they are cancelled, global tasks stay too."""
 
     async def main(loop):
@@ -103,7 +103,7 @@ def test_a_link_loss_keeps_the_warm_tasks(down_s):
     run_virtual(main)
 
 
-def test_nodes_that_fall_silent_together_are_waited_for():
+def test_two_nodes_partitioned_together_for_20_s_keep_their_tasks():
     """Two of a few nodes are cut off for 20 s: nothing is replaced, though starts are quick."""
 
     async def main(loop):
@@ -119,7 +119,7 @@ def test_nodes_that_fall_silent_together_are_waited_for():
     run_virtual(main)
 
 
-def test_the_failover_delay_outlasts_a_link_loss_and_ends():
+def test_tasks_are_replaced_only_after_the_failover_delay():
     """Within the delay nothing is replaced; a node that stays away is failed over after it."""
 
     async def main(loop):

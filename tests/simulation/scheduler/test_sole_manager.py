@@ -132,7 +132,7 @@ async def list_granting(*managers):
     return [manager for manager, reply in zip(managers, replies, strict=True) if reply]
 
 
-def test_a_sole_manager_leads_and_grants_through_a_stall():
+def test_a_sole_manager_keeps_leading_and_granting_leases_in_an_etcd_stall():
     """The term goes on during and after 100 s without a store, and ends in a longer stall."""
 
     async def scenario(world):
@@ -155,7 +155,7 @@ def test_a_sole_manager_leads_and_grants_through_a_stall():
 
 
 @pytest.mark.parametrize("has_deputy_lease", [False, True])
-def test_a_singleton_starts_during_a_stall(has_deputy_lease):
+def test_a_new_singleton_gets_a_lease_in_an_etcd_stall_unless_an_old_one_exists(has_deputy_lease):
     """But not while a former manager's renewal of its predecessor's lease may last."""
 
     async def scenario(world):
@@ -174,7 +174,7 @@ def test_a_singleton_starts_during_a_stall(has_deputy_lease):
     in_world(scenario)
 
 
-def test_an_unnoticed_scheduler_waits_whatever_proof_it_has():
+def test_a_new_scheduler_does_not_lead_while_an_isolated_leader_grants_leases():
     """Also if it revokes the short lease, as an older release does."""
 
     async def scenario(world):
@@ -213,7 +213,7 @@ def test_a_second_manager_brings_the_short_lease_back_without_an_election(fault)
 
 
 @pytest.mark.parametrize(("has_crashed", "successor"), [(True, 1), (False, 2)])
-def test_nobody_waits_for_a_sole_manager_that_restarts_or_has_stopped(has_crashed, successor):
+def test_a_successor_leads_at_once_after_a_sole_manager_restarts_or_stops(has_crashed, successor):
     """Its next process revokes the long lease, and so does a clean stop."""
 
     async def scenario(world):
@@ -226,7 +226,7 @@ def test_nobody_waits_for_a_sole_manager_that_restarts_or_has_stopped(has_crashe
 
 
 @pytest.mark.parametrize("run", range(10))
-def test_nobody_grants_after_a_later_term_has_begun(run):
+def test_no_old_leader_grants_leases_after_a_later_term_has_begun(run):
     """Schedulers come, go, lose the store and its responses, and get wrong proofs of death."""
 
     async def scenario(world):
@@ -254,7 +254,7 @@ def test_nobody_grants_after_a_later_term_has_begun(run):
 
 
 @pytest.mark.parametrize("is_deposed", [False, True])
-def test_slow_servers_still_confirm_the_leader(is_deposed):
+def test_a_slow_read_verifies_leadership_when_etcd_commits_time_out(is_deposed):
     """Where every quick attempt times out, a read that takes 1.5 s decides."""
 
     class SlowStore(MemoryStore):

@@ -191,7 +191,7 @@ NOT_CARRIED_OUT: Final[dict[str, Any]] = {
 }
 
 
-def test_every_field_has_a_row_and_every_row_is_tried() -> None:
+def test_every_field_has_a_change_rule_and_every_rule_has_a_test() -> None:
     """A new field needs a row, and a row a value to try it with."""
     fields = list(model_fields())
     assert len(fields) > 200
@@ -289,7 +289,7 @@ def test_a_backup_policy_replaces_no_task():
 @pytest.mark.parametrize(
     "path", ["services.dray.volume_loss_max_s", "volumes.replication_interval_s"]
 )
-def test_the_durations_of_replication_replace_no_task(path):
+def test_changing_the_replication_interval_or_max_loss_replaces_no_task(path):
     """Both need a replicated volume."""
     cluster, replicated = Cluster(), _with(PROJECT, ["volumes", "copies"], 2)
     cluster.apply(replicated)
@@ -300,7 +300,7 @@ def test_the_durations_of_replication_replace_no_task(path):
     assert _tasks(cluster) == before
 
 
-def test_another_name_of_a_project_is_another_project() -> None:
+def test_applying_under_a_new_project_name_keeps_the_original_tasks() -> None:
     """The first one stays, with its tasks and its volume."""
     cluster = Cluster()
     cluster.apply(PROJECT)
@@ -343,7 +343,7 @@ def test_becoming_a_singleton_replaces_the_task() -> None:
     assert not after & before
 
 
-def test_another_kind_of_service_means_new_tasks() -> None:
+def test_switching_to_global_mode_replaces_all_tasks() -> None:
     """Though they run the same: where they are, and when they are done, is another matter."""
     cluster = Cluster()
     cluster.apply(PROJECT)
@@ -356,7 +356,7 @@ def test_another_kind_of_service_means_new_tasks() -> None:
     assert not after & before
 
 
-def test_a_port_is_taken_over_by_the_tasks_that_run() -> None:
+def test_enabling_port_takeover_replaces_no_task() -> None:
     """They get the connections that another program had, and are not replaced for it."""
     cluster = Cluster()
     port = a_port(80, 8080)

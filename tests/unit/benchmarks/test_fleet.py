@@ -15,7 +15,7 @@ def test_every_listed_scenario_has_a_method() -> None:
     assert TITLES.keys() <= vars(Run).keys()
 
 
-def test_the_daemon_still_has_what_a_real_node_replaces() -> None:
+def test_the_benchmarks_docker_patches_still_apply_to_the_daemon() -> None:
     """Patching fails if one of these parts was renamed."""
     with real_node.replace_docker(real_node.CountingEngine(Census(), 1)):
         assert real_node.components.DockerNetworkClient is real_node.BridgeNetworks

@@ -116,7 +116,7 @@ def test_an_emptied_node_is_reused_before_a_new_one_opens() -> None:
     assert open_on_demand((8,), Timeline(workload, events), policy, 1) == (1, 2 / 3)
 
 
-def test_inflation_reaches_the_demand() -> None:
+def test_an_inflated_workload_requests_130_percent_of_the_gpus() -> None:
     """At least the asked share of GPUs is demanded, and at most one task more."""
     workload = Workload((Kind((1, 1)), Kind((1, 1), 1, 500)), (0, 1, 1))
     tasks = inflated(workload, 10, seed=3)
@@ -199,7 +199,7 @@ def test_nothing_to_measure_is_an_error() -> None:
     assert markdown_table({}) == "| policy |\n| --- |\n"
 
 
-def test_no_policy_that_accepts_all_pods_exceeds_the_bound() -> None:
+def test_the_gpu_allocation_upper_bound_matches_known_workloads() -> None:
     """Blockers come first and leave a fifth of every device, whoever places them."""
     blocker, whole, small = Kind((1, 1), 1, 800), Kind((1, 1), 1, 1000), Kind((1, 1), 1, 200)
     fleet = NodeColumns(np.array([[999, 999]] * 50), np.full(50, 2), np.zeros(50, dtype=np.int64))

@@ -765,7 +765,7 @@ def test_odd_seeds_start_with_the_other_set_of_operations() -> None:
     assert first_kinds(1).isdisjoint(first_kinds(2))
 
 
-def test_the_run_of_ci_has_no_shortages() -> None:
+def test_the_ci_seed_injects_no_cpu_starvation_or_full_disk() -> None:
     """What a starved host or a full disk does depends on the machine's speed and memory."""
     options = dict(zip(SOAK_ARGUMENTS[::2], SOAK_ARGUMENTS[1::2], strict=True))
     seed, duration_s = int(options["--seed"]), 60 * float(options["--minutes"])
@@ -773,7 +773,7 @@ def test_the_run_of_ci_has_no_shortages() -> None:
     assert Kind.FILL_DISK in list_reachable(seed + 1, set(Kind), duration_s)
 
 
-def test_a_container_that_starts_again_after_a_power_cut_is_running():
+def test_an_exit_recorded_before_a_later_container_start_is_no_violation():
     """The kernel listed it before the cut, but the engine's start event is the later one."""
     assert check([*sound_history(), Exited(5, "web.1@10", 4.9)]) == []
 

@@ -213,7 +213,7 @@ def test_container_ids_are_listed_only_for_a_selected_project(
     assert "cannot determine the project:" in capsys.readouterr().err
 
 
-def test_a_slot_is_named_by_its_index() -> None:
+def test_the_exec_index_flag_equals_a_replica_suffix() -> None:
     """`exec --index 2 web` is `exec web.2`."""
     for arguments in (["--index", "2", "shop/web"], ["shop/web.2"]):
         given, _ = build_parser().parse_known_args(["exec", *arguments, "ls"])
@@ -406,7 +406,7 @@ def test_an_explanation_lists_every_problem_once() -> None:
     assert lines == ["shop/web: 1 starting of 1", problem]
 
 
-def test_an_explanation_says_why_slots_wait_once() -> None:
+def test_an_explanation_states_the_pending_reason_once() -> None:
     """The problem of the service is that of its slots: what is in the way, and what would help."""
     change = "n1 comes closest: it has 1 of 2 CPUs free; deploy.replicas: 1 would fit"
     summary = "web was refused by the only node: CPU (1)"

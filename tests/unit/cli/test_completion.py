@@ -119,7 +119,7 @@ def test_completion_candidates_come_from_each_commands_parser(line: str, kind: s
     assert kind_of_next_argument(line.split()) == kind
 
 
-def test_services_of_the_file_need_no_cluster(
+def test_service_names_complete_from_the_compose_file_without_a_cluster(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     """Somebody waits for what Tab brings: without an answer there are no numbers of replicas."""

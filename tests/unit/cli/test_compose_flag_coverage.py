@@ -50,7 +50,7 @@ def list_used_flags():
 
 
 @pytest.mark.parametrize("command", SURFACE)
-def test_command_is_compared_or_refused(command):
+def test_each_compose_command_and_flag_has_a_parity_scenario_or_a_hint(command):
     """One spelling of an accepted flag is enough for a scenario; each refused one needs a hint."""
     if command and command not in tree.VERBS:
         assert suggest_equivalent(command, ())[1]

@@ -32,7 +32,7 @@ def test_exceeded_limits_are_refused_with_file_and_line(
     assert cause in error
 
 
-def test_a_mount_that_depends_on_the_cluster_is_a_warning(
+def test_a_writable_project_directory_mount_is_only_a_warning(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """It is right on a cluster of this machine."""

@@ -151,7 +151,9 @@ def test_json_keeps_dollar_signs_escaped(
         file.write_text(printed)
 
 
-def test_output_keeps_what_only_dray_uses(tmp_path: Path, capsys: Capture) -> None:
+def test_output_drops_env_files_and_unused_secrets_but_keeps_route_certificates(
+    tmp_path: Path, capsys: Capture
+) -> None:
     """Env files and unused resources are dropped, but not the certificate of a route."""
     (tmp_path / "a").write_text("A=1")
     route = {"host": "shop.test", "port": 80, "certificate": "pem"}

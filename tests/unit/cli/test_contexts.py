@@ -207,7 +207,7 @@ def test_an_unwritable_directory_is_detected_before_the_token_is_spent(tmp_path:
     [(80 * 86_400.0, (0.0, 60.0, 3_700.0)), (60.0, (0.0, 3.0, 10.0))],
     ids=["usual", "short-lived"],
 )
-def test_a_renewal_is_tried_once_an_hour(
+def test_background_certificate_renewal_is_rate_limited(
     home: dict[str, str],
     monkeypatch: pytest.MonkeyPatch,
     left_s: float,
@@ -273,7 +273,7 @@ def test_a_context_learns_the_other_managers(home):
     ("reached", "first"),
     [("dray.test", "203.0.113.1"), ("10.0.0.1", "10.0.0.1"), ("127.0.0.1", "10.0.0.1")],
 )
-def test_addresses_of_the_kind_that_works_come_first(reached, first):
+def test_public_or_private_addresses_come_first_to_match_the_one_reached(reached, first):
     """The Go and TypeScript clients try a context's addresses in turn."""
     header = ResponseHeader(
         scheduler_addresses=("10.0.0.1:7400",), public_addresses=("203.0.113.1:7400",)

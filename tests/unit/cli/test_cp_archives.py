@@ -92,7 +92,9 @@ def test_a_link_in_the_container_is_not_replaced(tmp_path: Path) -> None:
     ("theirs", "ours"),
     [("directory", "file"), ("directory", "link"), ("file", "directory"), ("link", "directory")],
 )
-def test_nothing_is_unpacked_here_if_a_kind_differs(tmp_path: Path, theirs: str, ours: str) -> None:
+def test_a_file_type_conflict_leaves_the_local_destination_unchanged(
+    tmp_path: Path, theirs: str, ours: str
+) -> None:
     """Also files that come before the conflict keep their content."""
     for side, kind in (("theirs", theirs), ("ours", ours)):
         top = tmp_path / side / "top"
@@ -110,7 +112,7 @@ def test_nothing_is_unpacked_here_if_a_kind_differs(tmp_path: Path, theirs: str,
     assert _pack(tmp_path / "ours") == before
 
 
-def test_a_directory_does_not_replace_the_named_file_here(tmp_path: Path) -> None:
+def test_a_container_directory_does_not_replace_a_local_file(tmp_path: Path) -> None:
     """With `--follow-link` as well, where the name comes from the link."""
     (tmp_path / "theirs/data").mkdir(parents=True)
     (tmp_path / "data").write_text("mine")

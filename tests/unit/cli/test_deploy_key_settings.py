@@ -35,6 +35,6 @@ def test_a_damaged_key_is_refused_without_being_printed(tmp_path):
 
 
 @pytest.mark.parametrize("flags", ["--branch=main", "--github=", "--github=a/b --environment="])
-def test_a_restriction_is_never_dropped(flags, tmp_path):
+def test_invalid_restriction_flags_are_a_usage_error(flags, tmp_path):
     """Otherwise an admin would publish a key that works for more jobs than intended."""
     assert main(["deploy-key", "add", "ci", *flags.split()], {"HOME": str(tmp_path)}) == 2

@@ -76,7 +76,7 @@ def test_file_changes_map_to_actions_per_service() -> None:
     assert found["proxy"].user_by_command == {("nginx", "-s", "reload"): ""}
 
 
-def test_a_volume_is_never_removed_from_a_container() -> None:
+def test_sync_never_deletes_a_mount_point_or_its_parents() -> None:
     """Nor all that was copied, when the watched folder is away: a branch may lack it."""
     rules = (WatchRule("web", "/shop", "sync", "/app", mount_targets=("/app/public/uploads",)),)
     gone = dict.fromkeys(
@@ -142,7 +142,7 @@ def test_a_path_that_changed_type_is_removed_before_the_copy() -> None:
     assert _split_removals_around_copy(work) == ({"/app/a", "/app/b"}, {"/app/a/old", "/app/d"})
 
 
-def test_ctrl_c_during_a_sync_is_the_normal_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_during_a_sync_exits_0(monkeypatch: pytest.MonkeyPatch) -> None:
     """A sync runs at every poll, so the exit status must not depend on the moment."""
 
     def interrupt(*_: object) -> None:
@@ -153,7 +153,7 @@ def test_ctrl_c_during_a_sync_is_the_normal_end(monkeypatch: pytest.MonkeyPatch)
     assert loop.watch_files(None, context, "shop", (SOURCE,), None) == 0
 
 
-def test_ctrl_c_during_a_deployment_is_no_success(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_during_a_deployment_warns_and_exits_130(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whether the new containers work is not known yet."""
 
     def deploy(*_: object) -> int:

@@ -90,7 +90,7 @@ def test_contradicting_flags_are_refused(command, tmp_path):
         ({"libc": "", "files": "", "free_kib": "9000000 5"}, ["glibc", "systemd", "/var/lib has"]),
     ],
 )
-def test_all_problems_of_a_host_are_found(changes, expected):
+def test_preflight_reports_every_problem_of_a_host(changes, expected):
     """A distribution without apt or dnf is fine if nothing is missing."""
     problems = list(facts.find_problems(make_facts(**changes), facts.PROGRAMS))
     assert len(problems) == len(expected)
@@ -117,7 +117,7 @@ def test_a_half_joined_host_has_cluster_state_but_is_no_member():
     assert make_facts().name == "web-1"
 
 
-def test_hosts_and_names_must_differ():
+def test_duplicate_hosts_names_and_node_ids_are_detected():
     """A node that is named again keeps its own name."""
     hosts = {
         "first": (make_facts(), "a"),
@@ -131,7 +131,7 @@ def test_hosts_and_names_must_differ():
     assert list(found) == ["same-host", "same-name", "taken", "clone"]
 
 
-def test_only_real_addresses_get_rules():
+def test_firewall_rules_skip_wildcard_loopback_and_invalid_peer_addresses():
     """What a host reports can never open the cluster's ports to everyone."""
     addresses = ["192.0.2.2", "192.0.2.2", "", "any", "0.0.0.0/0", "249.1.2.3", "127.0.0.1"]
     assert {rule.source for rule in firewall.list_peer_rules(addresses)} == {"192.0.2.2"}
@@ -165,7 +165,7 @@ def test_the_running_bundle_is_the_last_choice(tmp_path, monkeypatch):
     assert bundles.find_bundle([], "arm64", "") is None
 
 
-def test_user_data_is_small_and_keeps_its_url_as_text():
+def test_cloud_init_data_is_small_valid_shell_and_has_no_token_in_runcmd():
     """AWS takes 16 KB; tests/upstream runs it."""
     url = "https://example.com/b?x=1&y='2'"
     text = render_user_data(
@@ -186,7 +186,7 @@ def test_a_terminal_shows_each_problem_on_its_own_line():
         assert [shown.readline(), shown.readline()] == ["dray: problems:\n", "  n1: one\n"]
 
 
-def test_a_docker_that_does_not_start_is_named():
+def test_a_docker_start_failure_is_reported_with_its_journal_output():
     """With its last output, after systemd's limit of starts is reset."""
     script = f"""{read_steps()}
     systemctl() {{ echo "$1"; [ "$1" = reset-failed ]; }}

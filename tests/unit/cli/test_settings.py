@@ -116,7 +116,7 @@ def test_a_wrong_file_is_named(home: dict[str, str], content: str, message: str)
     assert message in str(caught.value)
 
 
-def test_the_environment_is_kept_and_not_shown(home: dict[str, str]) -> None:
+def test_environment_values_are_kept_but_omitted_from_repr(home: dict[str, str]) -> None:
     """Compose files are interpolated from the environment, which never prints."""
     settings = CliSettings.load({}, home | {"PASSWORD": "hunter2"})
     assert ("PASSWORD", "hunter2") in settings.environment

@@ -55,7 +55,9 @@ WRITERS: dict[str, Callable[[Context], object]] = {
 
 
 @pytest.mark.parametrize("writer", [*WRITERS, "error"])
-def test_controls_are_shown_as_escapes(writer: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_characters_are_printed_escaped(
+    writer: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Only the user's are: dray's own styles still work."""
     monkeypatch.setattr(os, "get_terminal_size", lambda _: os.terminal_size((200, 50)))
     terminal = Terminal()

@@ -26,7 +26,7 @@ from tests.support.builders import a_node
         (NodeCondition.AGENT_DOWN, "its dray daemon is not running"),
     ],
 )
-async def test_a_volume_may_be_on_a_node_that_was_not_asked(condition, reason):
+async def test_a_lookup_with_a_skipped_node_raises_unavailable(condition, reason):
     """That is a failure of the cluster, not a wrong command line."""
 
     async def list_nodes():

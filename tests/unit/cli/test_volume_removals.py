@@ -38,7 +38,7 @@ def test_a_node_that_does_not_respond_is_named() -> None:
 
 
 @pytest.mark.parametrize("suffix", ["before-fork", "before-revert-2", "diverged-3", "v2"])
-def test_replaced_data_is_named_as_the_reason(suffix: str) -> None:
+def test_a_kept_volume_of_replaced_data_gets_a_removal_hint(suffix: str) -> None:
     """A key that merely has a dot is an ordinary volume's."""
     volume = StoredVolume(f"shop_data.{suffix}", "local", "shop", f"data.{suffix}")
     inventory = StorageInventory({"n1": StorageAnswer((), (volume,))})

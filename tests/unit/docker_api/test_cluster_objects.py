@@ -121,7 +121,7 @@ def test_each_network_secret_and_config_is_listed_once() -> None:
     assert config.json["Spec"] == {"Name": "shop_cfg", "Labels": stack}
 
 
-def test_the_cluster_is_a_swarm_with_this_machine_as_a_manager() -> None:
+def test_info_reports_an_active_swarm_with_control_available() -> None:
     """Else `docker` would refuse to ask for anything of it."""
     found = build_swarm_info(CLUSTER, [a_view(1), a_view(2)], {node_id(2): True}, "n1")
     assert (found["LocalNodeState"], found["ControlAvailable"]) == ("active", True)

@@ -86,7 +86,7 @@ def test_only_proxies_see_all_nodes(config, scope) -> None:
     assert identify_task({"Config": config | {"Labels": labels}}).scope is ContainerScope[scope]
 
 
-def test_a_remote_container_has_what_a_route_needs() -> None:
+def test_a_remote_container_exposes_ports_address_health_and_labels() -> None:
     """Ports and labels come from the file and from the image."""
     containers = _build(_task(1, health=Health.HEALTHY), web=_define(expose=("90-91",)))
     details = responses.build_details(responses.find_container(containers, "1" * 12))
@@ -112,7 +112,7 @@ def test_a_shared_network_namespace_has_its_owners_address() -> None:
     "fields",
     [{"is_stopping": True}, {"is_unheard": True}, {"state": SlotState.UNKNOWN, "observed": None}],
 )
-def test_a_doubtful_task_is_listed_until_another_serves(fields) -> None:
+def test_a_task_in_an_uncertain_state_is_listed_until_another_is_ready(fields) -> None:
     """A route is never left empty because of a doubt."""
     before, task = _build(_task(1)), _task(1, **fields)
     assert _list(_build(task, _task(2, health=Health.STARTING), before=before)) == "12"
@@ -135,7 +135,7 @@ def test_changes_become_filtered_events() -> None:
     assert event["id"] == "1" * 64
 
 
-def test_the_disk_gets_only_environments_with_routes() -> None:
+def test_environments_are_persisted_only_if_they_have_routing_variables() -> None:
     """A damaged file counts as missing."""
     web, db = (
         _define(container=replace(a_service().task.container, environment=(EnvVar(name, "x"),)))

@@ -196,7 +196,7 @@ def test_variables_are_not_interpolated_twice() -> None:
     assert container.labels == (("$a", "`$b`"),)
 
 
-def test_an_image_runs_on_its_platforms() -> None:
+def test_placement_platforms_are_normalized_and_unknown_ones_dropped() -> None:
     """`docker` asks the registry for them; attestations are none."""
     spec = copy.deepcopy(BARE)
     told = (("linux", "amd64"), ("linux", "aarch64"), ("unknown", "unknown"), ("", ""))

@@ -38,7 +38,7 @@ def test_a_service_reports_every_field_shared_with_swarm() -> None:
     assert service_spec_to_json(WHOLE, NAMES) == SPEC
 
 
-def test_constraints_keep_their_original_spelling() -> None:
+def test_standalone_service_constraints_are_reported_without_spaces() -> None:
     """`docker service update --constraint-rm` and Terraform look for that text."""
     found = service_spec_to_json(
         WHOLE, ProjectResources.from_spec(replace(PROJECT, name=STANDALONE_SERVICES_PROJECT))
@@ -57,7 +57,7 @@ def test_a_config_target_defaults_to_its_name(path: str, told: str) -> None:
     assert found["TaskTemplate"]["ContainerSpec"]["Configs"][0]["File"]["Name"] == told
 
 
-def test_a_service_of_no_stack_has_its_own_name() -> None:
+def test_a_standalone_service_has_no_stack_prefix_or_label() -> None:
     """Nothing calls it part of a stack."""
     found = service_spec_to_json(
         a_service(), ProjectResources.from_spec(ProjectSpec(STANDALONE_SERVICES_PROJECT))
@@ -129,7 +129,7 @@ def test_a_service_reports_its_running_count_on_request() -> None:
         (RolloutState.COMPLETED, False, None),
     ],
 )
-def test_an_update_is_completed_when_all_of_it_runs(
+def test_update_status_is_completed_only_after_convergence(
     state: RolloutState, is_converged: bool, told: str | None
 ) -> None:
     """Programs that wait for a change would else end after one of the replicas alone."""

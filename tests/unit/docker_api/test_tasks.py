@@ -108,7 +108,7 @@ def test_a_task_reports_its_network_addresses() -> None:
     assert entry.name == f"shop_web.1.{task_id(1)}"
 
 
-def test_tasks_of_a_global_service_have_no_number() -> None:
+def test_tasks_of_a_global_service_are_named_by_node_and_have_no_slot() -> None:
     """Programs call them by their node."""
     spec = a_service(mode=ServiceMode(ServiceModeKind.GLOBAL, 0))
     entry = build_task_entry(a_task(AttemptState.RUNNING), context(spec))
@@ -116,7 +116,7 @@ def test_tasks_of_a_global_service_have_no_number() -> None:
     assert entry.name.startswith(f"shop_web.{node_id(1)}.")
 
 
-def test_a_task_that_is_not_running_reports_an_error() -> None:
+def test_a_pending_task_reports_its_reason_as_the_error() -> None:
     """`docker service ps` shows it as its error."""
     waiting = Task(a_slot(), SlotState.PENDING, reason="no node has 2 GiB")
     assert build_task_entry(waiting, context()).json["Status"]["Err"] == "no node has 2 GiB"

@@ -8,7 +8,7 @@ from dray.docker_api.core.service_requests import _merge_changes
 from dray.model import PublishedPort
 
 
-def test_a_port_keeps_its_address_beside_a_new_one() -> None:
+def test_adding_a_port_keeps_an_existing_ports_host_ip() -> None:
     """It would be public otherwise."""
     local = PublishedPort(9000, 9000, host_ip="127.0.0.1")
     told, new = replace(local, host_ip=""), PublishedPort(443, 443)

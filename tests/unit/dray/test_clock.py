@@ -55,7 +55,7 @@ async def test_a_cancelled_sleeper_is_forgotten() -> None:
     assert clock.sleeper_count == 0
 
 
-async def test_a_zero_sleep_yields_to_other_tasks() -> None:
+async def test_zero_and_negative_sleeps_return_without_a_clock_advance() -> None:
     """Zero and negative durations give way once, on either clock, and wait for no step."""
     for clock in (ManualClock(), SystemClock()):
         ran: list[str] = []

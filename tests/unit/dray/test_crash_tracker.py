@@ -9,7 +9,7 @@ from dray.views import SlotState
 from tests.support.builders import a_service
 
 
-def test_a_wait_for_a_turn_does_not_end_a_crash_loop():
+def test_a_pause_between_restarts_does_not_reset_the_crash_loop_timeout():
     """The waiting container runs for long enough to look stable."""
     tracker, record = CrashTracker(), SimpleNamespace(spec=a_service())
     for now_s, restarts, looping in ((0.0, 3, 1), (30.0, 3, 0), (CRASH_LOOP_TIMEOUT_S, 4, 0)):

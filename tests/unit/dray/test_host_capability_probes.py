@@ -23,13 +23,13 @@ from dray.machine.probes import Prober
         ("linux", "install btrfs-progs"),
     ],
 )
-def test_the_remedy_is_that_of_the_distribution(os_ids, remedy):
+def test_the_fix_for_missing_programs_matches_the_linux_distribution(os_ids, remedy):
     """Two programs of one package have one remedy."""
     (gap,) = find_gaps({"btrfs", "mkfs.btrfs"}, os_ids.split(), REPORTED_USES)
     assert gap.remedy.partition(":")[0] == remedy
 
 
-def test_nodes_with_the_same_gap_share_a_warning():
+def test_nodes_missing_the_same_capability_share_a_warning():
     """Nothing is said of an older node, an unknown name, or a worker without git."""
     nodes = [
         SimpleNamespace(

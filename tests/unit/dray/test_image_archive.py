@@ -54,7 +54,7 @@ async def test_a_repeated_layer_is_sent_although_it_links_to_a_held_one():
     assert read_layers(b"".join(chunks))[1:] == [None, None, LAYERS[0]]
 
 
-async def test_skipping_a_large_layer_shows_progress(monkeypatch):
+async def test_skipping_a_large_layer_sends_empty_keepalive_chunks(monkeypatch):
     """Else the leader would take the source for stalled."""
     monkeypatch.setattr(image_archive, "CACHED_FILE_BYTES_MAX", 1_500)
     monkeypatch.setattr(image_archive, "KEEPALIVE_BYTES", 1_000)
@@ -80,7 +80,7 @@ async def test_an_incomplete_export_serves_only_a_receiver_with_the_missing_laye
         await omit(data, LAYERS[:1])
 
 
-async def test_a_whole_archive_ends_only_if_it_is_complete():
+async def test_an_archive_missing_a_layer_fails_before_its_manifest_is_sent():
     """An engine would load it at its end marker."""
     layers = (b"base", b"app" * 50_000)
     whole, incomplete = (pack(build_image_files(layers, omitted=count)) for count in (0, 1))

@@ -67,7 +67,7 @@ def test_a_missing_program_is_not_wrapped():
         ("dray-scheduler", "true", []),
     ],
 )
-def test_bulk_work_leaves_the_nodes_unit_if_systemd_agrees(
+def test_bulk_helpers_leave_the_nodes_unit_if_systemd_run_works(
     tmp_path, monkeypatch, unit, script, expected
 ):
     """With a current systemd, an old one, and one that refuses."""
@@ -79,7 +79,7 @@ def test_bulk_work_leaves_the_nodes_unit_if_systemd_agrees(
     assert wrap_as_helper(("/bin/sh",), is_bulk=False, proc=tmp_path) == ("/bin/sh",)
 
 
-def test_a_setpriv_without_the_option_is_left_out(tmp_path, monkeypatch):
+def test_setpriv_is_skipped_if_it_lacks_pdeathsig(tmp_path, monkeypatch):
     """Otherwise no wrapped program would start."""
     assert "--pdeathsig" in wrap_with_parent_death_signal(["restic"], "INT")
     (tmp_path / "setpriv").write_text("#!/bin/sh\nexit 1\n")

@@ -265,7 +265,7 @@ def test_bytes_that_are_no_message_are_refused() -> None:
         parse(b"\xff\xff\xff", spec_pb2.ServiceSpec)
 
 
-def test_a_newer_field_is_ignored_or_refused_by_choice() -> None:
+def test_an_unknown_field_is_ignored_by_conversion_but_fails_the_strict_check() -> None:
     """A newer peer's field is skipped when converting, and named when it must not be dropped."""
     message = message_of(mounts=[{"kind": 1}, {"kind": 1}])
     message.task.container.mounts[1].MergeFromString(bytes([0xF8, 0x7F, 0x01]))  # field 2047 = 1

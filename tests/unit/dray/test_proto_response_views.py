@@ -24,7 +24,7 @@ VALUES = {name: cls for name, cls in DATACLASSES.items() if dataclasses.is_datac
 SLOT = SlotKey("shop", "web", 1)
 
 
-def test_every_reply_of_the_contract_has_a_class() -> None:
+def test_every_cluster_rpc_response_has_a_view_class() -> None:
     """No reply of the users' API is left out, but streams whose parts are values by themselves."""
     replies = {
         method.output_type.name

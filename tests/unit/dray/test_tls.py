@@ -82,7 +82,7 @@ async def test_a_server_refuses_to_listen_on_a_hostname() -> None:
         server(HostPort("node1", 0), None, insecure=True)
 
 
-async def test_the_operator_may_allow_plain_text() -> None:
+async def test_insecure_allows_plaintext_channels_beyond_loopback() -> None:
     """With `insecure` a channel beyond loopback is made; it connects on first use only."""
     for addresses in (_FAR, (_FAR, HostPort("192.0.2.2", 7400)), HostPort("node1", 7400)):
         channel = client_channel(addresses, None, insecure=True)
@@ -98,7 +98,9 @@ async def test_the_operator_may_allow_plain_text() -> None:
     ],
     ids=["none", "two families", "a name"],
 )
-async def test_one_channel_serves_addresses_of_one_family(addresses: Sequence[HostPort]) -> None:
+async def test_an_address_list_that_is_not_one_grpc_target_is_refused(
+    addresses: Sequence[HostPort],
+) -> None:
     """A list that gRPC cannot take as one target is refused, not half-used."""
     with pytest.raises(InvalidRequest):
         client_channel(addresses, None)

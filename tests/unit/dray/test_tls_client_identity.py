@@ -33,7 +33,7 @@ def test_an_identity_round_trips_through_its_uri():
         assert Identity.parse(other) is None
 
 
-def test_a_certificate_says_who_signed_it_and_for_whom():
+def test_verifying_a_certificate_returns_its_issuer_and_identity():
     """The signer is found by the signature, not by a name."""
     ours, other = CertificateAuthority.new(NOW_S), CertificateAuthority.new(NOW_S)
     pem = ours.sign_csr(create_csr(generate_private_key()), EVE, NOW_S, valid_s=60.0)

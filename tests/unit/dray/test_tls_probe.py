@@ -12,7 +12,7 @@ from dray.scheduler.features.ingress.pem import issue_local_certificate
 from dray.tls import Tls
 
 
-def test_a_stalled_handshake_is_no_wrong_certificate(monkeypatch):
+def test_a_stalled_handshake_is_reported_as_an_unresponsive_server(monkeypatch):
     """The kernel accepts the connection, and nothing reads it."""
     monkeypatch.setattr(tls_probe, "_PROBE_TIMEOUT_S", 0.05)
     authority = CertificateAuthority.new(1_800_000_000.0)

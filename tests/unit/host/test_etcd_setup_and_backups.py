@@ -65,7 +65,7 @@ WITH_KEY = "ZHJheSBiYWNrdXAgMgoAAAAHNiaIwTm/FtxXV5jtN+y1OJLgqqSy4YHbiaJb9vAbLLe1
 # --- settings ---
 
 
-def test_the_first_server_makes_a_cluster_and_others_join_it(tmp_path):
+def test_initial_cluster_state_is_new_for_the_first_member_and_then_existing(tmp_path):
     """The names of etcd's options differ little; what others rely on is checked."""
     layout = HostLayout(tmp_path)
     first = yaml.safe_load(render_etcd_settings(layout, "n1", ADDRESS))
@@ -225,7 +225,7 @@ def test_a_missing_ca_is_reported(layout):
 # --- generation ---
 
 
-def test_a_backup_may_be_restored_twice(tmp_path):
+def test_the_highest_generation_is_read_from_scheduler_and_node_state(tmp_path):
     """The next generation is above all that this machine's daemons have seen, not the backup's."""
     layout = HostLayout(tmp_path)
     assert read_highest_generation(layout) == 0
@@ -331,7 +331,7 @@ def test_only_the_newest_backups_stay(tmp_path):
     assert left == {*names[2:], "dray-mine.backup", f"{names[0]}.copy"}
 
 
-def test_a_wrong_clock_removes_no_good_backup(tmp_path):
+def test_pruning_keeps_both_the_new_backup_and_a_future_dated_one(tmp_path):
     """A backup with a date in the future does not displace the new one, nor the reverse."""
     older, new, future = (tmp_path / backup_file_name(NOW_S + s) for s in (-60.0, 0.0, YEAR_S))
     for path in (older, new, future):
@@ -348,7 +348,7 @@ def test_a_start_under_a_wrong_clock_leaves_valid_certificates(layout):
     assert not renew_etcd_certificate_if_due(layout, NOW_S + 20 * YEAR_S)
 
 
-def test_incomplete_backups_are_removed_later(tmp_path):
+def test_only_old_partial_backup_files_are_removed(tmp_path):
     """A backup that is being made now stays, and so do other people's files."""
     name = backup_file_name(NOW_S)
     for path, age_s in (
@@ -363,7 +363,7 @@ def test_incomplete_backups_are_removed_later(tmp_path):
     assert {path.name for path in tmp_path.iterdir()} == {f".{name}.b2", f".{name}", name}
 
 
-def test_a_backup_leaves_room_for_etcd(layout, tmp_path):
+def test_a_backup_that_would_fill_etcds_disk_is_refused(layout, tmp_path):
     """It is refused before anything is written where it would fill the disk that both are on."""
     layout.secrets_key_file.write_bytes(KEYS[7])
     database = layout.etcd_data_directory / "member/snap/db"

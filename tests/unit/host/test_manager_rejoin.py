@@ -177,7 +177,7 @@ def test_a_manager_with_old_cas_rejoins_with_one_token_use(
     assert entered.meant == [CLUSTER_ID]
 
 
-def test_a_machine_of_another_cluster_keeps_its_containers(
+def test_joining_is_refused_on_a_host_of_another_cluster(
     member: HostLayout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The message does not send whoever has an old token to `dray leave`."""

@@ -147,7 +147,7 @@ def choose(
     return choose_cluster_cidrs(requested, facts, replace(PLAN, advertise_address=address))
 
 
-def test_free_defaults_are_kept() -> None:
+def test_default_ip_ranges_are_kept_without_a_conflict() -> None:
     """Neither dray's own routes nor a wide route to a router are in their way."""
     own, wide = HostRoute("10.192.0.0/23", "dray0"), HostRoute("10.0.0.0/8", "ens4", False)
     assert choose("10.0.0.2", own, wide) == RANGES

@@ -204,7 +204,9 @@ def test_this_installation_lacks_no_python_packages() -> None:
     assert not list(checks._find_missing_python_packages(is_manager=True))
 
 
-def test_selinux_is_read_from_the_kernel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_selinux_engine_is_fatal_when_enforcing_and_otherwise_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """An engine that labels containers is refused only while SELinux is enforcing."""
     info = {"SecurityOptions": ["name=selinux"]}
     monkeypatch.setattr(checks, "fetch_docker_info", engine(lambda: info))
@@ -213,7 +215,7 @@ def test_selinux_is_read_from_the_kernel(tmp_path: Path, monkeypatch: pytest.Mon
         assert said(tmp_path).startswith(f"{severity}  the Docker Engine confines containers")
 
 
-def test_a_backport_is_required_only_by_the_pythons_that_it_names(monkeypatch):
+def test_missing_python_packages_respect_version_and_extra_markers(monkeypatch):
     """A requirement's marker is evaluated whole, not only its extra."""
     required = [
         "absent-backport>=1; (python_version < '3') and extra == 'node'",

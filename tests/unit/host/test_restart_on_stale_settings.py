@@ -38,7 +38,7 @@ async def test_retrying_an_interrupted_command_restarts_the_daemon(
     assert await run("192.0.2.2") == both[:1]
 
 
-async def test_dockers_api_follows_the_nodes_settings(tmp_path: Path) -> None:
+async def test_the_docker_api_daemon_restarts_when_node_settings_change(tmp_path: Path) -> None:
     """It has read them, and a machine that does not serve it is a node all the same."""
     daemons, said = Daemons(), list[str]()
     steps = SetupSteps(HostLayout(tmp_path), daemons, said.append)

@@ -36,7 +36,7 @@ def test_user_added_settings_are_kept(layout):
     )
 
 
-def test_a_daemon_without_settings_is_only_started(layout):
+def test_writing_a_daemons_first_settings_requests_no_restart(layout):
     """There is nothing that it could run with already."""
     assert not write_daemon_settings(layout, "scheduler", "init", {"listen": "0.0.0.0:7400"})
 

@@ -97,14 +97,14 @@ async def test_a_crashing_daemon_is_rolled_back_promptly(
     assert list(host.started_s) == ["node"]
 
 
-async def test_only_idle_time_counts_against_a_slow_host():
+async def test_an_urgent_switch_succeeds_on_a_slow_but_busy_host():
     """Only idle time counts against a short lease."""
     host = _FakeHost(node=(12.0, NEVER, NEVER), is_busy=True)
     await host.switch(is_urgent=True)
     assert host.current == "new"
 
 
-async def test_all_daemons_end_on_the_current_release():
+async def test_daemons_run_the_current_release_after_random_switch_failures():
     """That is the new one only if each was ready for long enough."""
     rng, outcomes = random.Random(1), set()
     for _ in range(150):
@@ -135,7 +135,7 @@ def units(tmp_path):
     return directory
 
 
-async def test_systemd_knows_the_trial_only_during_the_restart(tmp_path, units):
+async def test_the_trial_drop_in_exists_only_during_the_restart(tmp_path, units):
     """So its own restart after a crash runs the current release."""
     drop_in, seen = tmp_path / "run/systemd/system/dray-node.service.d/zz-trial.conf", []
 
@@ -170,7 +170,7 @@ async def test_a_unit_with_a_custom_command_is_refused(tmp_path):
         await SystemdTrials(HostLayout(tmp_path)).check("node")
 
 
-def test_a_job_that_a_reboot_has_ended_has_failed(tmp_path, monkeypatch):
+def test_an_upgrade_job_that_lost_its_lock_is_reported_as_interrupted(tmp_path, monkeypatch):
     """A job runs while it starts or holds its lock."""
     monkeypatch.setattr(UpgradeJob, "_launch", lambda *_: None)
     job = UpgradeJob(tmp_path)
@@ -212,7 +212,9 @@ class _FakeEtcd(_FakeClock):
         ("3.4.0", ("3.5", "3.6"), "cannot follow the cluster version 3.4.0", "3.5"),
     ],
 )
-def test_etcd_ends_on_a_version_that_works(tmp_path, cluster_version, working, problem, minor):
+def test_an_etcd_upgrade_leaves_a_working_minor_version_recorded(
+    tmp_path, cluster_version, working, problem, minor
+):
     """It also waits for the cluster version before a step."""
     layout = HostLayout(tmp_path)
     record_etcd_minor(layout, "3.5")

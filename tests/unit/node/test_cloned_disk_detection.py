@@ -87,7 +87,7 @@ async def test_a_host_starts_after_a_reboot(rig, response):
     assert await asyncio.to_thread(read_host_record, rig.directory) == HERE
 
 
-async def test_a_copy_stays_idle_until_its_mark_is_removed(rig):
+async def test_a_clone_stays_idle_until_its_host_record_is_reset(rig):
     """Otherwise it would take over at the original's next restart."""
     rig.response = BEFORE.address
     async with rig.starting() as task:
@@ -99,7 +99,7 @@ async def test_a_copy_stays_idle_until_its_mark_is_removed(rig):
         assert await rig.is_admitted(task, 60.0)
 
 
-async def test_a_daemon_at_the_previous_address_may_be_the_original(rig):
+async def test_a_daemon_at_the_previous_address_blocks_startup_until_a_leader_replies(rig):
     """Only a leader can tell that it is another node, which has got that address."""
     rig.response, rig.is_address_in_use = None, True
     async with rig.starting() as task:

@@ -36,7 +36,7 @@ def run_round(last, name, snapshot_id, parent_id):
             pass
 
 
-async def test_the_wait_ends_when_a_holder_has_a_snapshot_from_after_the_stop():
+async def test_the_wait_ends_when_a_replica_confirms_a_snapshot_from_after_the_stop():
     """One that began earlier does not count, and neither does one that was only sent."""
     last = LastSnapshots(clock := SteppedClock())
     with last.observe(command("SNAPSHOT", "db", "early")):

@@ -71,7 +71,7 @@ def publish(world, node="b", address=ADDRESS, health=Health.HEALTHY, **changes):
 
 @pytest.mark.parametrize("health", [None, Health.STARTING, Health.UNHEALTHY, Health.HEALTHY])
 @pytest.mark.parametrize("node_state", [MemberState.ALIVE, MemberState.DEAD])
-def test_all_names_resolve_to_the_own_address(health, node_state):
+def test_a_single_members_names_resolve_to_its_address_instead_of_the_vip(health, node_state):
     """The VIP leads there too, but only while there is a container."""
     world = World()
     publish(world, health=health)
@@ -107,7 +107,7 @@ def test_members_discover_unready_peers():
     ]
 
 
-def test_names_outlast_gossip_and_a_reboot():
+def test_member_names_resolve_from_stored_state_until_the_leader_drops_them():
     """They end when the leader no longer lists the member."""
     world, before, after = World(), KnownMembers(), KnownMembers()
     publish(world)
@@ -123,7 +123,7 @@ def test_names_outlast_gossip_and_a_reboot():
             assert world.zone.look_up(labels_of(name), an_asker()).addresses == expected
 
 
-def test_a_running_container_passes_its_address_on():
+def test_a_successor_inherits_the_slots_address_only_after_its_release():
     """Its successor gets it without quarantine, but never while it is in use."""
     pool = ipam.adopt_container_address(ipam.empty_pool("10.192.4.0/23"), task_id(1), ADDRESS)
     pool = ipam.reserve_addresses(pool, {SLOT: [task_id(2), task_id(1)]}, 0.0)

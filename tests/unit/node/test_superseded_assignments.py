@@ -36,7 +36,7 @@ async def open_inbox(*messages):
     await cancel_and_discard(inbox.read_task)
 
 
-async def test_only_the_revisions_of_a_superseded_assignment_are_kept():
+async def test_only_the_specs_of_a_superseded_assignment_are_kept():
     """The assignment before another kind of message stays."""
     spec = {"service_revision": 7}
     backlog = (build_push(1, spec), *map(build_push, range(2, 100)), PING, build_push(100))

@@ -58,7 +58,7 @@ def test_only_a_restart_of_the_daemon_after_its_switch_is_reported(job):
 
 
 @pytest.mark.parametrize("step", [UpgradeStep.STAGE, UpgradeStep.SWITCH])
-def test_only_a_staging_that_a_reboot_ended_is_discarded(job, step):
+def test_a_reboot_discards_an_interrupted_staging_but_not_a_switch(job, step):
     """The leader then orders it again; an interrupted switch may be the release's fault."""
     staging = job.root / "opt/dray/.staging"
     (staging / "bin").mkdir(parents=True)

@@ -106,7 +106,9 @@ def test_the_bundle_runs_on_debian_12_13_and_sid(
         assert {component["version"] for component in cluster.json("version")} == {bundle.name}
 
 
-def test_a_cluster_keeps_its_etcd_version(lab_factory: LabFactory, bundle: Path) -> None:
+def test_etcd_keeps_its_version_through_join_quorum_recovery_and_restore(
+    lab_factory: LabFactory, bundle: Path
+) -> None:
     """A cluster on 3.5 stays on it through a join, a quorum recovery and a restore."""
     lab = lab_factory(2, releases=("trixie", "trixie"))
     first, second = lab.hosts

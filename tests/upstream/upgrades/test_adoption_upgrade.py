@@ -38,7 +38,9 @@ volumes: {data: {}}
 
 
 @pytest.mark.timeout(600)
-def test_missing_backups_begin_without_a_restart(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_backups_of_adopted_volumes_start_after_the_upgrade(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """Data is also found on a node that is not upgraded yet, and `down --volumes` keeps it."""
     lab = lab_factory(2)
     first, second = lab.hosts

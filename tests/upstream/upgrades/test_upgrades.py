@@ -135,7 +135,7 @@ def test_a_broken_release_goes_back_to_the_old_commit(world, bundle, module, cod
     assert "so it went back" in output
 
 
-def test_the_old_commit_moves_to_the_bundle(world, bundle):
+def test_a_pre_bundle_cluster_upgrades_dray_and_etcd_over_ssh(world, bundle):
     """Then etcd goes from Debian's 3.5.16 through the latest 3.5 to 3.6."""
     manifest = read_manifest(bundle)
     with world.undisturbed(LOADED):
@@ -178,7 +178,7 @@ def test_upgrade_and_rollback_without_ssh(world, bundle):
     assert "upgrade to 0.3.0 finished" in world.dray("events")
 
 
-def test_a_late_node_without_systemd_catches_up(world, bundle):
+def test_a_node_joining_with_an_old_bundle_upgrades_without_systemd(world, bundle):
     """It joins with an older bundle under `dray daemon`, where a broken release goes back too."""
     install_by_hand(world, LATE, derive_bundle(bundle, "0.0.9"), "")
     world.on(LATE, "rm -r /run/systemd/system; setsid dray daemon >daemon.log 2>&1 </dev/null &")
@@ -199,7 +199,7 @@ def test_a_late_node_without_systemd_catches_up(world, bundle):
     world.machines[LATE - 1].power_off()
 
 
-def test_an_absent_node_catches_up_despite_a_power_cut(world):
+def test_a_power_cut_during_catch_up_rolls_a_node_back_and_a_retry_works(world):
     """A power cut during its switch leaves it with a working release."""
     worker = world.machines[LOADED - 1]
     before = world.read_versions()[worker.name]

@@ -138,7 +138,7 @@ def test_an_image_must_fit_the_node_with_the_volume(laptop):
 
 
 @pytest.mark.parametrize(("node", "crashes"), [(ARM, False), (AMD, False), (AMD, True)])
-def test_an_upgrade_changes_only_a_service_that_cannot_run(laptop, node, crashes):
+def test_a_service_without_stored_platforms_changes_only_if_it_crash_loops(laptop, node, crashes):
     """Earlier releases stored no platforms, and a node may have an emulator."""
     laptop.up(ARM)
     old = replace(laptop.deployed.services[0], placement=Placement())
@@ -148,21 +148,21 @@ def test_an_upgrade_changes_only_a_service_that_cannot_run(laptop, node, crashes
     assert (laptop.deployed.services != (old,)) == crashes
 
 
-def test_a_base_is_built_for_the_service_on_top_of_it(laptop):
+def test_a_base_image_is_built_for_its_dependents_platform(laptop):
     """It is not deployed itself."""
     top = Build("web", "web", {"additional_contexts": {"base": "service:base"}})
     laptop.up(AMD, builds=(Build("base", "base", {}), top))
     assert laptop.built == [AMD, AMD]
 
 
-def test_a_pulled_image_is_left_to_its_registry(laptop):
+def test_a_pulled_image_is_neither_rebuilt_nor_limited_to_its_local_platform(laptop):
     """That may have it for more platforms."""
     laptop.images["r.test/web"] = LocalImage("sha256:1", "sha256:2", platforms=(ARM,))
     assert laptop.up(AMD, service=a_service(image="r.test/web")) == ()
     assert not laptop.built
 
 
-def test_a_failed_cross_build_suggests_a_node(laptop):
+def test_a_failed_cross_build_suggests_building_over_ssh(laptop):
     """That needs no emulator."""
     laptop.has_emulator = False
     with pytest.raises(FailedPrecondition) as raised:

@@ -87,7 +87,7 @@ async def test_starting_empty_elsewhere_is_refused_when_a_local_volume_exists() 
     assert "node.hostname" in error.value.hint
 
 
-async def test_a_volume_on_a_node_is_left_to_the_cluster() -> None:
+async def test_a_local_volume_that_a_node_also_has_does_not_block_deployment() -> None:
     """The scheduler places the service there."""
     await check(Cluster(volumes=["shop_data"]), with_volume(Placement()))
 

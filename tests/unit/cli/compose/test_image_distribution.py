@@ -121,7 +121,7 @@ def test_related_images_begin_with_the_same_content_and_the_same_repository():
     assert related == (*best, *others[:98])
 
 
-async def test_a_node_gets_its_own_platform_of_several(monkeypatch):
+async def test_a_multi_platform_image_is_exported_for_the_nodes_platform(monkeypatch):
     """The classic image store would load that of the sender."""
     saved, data = [], pack(build_image_files(LAYERS))
     monkeypatch.setattr(

@@ -170,7 +170,7 @@ async def test_a_stopped_service_is_pinned_to_what_its_nodes_have() -> None:
     assert await cluster.up() == ImagePin(OLD, NOW_S, is_adopted=True)
 
 
-async def test_replicas_that_differ_or_are_unknown_are_left_alone() -> None:
+async def test_replicas_with_differing_or_unknown_digests_get_a_warning_and_no_pin() -> None:
     """The warning names the way out, which replaces them."""
     cluster = Cluster(web())
     cluster.running = {"n1": PULLED_OLD, "n2": PULLED_NEW}
@@ -218,7 +218,7 @@ async def test_an_image_that_exists_only_on_nodes_needs_no_registry() -> None:
     assert "not pinned" in cluster.warnings[0]
 
 
-async def test_a_build_in_the_store_of_containerd_is_not_displaced() -> None:
+async def test_a_locally_built_image_in_the_containerd_store_is_not_pinned() -> None:
     """It has a digest, which its registry does not know."""
     cluster, own = Cluster(), "sha256:" + "3" * 64
     cluster.tagged = dict.fromkeys(("n1", "n2"), ImageInfo(image_id=own, digests=(own,)))

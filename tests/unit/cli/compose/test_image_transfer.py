@@ -144,7 +144,9 @@ async def test_nodes_that_a_new_leader_has_not_heard_of_yet_get_images(
     assert sorted(cluster.given) == ["n1", "n2"]
 
 
-async def test_without_any_node_nothing_is_applied(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sending_images_fails_when_no_node_is_reachable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The command says so before it changes the project."""
     monkeypatch.setattr(dray.deploy.images.image_transfer, "FIRST_NODE_TIMEOUT_S", 0.0)
     with pytest.raises(Unavailable, match="no node can be reached"):

@@ -126,7 +126,9 @@ def test_a_non_data_file_is_copied_as_a_config_or_secret(
     ],
     ids=["empty", "sqlite", "bolt", "traefik"],
 )
-def test_a_data_file_is_refused(tmp_path: Path, name: str, content: bytes) -> None:
+def test_a_data_file_mount_is_refused_unless_read_only(
+    tmp_path: Path, name: str, content: bytes
+) -> None:
     """Unless it is mounted read-only; it is refused at its line."""
     data = tmp_path / name
     data.write_bytes(content)
@@ -195,7 +197,7 @@ def test_a_writable_directory_is_refused(tmp_path: Path, volume: str, others: st
     assert "not copied" in refusal(tmp_path, volume, others=others)
 
 
-def test_an_oversized_directory_or_one_with_links_is_refused(tmp_path: Path) -> None:
+def test_an_oversized_directory_or_one_with_an_escaping_symlink_is_refused(tmp_path: Path) -> None:
     """Too many files, too large ones, too much in all, or links, which may lead anywhere."""
     folder = tmp_path / "site"
     folder.mkdir()
@@ -282,7 +284,9 @@ def test_a_deployed_mount_is_neither_refused_nor_replaced(tmp_path: Path, volume
     assert bool(recreated.copied_mounts) is (volume == "../a:/x:ro")
 
 
-def test_a_reader_keeps_what_a_deployed_service_wrote(tmp_path: Path) -> None:
+def test_a_directory_that_a_deployed_service_writes_is_not_copied_for_readers(
+    tmp_path: Path,
+) -> None:
     """Also after the writer has left the file; only `:ro` on the writer asks for a copy."""
     write(tmp_path / "certs" / "old.pem")
     before = loaded(tmp_path, "./other:/x", others="['./certs:/out']").project
@@ -295,7 +299,7 @@ def test_a_reader_keeps_what_a_deployed_service_wrote(tmp_path: Path) -> None:
     }
 
 
-def test_another_checkout_does_not_start_with_empty_data(tmp_path: Path) -> None:
+def test_a_relative_data_mount_from_another_checkout_is_refused(tmp_path: Path) -> None:
     """`./data` is another path there; a source that the user renamed is meant to be new."""
     cluster = ClusterFacts(loaded(tmp_path / "one", "./data:/data").project)
     (problem,) = planned(loaded(tmp_path / "two", "./data:/data"), cluster)[0].refusals
@@ -304,7 +308,7 @@ def test_another_checkout_does_not_start_with_empty_data(tmp_path: Path) -> None
         assert not planned(loaded(tmp_path / "two", f"{source}:/data"), cluster)[0].refusals
 
 
-def test_overlapping_paths_need_one_node(tmp_path: Path) -> None:
+def test_nested_bind_mounts_are_refused_unless_the_services_share_a_path(tmp_path: Path) -> None:
     """Only equal paths keep services together."""
     writer = "['./data:/data']"
     assert "overlaps data" in refusal(tmp_path, "./data/www:/www:ro", others=writer)

@@ -108,7 +108,7 @@ async def test_nodes_that_run_a_service_fetch_its_new_image_first() -> None:
     assert await fetch(Nodes("n1", answers={"n1": "there"})) == ""
 
 
-async def test_a_few_nodes_fetch_at_a_time() -> None:
+async def test_at_most_four_nodes_pull_at_a_time() -> None:
     """Each group has a line of its own."""
     said = await fetch(Nodes(*(f"n{number}" for number in range(1, 7))))
     assert said == f"pulling {NEW} on n1, n2, n3, n4\npulling {NEW} on n5, n6\n"
@@ -196,7 +196,7 @@ async def test_an_unreachable_registry_is_not_retried_on_every_node() -> None:
     assert len(cluster.asked) == 4
 
 
-async def test_one_full_disk_is_left_to_the_scheduler() -> None:
+async def test_a_full_disk_on_one_node_is_only_a_warning() -> None:
     """Its stop gate knows whether a task there would stop."""
     full = ResourceExhausted("the disk is full", context={"image": NEW})
     assert "warning: n2 cannot pull" in await fetch(Nodes("n1", "n2", answers={"n2": full}))

@@ -73,7 +73,7 @@ NFS: Json = {"VolumeOptions": {"DriverConfig": {"Name": "nas"}}}
     ],
     ids=["alone", "shared", "one of two alone", "read", "NAS", "on NAS", "bind", "proc", "none"],
 )
-def test_a_single_writer_never_runs_on_both_sides(
+def test_the_migration_strategy_depends_on_mounts_and_replica_placement(
     mount: Json, nodes: tuple[str, ...], move: MigrationStrategy
 ) -> None:
     """Replicas that share data already bear one more."""
@@ -118,7 +118,7 @@ def test_a_completed_job_is_not_run_again(
     assert (found.strategy, bool(problems)) == (move, is_in_the_way)
 
 
-def test_volumes_of_single_replicas_are_not_left_behind() -> None:
+def test_per_replica_volumes_on_several_nodes_block_migration() -> None:
     """Nobody can tell dray which replica has which."""
     data = mounting(a_mount("data-{{.Task.Slot}}"))
     assert moved(*on("n1", "n2"), container=data)[1]
@@ -130,7 +130,7 @@ def test_volumes_of_single_replicas_are_not_left_behind() -> None:
     [({}, False, True), ({}, True, False), ({"shop_db": ("id-n2",)}, False, False)],
     ids=["nobody knows", "the file", "it was stopped to move"],
 )
-def test_a_service_scaled_to_0_does_not_lose_its_data(
+def test_a_service_scaled_to_0_blocks_migration_if_its_data_node_is_unknown(
     held: dict[str, tuple[str, ...]], is_placed: bool, is_in_the_way: bool
 ) -> None:
     """The Swarm has forgotten where that is: dray is not to guess."""
@@ -185,7 +185,7 @@ def test_stacks_get_valid_distinct_project_names() -> None:
     assert list(found[0].services) == ["web"]
 
 
-def test_machines_are_found_by_address_or_name() -> None:
+def test_swarm_nodes_are_matched_by_address_or_name() -> None:
     """Their labels and availability come along, unless dray has others."""
     first = Node(a_node(1, labels={"disk": "hdd"}), NodeCondition.READY)
     second = Node(a_node(7), NodeCondition.READY, info=an_info(7))

@@ -67,7 +67,7 @@ def test_unreported_states_become_unknown_after_a_minute() -> None:
     assert "unknown" in cluster.staleness_warning(NOW_S + STALE_STATE_TTL_S + 2)
 
 
-def test_an_update_replaces_a_task_by_another_of_its_slot() -> None:
+def test_deleting_a_replaced_task_keeps_its_successor_displayed() -> None:
     """The end of the old one does not take the new one away."""
     cluster = ClusterState()
     old, new = a_screen_task(1, "web", 1), a_screen_task(2, "web", 1)
@@ -114,7 +114,7 @@ def test_long_lines_are_wrapped_or_truncated() -> None:
     assert page.filtered_text() == f"web.1 {'a' * 25}\nweb.1 c\n"
 
 
-def test_old_lines_are_forgotten() -> None:
+def test_the_line_limit_evicts_old_lines_and_keeps_the_scroll_position() -> None:
     """A page has a limit, and what is read stays in sight."""
     page = TextPage(PageLocation(PageKind.LOGS, "shop"))
     page.append_lines(TextLine(str(number)) for number in range(PAGE_LINES_MAX))
@@ -126,7 +126,7 @@ def test_old_lines_are_forgotten() -> None:
     assert page.wrapped_rows(20)[page.first_visible_row][1] == seen
 
 
-def test_long_lines_are_forgotten_sooner() -> None:
+def test_a_log_page_stays_within_its_byte_limit() -> None:
     """Twenty thousand of them would take more than a gigabyte."""
     page = TextPage(PageLocation(PageKind.LOGS, "shop"))
     for _ in range(PAGE_BYTES_MAX // 50_000 + 5):

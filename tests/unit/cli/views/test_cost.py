@@ -23,7 +23,7 @@ def a_task_on(node: NodeId | None, project: str, service: str = "web") -> Task:
     return Task(a_slot(1, service, project), SlotState.RUNNING, node_id=node)
 
 
-def test_a_project_pays_for_its_share_of_each_machine() -> None:
+def test_a_project_pays_for_its_reserved_share_of_each_node() -> None:
     """The larger of its shares of CPU and memory; what nobody reserves is nobody's."""
     nodes = [a_machine(1, "0.10"), a_machine(2, "0.20"), a_machine(3, "")]
     reservations = {a_key(): reserving(cpus=1), a_key(project="blog"): reserving(memory_gib=4)}

@@ -83,7 +83,7 @@ def test_task_json_has_stable_keys() -> None:
     assert (pending["state"], pending["reason"]) == ("pending", "no node has 2 GiB")
 
 
-def test_task_rows_show_health_unless_healthy() -> None:
+def test_task_rows_show_running_or_unhealthy_state_and_age() -> None:
     """A check that has not succeeded yet is beside the state; one that has says nothing."""
     view = TasksView([a_task_view(), a_task_view(2, state=SlotState.UNHEALTHY)], NOW_S)
     rows = view.table().rows

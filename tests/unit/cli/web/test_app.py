@@ -292,7 +292,7 @@ async def test_a_page_of_2000_tasks_is_small():
     assert len((await dashboard.request("GET", f"/api/panels/logs?{WEB}")).text) < 150_000
 
 
-async def test_unknown_is_not_shown_as_healthy():
+async def test_a_missing_leader_or_connection_is_not_shown_as_healthy():
     """Neither without a leader nor without a connection."""
     dashboard = Dashboard()
 

@@ -85,7 +85,7 @@ async def test_the_shell_relays_input_size_output_and_exit_code():
     assert shell.start.hang_up
 
 
-async def test_output_waits_for_the_browser_and_leaving_hangs_up():
+async def test_output_waits_for_browser_acks_and_a_disconnect_sends_sighup():
     """Input still passes meanwhile, or Ctrl-C could not end a flood."""
     async with connect() as shell:
         for _ in range(3 * UNACKNOWLEDGED_OUTPUTS_MAX):

@@ -26,7 +26,9 @@ def make_member(name: str, **fields: object) -> tuple[tarfile.TarInfo, bytes]:
     return member, b""
 
 
-def test_an_archive_and_its_directory_are_the_same_bundle(tmp_path: Path) -> None:
+def test_unpacking_an_archive_or_directory_gives_the_manifests_files_and_modes(
+    tmp_path: Path,
+) -> None:
     """Modes come from the manifest, whatever the umask."""
     archive, umask = write_bundle(tmp_path, "1.0"), os.umask(0o077)
     try:

@@ -106,7 +106,7 @@ def test_what_the_loader_accepts_the_api_accepts() -> None:
     check_project(found.project)
 
 
-def test_loader_and_api_refuse_settings_that_no_engine_runs() -> None:
+def test_loader_and_api_refuse_a_hostname_over_64_bytes() -> None:
     """Another program that speaks the API is told before anything stops, too."""
     found = loaded(a_file("services.*.hostname", "h" * 65))
     assert [each.path for each in found.refusals] == ["services.web.hostname"]

@@ -121,7 +121,7 @@ def test_long_values_are_shown_where_they_differ() -> None:
     )
 
 
-def test_a_new_secret_replaces_its_users_and_is_not_shown() -> None:
+def test_changed_secret_content_replaces_tasks_and_is_not_shown() -> None:
     """Containers mount what was there when they started; the content stays hidden."""
     found = diff_projects(_project({}, b"hunter2"), _project({}, b"hunter3"))
     change = Change("secrets.key.content", "old content", "new content")
@@ -130,7 +130,7 @@ def test_a_new_secret_replaces_its_users_and_is_not_shown() -> None:
     assert "hunter" not in repr(found)
 
 
-def test_a_changed_volume_replaces_its_users() -> None:
+def test_a_changed_volume_driver_replaces_the_tasks_that_mount_it() -> None:
     """Another driver is another volume."""
     volumes = {"data": {"name": "shop_data", "driver": "nfs"}}
     found = diff_projects(_project({}), _project({}, volumes=volumes))
@@ -138,7 +138,7 @@ def test_a_changed_volume_replaces_its_users() -> None:
     assert found.services == (ServiceDiff("web", ServiceEffect.REPLACED, (change,)),)
 
 
-def test_a_changed_network_replaces_its_users_if_only_new_containers_see_it() -> None:
+def test_making_a_network_internal_replaces_tasks_but_labelling_it_does_not() -> None:
     """Who may leave the cluster is decided when a container is attached; labels are only kept."""
     networks = {"front": {"name": "shop_front", "internal": True}}
     found = diff_projects(_project({}), _project({}, networks=networks))

@@ -140,7 +140,7 @@ def test_follow_up_errors_are_not_reported(text: str) -> None:
     assert len(told) == 1, "\n".join(told)
 
 
-def test_a_later_file_is_checked_as_well() -> None:
+def test_errors_in_base_and_override_files_are_both_reported() -> None:
     """A mistake in one file does not hide those of the next."""
     files = MemoryFiles(
         {
@@ -157,7 +157,7 @@ def test_a_later_file_is_checked_as_well() -> None:
     ]
 
 
-def test_an_empty_base_does_not_hide_missing_keys() -> None:
+def test_extending_an_empty_service_reports_the_missing_image() -> None:
     """What is missing is told when there is no mistake that explains it."""
     files = MemoryFiles(
         {

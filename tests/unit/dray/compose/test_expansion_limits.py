@@ -68,7 +68,7 @@ def test_volumes_from_visits_each_service_once() -> None:
     assert [mount.target for mount in result.project.services[0].task.container.mounts] == ["/a"]
 
 
-def test_the_loader_refuses_what_every_cluster_refuses() -> None:
+def test_the_loader_enforces_the_clusters_replica_and_config_limits() -> None:
     """So `dray config -q` does, with file and line."""
     limits = (
         contradictions.REPLICAS_MAX,

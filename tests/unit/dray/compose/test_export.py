@@ -137,7 +137,7 @@ def test_defaults_are_omitted_and_the_digest_is_shown() -> None:
     }
 
 
-def test_contents_are_not_exported() -> None:
+def test_secret_and_config_contents_are_not_exported() -> None:
     """Even if the spec has them; `dray up` then refuses the file instead of emptying them."""
     text = """
     services: {web: {image: web:1, secrets: [key], configs: [site]}}
@@ -171,7 +171,9 @@ def test_a_file_with_hidden_values_cannot_be_deployed(text: str, values: list[st
     ("value", "shown"),
     [("false", "false"), ("true", "true"), ("kv", "kv"), ("{primary: [id]}", "true (primary: id)")],
 )
-def test_a_set_is_exported_and_compared_as_it_is_written(value: str, shown: str) -> None:
+def test_x_dray_set_round_trips_through_export_and_shows_in_the_diff(
+    value: str, shown: str
+) -> None:
     """Its model has other fields than its key."""
     text = "services: {web: {image: web, x-dray: {set: %s}}}"
     project = load_project(text % value)

@@ -113,7 +113,7 @@ def test_settings_that_engines_run_are_accepted(service: dict[str, Any]) -> None
 
 
 @pytest.mark.parametrize("key", ["hostname", "dns", "extra_hosts"])
-def test_name_settings_on_a_shared_network_stack_are_refused(key: str) -> None:
+def test_hostname_and_dns_settings_are_refused_with_network_mode_service(key: str) -> None:
     """The engine refuses them for a container on another one's stack."""
     value = {"hostname": "a", "dns": ["192.0.2.1"], "extra_hosts": ["a=192.0.2.1"]}[key]
     config = a_config({key: value, "network_mode": "service:db"})

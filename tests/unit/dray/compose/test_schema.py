@@ -89,7 +89,7 @@ def _described(schema: Any, path: str = "") -> dict[str, str]:
     return found
 
 
-def test_every_key_is_there_and_described() -> None:
+def test_the_schema_describes_every_compose_and_x_dray_key() -> None:
     """The schema has every key of Compose and every word of x-dray, with its treatment."""
     found = _described(SCHEMA)
     words = {f"x-dray.{word.name}" for word in PROJECT_KEYS}

@@ -34,7 +34,7 @@ def test_a_password_that_is_cut_at_a_dollar_sign_is_warned_of(name: str) -> None
     ['PW="hunter2', "PW=hunter2${", "PW hunter2", "P-W!=hunter2", "hunter2+/A", "A={{hunter2"],
 )
 @pytest.mark.parametrize("form", ["app.env", "[{path: app.env, format: raw}]"])
-def test_a_malformed_env_file_is_not_quoted(line: str, form: str) -> None:
+def test_errors_about_a_malformed_env_file_omit_its_values(line: str, form: str) -> None:
     """The raw format takes most of these lines."""
     text = messages(f"env_file: {form}\n    deploy: {{}}", {"app.env": f"{line}\n"})
     assert "hunter2" not in text
@@ -61,7 +61,7 @@ def test_an_interpolated_value_is_shown_as_its_variable(service: str, value: str
         assert "hunter2" not in text
 
 
-def test_a_malformed_template_of_a_secret_is_not_quoted() -> None:
+def test_a_secret_template_error_names_the_line_but_not_the_content() -> None:
     """Its line is named."""
     rest = "secrets: {pw: {file: pw, template_driver: golang}}"
     text = messages("secrets: [pw]", {"pw": "a\n{{hunter2"}, rest)

@@ -59,7 +59,7 @@ def with_command(script):
 
 
 @pytest.mark.parametrize("file_format", FORMATS)
-def test_a_secret_is_decrypted_whatever_its_name(checkout, file_format):
+def test_the_sops_format_of_a_secret_is_detected_from_its_content(checkout, file_format):
     """The format comes from the content, and other ciphertext gives the same project."""
     first, second = (
         checkout.load(WITH_SECRET + "{file: file}", encrypt("hunter2", file_format, iv)).project
@@ -99,7 +99,7 @@ def test_an_env_file_with_several_documents_is_refused_in_utf16(checkout):
     assert "several YAML documents" in checkout.reject("services: {web: {image: web}}")
 
 
-def test_a_script_without_its_interpreter_is_not_called_missing(checkout):
+def test_a_secret_command_with_a_crlf_shebang_gets_a_crlf_hint(checkout):
     """The kernel reports both in the same way."""
     (checkout.directory / "file").touch(0o755)
     compose = WITH_SECRET + "{x-dray: {command: [./file]}}"
@@ -163,7 +163,7 @@ def test_misplaced_ciphertext_is_refused(checkout, compose, content, message):
 
 
 @pytest.mark.parametrize("section", ["secrets", "configs"])
-def test_a_container_may_decrypt_its_own_file(checkout, section):
+def test_decrypt_false_deploys_the_ciphertext_unchanged(checkout, section):
     """It needs neither sops nor a key here."""
     checkout.sources = None
     compose = WITH_SECRET.replace("secrets", section) + "{file: file, x-dray: {decrypt: false}}"
@@ -173,7 +173,7 @@ def test_a_container_may_decrypt_its_own_file(checkout, section):
 
 
 @pytest.mark.parametrize("secret", ["{file: file}", "{x-dray: {command: ['false']}}"])
-def test_an_inactive_profile_needs_no_key(checkout, secret):
+def test_a_secret_of_an_inactive_profile_is_skipped_without_decryption(checkout, secret):
     """Its secret is left out, so the cluster keeps the value that it has."""
     checkout.sources = None
     compose = WITH_SECRET.replace("image:", "profiles: [ops], image:") + secret
@@ -206,7 +206,7 @@ def test_a_server_uses_only_the_given_age_key(checkout, monkeypatch, file_format
         ("ini", "[sops]\nmac = x\n[sops]\nhc_vault__list_0__map_key_name = k\n"),
     ],
 )
-def test_metadata_in_another_layout_is_refused(file_format, text):
+def test_sops_metadata_in_an_unexpected_layout_is_refused(file_format, text):
     """It could hide a key service."""
     assert restrict_key_types(text.encode(), SopsFormat(file_format), ["age"]) is None
 
@@ -215,7 +215,7 @@ def test_metadata_in_another_layout_is_refused(file_format, text):
     ("script", "content"),
     [("cat file", b"hunter2"), ("echo a; echo b", b"a\nb\n"), (r"printf '\377\n'", b"\xff\n")],
 )
-def test_a_command_prints_the_secret(checkout, script, content):
+def test_a_commands_output_becomes_the_secrets_content(checkout, script, content):
     """It runs in the project directory; only a single line of text loses its line break."""
     loaded = checkout.load(with_command(script), "hunter2\n")
     assert (loaded.project.secrets[0].content, loaded.ignored) == (content, ())
@@ -262,7 +262,7 @@ def test_a_command_that_hangs_is_killed(checkout):
     assert "timed out after 0.01 s" in checkout.reject(with_command("exec tail -f file"))
 
 
-def test_only_a_deploying_client_runs_commands(checkout):
+def test_secret_commands_are_refused_on_servers_and_need_trust_in_config(checkout):
     """Servers refuse them, and `dray config` needs --trust."""
     compose, marker = with_command("touch ran; echo x"), checkout.directory / "ran"
     for sources in (None, SecretSources.for_age_key("right")):
@@ -275,7 +275,9 @@ def test_only_a_deploying_client_runs_commands(checkout):
     assert marker.exists()
 
 
-def test_inspecting_a_project_contacts_no_address_from_its_files(checkout, monkeypatch, capsys):
+def test_dray_config_decrypts_dotenv_without_passing_vault_keys_to_sops(
+    checkout, monkeypatch, capsys
+):
     """An encrypted `.env` still names the project."""
     checkout.write("services: {}", encrypt("COMPOSE_PROJECT_NAME=staging", "dotenv"), ".env")
     monkeypatch.chdir(checkout.directory)
@@ -300,7 +302,7 @@ def test_a_build_gets_the_plaintext_in_a_variable(checkout):
     [WITH_SECRET + "{file: NAME}", "services: {web: {image: web, security_opt: [seccomp=NAME]}}"],
 )
 @pytest.mark.parametrize(("name", "cause"), [("file", "is larger than"), ("sub", "not a file")])
-def test_a_file_that_cannot_be_used_is_not_called_missing(checkout, compose, name, cause):
+def test_an_unusable_file_is_refused_with_the_cause(checkout, compose, name, cause):
     """The refusal names the cause."""
     (checkout.directory / "sub").mkdir()
     path = checkout.write(compose.replace("NAME", name), "x" * (2**20 + 1))

@@ -128,7 +128,7 @@ async def test_bound_fields_reach_tasks_and_end_with_the_block(output: _Output) 
     assert "node_id" not in outer
 
 
-def test_libraries_write_the_same_lines(output: _Output) -> None:
+def test_library_warnings_are_logged_as_redacted_json(output: _Output) -> None:
     """What a library logs from WARNING on comes out as JSON, redacted; the rest does not."""
     logging.getLogger("urllib3").warning("retrying %s", "http://u:hunter2@h/")
     logging.getLogger("urllib3").info("chatter")
@@ -176,7 +176,7 @@ def test_secrets_are_redacted_from_log_fields(name: str, value: object, shown: o
     assert redact(value, name) == shown
 
 
-def test_a_line_is_redacted(output: _Output) -> None:
+def test_bound_and_explicit_secret_fields_are_redacted(output: _Output) -> None:
     """Redaction is part of every line, bound fields included."""
     with bind_log_fields(token="hunter2"):
         get_logger("x").info("login", key=GossipKey(1, b"hunter2"))
@@ -184,7 +184,7 @@ def test_a_line_is_redacted(output: _Output) -> None:
     assert output.lines()[0]["token"] == "<hidden>"
 
 
-async def test_a_unit_of_work_is_one_line(output: _Output) -> None:
+async def test_a_summary_line_has_the_outcome_duration_and_added_fields(output: _Output) -> None:
     """What was gathered is logged once, at the end, with the outcome and the duration."""
     clock = ManualClock()
     with log_summary_line(get_logger("api"), "call served", clock, method="Apply") as line:
@@ -219,7 +219,7 @@ def test_a_failed_unit_of_work_is_logged_and_raised(
     assert (line["level"], line["outcome"], line["error_code"]) == (level, "failed", code)
 
 
-def test_a_cancelled_unit_of_work_is_no_failure(output: _Output) -> None:
+def test_a_cancelled_unit_of_work_is_logged_as_cancelled_at_info(output: _Output) -> None:
     """A cancellation is logged as such, and goes on to the caller."""
     with (
         pytest.raises(asyncio.CancelledError),
@@ -230,7 +230,7 @@ def test_a_cancelled_unit_of_work_is_no_failure(output: _Output) -> None:
     assert (line["outcome"], line["level"]) == ("cancelled", "info")
 
 
-def test_success_while_another_error_is_handled_is_success(output: _Output) -> None:
+def test_success_inside_an_except_block_is_logged_as_ok(output: _Output) -> None:
     """A unit of work inside an `except` block is judged by its own end."""
     try:
         raise KeyError("outer")
@@ -246,7 +246,7 @@ def test_every_field_is_explained() -> None:
     assert all(name.replace("_", "").islower() and meaning for name, meaning in FIELDS.items())
 
 
-def test_the_library_is_imported_without_structlog() -> None:
+def test_importing_dray_does_not_import_structlog() -> None:
     """A client that imports dray, and even this module, does not pay for structlog."""
     code = "import sys, dray, dray.daemon.log; raise SystemExit('structlog' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

@@ -173,7 +173,9 @@ def test_a_wrong_setting_is_named_with_its_source(
         ("restart_wait_s = inf", "restart_wait_s: "),
     ],
 )
-def test_a_wrong_file_is_named(tmp_path: Path, content: str, message: str) -> None:
+def test_an_error_in_a_settings_file_names_the_file(
+    tmp_path: Path, content: str, message: str
+) -> None:
     """Unknown keys, bad syntax and wrong types in the file are told with the file."""
     with pytest.raises(InvalidRequest) as caught:
         NodeSettings.load(["--config", _file(tmp_path, content)], {"DRAY_NODE_NAME": "n1"})
@@ -212,7 +214,7 @@ def test_contradictory_scheduler_settings_are_refused(
     check_text(caught.value)
 
 
-def test_secrets_do_not_show() -> None:
+def test_the_etcd_password_is_hidden_in_repr_description_and_errors() -> None:
     """A password is read, and neither described, printed nor echoed in an error."""
     variables = {"DRAY_SCHEDULER_ETCD_PASSWORD": "hunter2", "DRAY_SCHEDULER_ETCD_USER": "root"}
     settings = _scheduler(**variables)

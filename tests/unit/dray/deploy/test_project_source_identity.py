@@ -52,7 +52,7 @@ def test_an_unknown_source_is_tolerated_and_a_repository_is_named():
     assert "c.yaml of https://git.test/?shop" in describe_source_change("shop", synced, now)
 
 
-def test_any_file_names_fit_the_limit():
+def test_many_or_non_utf8_file_names_fit_the_source_size_limit():
     """Neither their number nor their encoding may fail a deployment."""
     source = make_source(" ".join(f"/a/{n}.yaml" for n in range(999)) + " /a/\udcff.env")
     assert to_proto(source, spec_pb2.ProjectSource).ByteSize() <= SOURCE_BYTES_MAX

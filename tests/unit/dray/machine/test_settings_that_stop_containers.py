@@ -53,7 +53,7 @@ def test_the_live_restore_hint_depends_on_the_hosts_state() -> None:
         ("net.ipv4.ip_forward=0\n", False),
     ],
 )
-def test_boot_settings_are_parsed_in_both_spellings_without_comments(
+def test_persistent_ip_forwarding_is_detected_from_sysctl_files(
     tmp_path: Path, text: str, is_kept: bool
 ) -> None:
     """In both ways of writing a name, and not what is commented out."""

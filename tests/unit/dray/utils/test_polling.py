@@ -27,6 +27,6 @@ async def test_attempts_end_at_the_deadline(timeout_s, attempt_s, expected) -> N
     assert attempts == expected
 
 
-def test_blocking_without_time_makes_one_attempt() -> None:
+def test_blocking_poll_with_zero_timeout_makes_one_attempt() -> None:
     """It does not sleep after the last one."""
     assert list(poll_blocking(3_600, 0)) == [0]

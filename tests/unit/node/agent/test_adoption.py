@@ -101,7 +101,7 @@ def test_a_later_attempt_overrides_the_stored_one() -> None:
     assert (state.attempt, state.state, state.ends_unix_s) == (2, S.RUNNING, (1.0,))
 
 
-def test_a_container_of_an_older_attempt_says_nothing_of_the_newest() -> None:
+def test_an_older_attempts_container_does_not_change_the_stored_state() -> None:
     """It is kept for its output only."""
     state = adopt(a_state(S.PULLING, attempt=2), a_container(C.EXITED, attempt=1))
     assert state is not None
@@ -135,7 +135,7 @@ def test_adoption_reads_current_health() -> None:
     assert state.health is Health.HEALTHY
 
 
-def test_containers_are_sorted_by_task_and_attempt() -> None:
+def test_the_newest_container_of_each_task_is_selected() -> None:
     """The newest of each task counts; strangers are left out."""
     old, new, other = a_container(attempt=1), a_container(attempt=2), a_container(task="b")
     stranger = Container("x", "x", None, C.RUNNING)

@@ -116,7 +116,7 @@ async def test_a_task_that_was_moved_away_is_stopped(rig: FakeRig) -> None:
         assert len(rig.engine.containers) == 1
 
 
-async def test_a_daemon_that_is_killed_adopts_what_runs(rig: FakeRig) -> None:
+async def test_a_restarted_daemon_adopts_running_containers(rig: FakeRig) -> None:
     """No container is restarted, none is doubled, and the same attempt goes on."""
     async with rig.daemon():
         await rig.assign(a_task(1), a_task(2))
@@ -417,7 +417,9 @@ async def test_an_unhealthy_task_is_reported_with_its_check_output(rig: FakeRig)
 
 
 @pytest.mark.parametrize("is_ready", [False, True])
-async def test_only_a_ready_task_waits_for_its_withdrawal(rig, monkeypatch, is_ready):
+async def test_only_a_ready_task_waits_for_endpoint_withdrawal_before_stopping(
+    rig, monkeypatch, is_ready
+):
     """A starting one could become healthy during the wait, and then stop without a successor."""
     waits = []
 
@@ -451,7 +453,7 @@ async def test_a_new_restart_rule_stops_an_already_unhealthy_task(rig: FakeRig) 
         assert reason.startswith("its health check failed: exit code 22: HTTP 502 Bad Gateway")
 
 
-async def test_a_failed_agent_still_reports_current_task_states(
+async def test_a_restarted_agent_loop_drops_a_pending_exit_report(
     rig: FakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever was to explain an end is gone with it."""
@@ -530,7 +532,7 @@ async def test_a_volume_is_made_only_when_the_leader_allows_it(rig: FakeRig) -> 
         assert "shop_data" in rig.engine.volumes
 
 
-async def test_a_task_that_restarts_keeps_its_volume(rig: FakeRig) -> None:
+async def test_a_task_restart_does_not_recreate_a_volume_whose_options_differ(rig: FakeRig) -> None:
     """Whatever the file says by now: its last container still mounts it."""
     entry = an_entry(mounts=(Mount(MountKind.VOLUME, "data", "/data"),), restart=AT_ONCE)
     options = (("device", "tmpfs"), ("type", "tmpfs"))
@@ -545,7 +547,9 @@ async def test_a_task_that_restarts_keeps_its_volume(rig: FakeRig) -> None:
         assert rig.engine.volume_options["shop_data"] == before
 
 
-async def test_configs_and_secrets_become_files_and_are_checked(rig: FakeRig) -> None:
+async def test_a_secret_is_verified_written_to_a_file_and_removed_with_its_task(
+    rig: FakeRig,
+) -> None:
     """Content that is another one than the assignment says is not used; files go with the task."""
     secret = Content(b"hunter2", salt=b"salt")
     ref = ContentRef(
@@ -747,7 +751,7 @@ async def test_a_paused_container_is_stopped_like_any_other(rig: FakeRig) -> Non
         assert container.seen().state is ContainerState.EXITED
 
 
-async def test_a_restart_with_a_local_node_needs_no_leader_or_registry(rig: FakeRig) -> None:
+async def test_a_task_with_a_local_image_starts_without_registry_credentials(rig: FakeRig) -> None:
     """Neither its registry nor who knows its credentials is asked."""
     login = ContentRef(ContentKind.REGISTRY_AUTH, registry_of(IMAGE), "", b"", 1)
     parts = ProjectParts("shop", contents=(login,))
@@ -756,7 +760,7 @@ async def test_a_restart_with_a_local_node_needs_no_leader_or_registry(rig: Fake
         await rig.reached(S.RUNNING)
 
 
-async def test_a_revision_is_kept_for_as_long_as_the_stream_lasts(rig: FakeRig) -> None:
+async def test_a_service_spec_stays_cached_until_the_leader_stream_resets(rig: FakeRig) -> None:
     """A rollback refers to what the stream carried long before; a new stream carries it again."""
     async with rig.daemon() as agent:
         await rig.assign(a_task(1))

@@ -146,7 +146,7 @@ async def test_jobs_and_standalone_services_leave_no_volumes(node, project, is_j
     assert not node.engine.volumes
 
 
-async def test_the_volumes_of_an_earlier_release_are_adopted(node):
+async def test_unlabelled_anonymous_volumes_are_adopted_and_inherited(node):
     """Docker created them, without labels; the container is not replaced."""
     work = AttemptSpec(CLUSTER, "n1", a_task(), an_entry(), ProjectParts("shop"), 1)
     old = node.engine.create(

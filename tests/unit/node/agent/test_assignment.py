@@ -225,7 +225,7 @@ def test_a_task_waits_for_its_local_dependencies(
     ],
     ids=["gang", "failover", "crash"],
 )
-def test_the_migration_of_a_later_update_holds_up_no_start(attempt, job_state, waits):
+def test_a_completion_dependency_on_a_later_updates_job_is_skipped(attempt, job_state, waits):
     """It may fail for hours, while the deployed revision has to serve."""
     job, db = Dependency("migrate", DependencyCondition.COMPLETED), Dependency("db")
     task = a_state(1, AttemptState.PENDING, attempt=attempt)

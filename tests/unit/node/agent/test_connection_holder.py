@@ -115,7 +115,7 @@ async def running_node():
         await cancel_and_discard(loop)
 
 
-async def test_a_replacement_is_held_from_the_stop_until_the_successor_listens():
+async def test_connections_are_held_from_the_stop_until_the_successor_listens():
     """The old address stays held while other nodes may still lead there."""
     async with running_node() as node:
         assert await node.stop()
@@ -154,7 +154,7 @@ async def test_a_successor_on_another_node_is_waited_for():
     ],
     ids=["stopped", "failed", "unplaced", "late"],
 )
-async def test_without_a_successor_the_stand_in_is_withdrawn(successor, seconds):
+async def test_without_a_successor_the_placeholder_endpoint_is_withdrawn(successor, seconds):
     """A service without endpoints refuses connections."""
     async with running_node() as node:
         assert await node.stop()
@@ -162,7 +162,7 @@ async def test_without_a_successor_the_stand_in_is_withdrawn(successor, seconds)
         assert await node.advance(seconds) == []
 
 
-async def test_nothing_is_held_unless_a_last_server_is_replaced():
+async def test_connections_are_held_only_when_the_last_serving_replica_is_replaced():
     """Not at a first start, for a stopped service or a worker, or beside a ready replica."""
     async with running_node() as node:
         await node.holder.hold_before_start(node.assign(1, AttemptState.STARTING))
@@ -176,7 +176,7 @@ async def test_nothing_is_held_unless_a_last_server_is_replaced():
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-async def test_a_woken_container_is_held_until_it_crashes_or_is_late(crashes):
+async def test_connections_to_a_woken_container_are_held_until_a_crash_or_timeout(crashes):
     """Listening on some port is not enough while its health check fails."""
     async with running_node() as node:
         await node.holder.hold_before_start(node.assign(1, sleeps=True, attempt=2))
@@ -199,7 +199,7 @@ async def test_a_woken_container_is_held_until_it_crashes_or_is_late(crashes):
     ],
     ids=["running", "dnsrr", "stopped", "switched off"],
 )
-def test_the_leader_lists_the_services_that_go_on_behind_a_vip(spec, vip, held):
+def test_an_assignment_lists_the_vip_services_whose_connections_are_held(spec, vip, held):
     """A node cannot tell a replacement from a stop by itself."""
     snapshot = a_snapshot([replace(a_record(spec), vip=vip)], {1: [a_task(1, stop=True)]})
     snapshot = replace(snapshot, projects={"shop": ProjectRecord(ProjectSpec("shop"))})

@@ -126,7 +126,7 @@ def test_a_failed_write_leaves_nothing(tmp_path: Path) -> None:
     assert [each.name for each in tmp_path.iterdir()] == ["keys"]
 
 
-def test_the_largest_assignment_is_read_again(tmp_path: Path) -> None:
+def test_a_20_mb_assignment_round_trips_through_the_disk(tmp_path: Path) -> None:
     """What a node of large services writes down does not keep its next daemon from starting."""
     entries = tuple(
         an_entry(f"s{number}", environment=(EnvVar("LARGE", "x" * 100_000),))

@@ -71,7 +71,9 @@ async def test_a_volume_without_a_known_directory_is_needed(directory) -> None:
 @pytest.mark.parametrize(
     ("state", "names"), [(AttemptState.RUNNING, {"old"}), (AttemptState.PENDING, set())]
 )
-async def test_a_volume_that_its_slot_runs_without_is_dispensable(tmp_path, state, names) -> None:
+async def test_a_volume_that_the_slots_running_task_does_not_mount_is_dispensable(
+    tmp_path, state, names
+) -> None:
     """The new image has no such VOLUME."""
     (tmp_path / "table").touch()
     assert await build_inspector(tmp_path, state, "new").list_dispensable(VOLUMES) == names

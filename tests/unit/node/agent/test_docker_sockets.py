@@ -45,7 +45,7 @@ def test_the_cluster_socket_has_the_engine_sockets_group(served: DockerSockets) 
     assert Path(mount.source).stat().st_mode == served.engine_socket.stat().st_mode
 
 
-def test_a_stopping_engine_is_waited_for(served: DockerSockets) -> None:
+def test_a_missing_engine_socket_raises_unavailable(served: DockerSockets) -> None:
     """Dockerd removes its socket before it ends containers, which are to start again."""
     served.engine_socket.unlink()
     with pytest.raises(Unavailable):

@@ -21,7 +21,7 @@ def healths(rig: FakeRig) -> list[Health]:
     return [endpoint.health for endpoint in rig.discovery.services[WEB].endpoints]
 
 
-async def test_stored_endpoints_are_a_last_resort_while_the_engine_is_away(
+async def test_stored_endpoints_are_published_as_starting_during_an_engine_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They keep their connections, and are ready again once the engine has confirmed them."""

@@ -94,7 +94,7 @@ async def test_only_a_newer_start_revives_a_container_whose_process_exited(rig, 
         assert (report.container_id in agent.tasks.report_overrides) is not is_restarted
 
 
-async def test_a_task_may_be_woken_again_before_it_has_resumed(rig):
+async def test_a_task_still_stops_after_repeated_wakeups_of_its_runner(rig):
     """A stop order and the engine check can wake it in consecutive turns of the event loop."""
     async with rig.daemon() as agent:
         await rig.assign(a_task(1))

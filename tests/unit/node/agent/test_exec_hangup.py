@@ -15,7 +15,7 @@ from dray.views import ExecStart, TaskTarget
 
 @pytest.mark.parametrize("hang_up", [True, False])
 @pytest.mark.parametrize("ending", [None, Unavailable("lost"), asyncio.CancelledError()])
-async def test_only_a_command_that_asks_for_it_is_hung_up(hang_up, ending):
+async def test_an_exec_gets_sighup_on_disconnect_only_if_requested(hang_up, ending):
     """A shell ends with its revoked call; a migration survives the loss of the leader."""
 
     async def end_call(*directions):

@@ -90,7 +90,7 @@ async def test_a_tenants_task_does_not_get_a_cached_image(tmp_path: Path, policy
     assert isinstance(await images.create_container(work, request), Refused)
 
 
-async def test_a_hung_engine_does_not_hold_up_a_copy(monkeypatch) -> None:
+async def test_an_image_export_times_out_on_a_hung_engine(monkeypatch) -> None:
     """The leader may not know of the hang yet, and asks the next node after this error."""
     runtime = a_runtime(PINNED)
     monkeypatch.setattr(runtime, "inspect_image", lambda _: asyncio.Event().wait())
@@ -115,7 +115,7 @@ async def test_a_task_runs_with_the_image_of_another_node(tmp_path: Path, monkey
         assert (await node.reached(AttemptState.RUNNING)).attempt == 1
 
 
-async def test_a_built_image_is_copied_by_layer_and_then_whole(tmp_path: Path) -> None:
+async def test_a_failed_layer_copy_falls_back_to_the_whole_image(tmp_path: Path) -> None:
     """The second request names no held layers."""
     built, requests = "web:dray-0123456789ab", []
 
@@ -134,7 +134,9 @@ async def test_a_built_image_is_copied_by_layer_and_then_whole(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("error", "reason"), [(NotFound("no source"), "`dray up` again"), (Unavailable("lost"), "lost")]
 )
-async def test_a_built_image_that_is_not_copied_names_no_registry(tmp_path, error, reason) -> None:
+async def test_a_failed_copy_of_a_built_image_is_retryable_only_if_unavailable(
+    tmp_path, error, reason
+) -> None:
     """Only a missing source is final."""
 
     async def peer(_task_id, _held_chains, load):
@@ -176,7 +178,7 @@ async def test_a_lost_built_image_is_not_blamed_on_a_registry(tmp_path: Path) ->
     assert refused.retryable
 
 
-async def test_a_silent_registry_is_not_waited_for(tmp_path: Path) -> None:
+async def test_a_hanging_pull_falls_back_to_a_copy_from_a_peer(tmp_path: Path) -> None:
     """The engine would take up to two minutes to give it up."""
 
     class Silent(FakeRuntime):
@@ -194,7 +196,7 @@ async def test_a_silent_registry_is_not_waited_for(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [NotFound("no source"), Unavailable("broke off")])
-async def test_without_a_copy_the_reason_is_the_registrys(tmp_path: Path, error) -> None:
+async def test_a_failed_peer_copy_reports_the_registrys_error(tmp_path: Path, error) -> None:
     """A copy that broke off is retried; the message has no digest of 64 digits."""
 
     async def peer(_task_id, _held_chains, load):

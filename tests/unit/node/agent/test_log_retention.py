@@ -19,7 +19,7 @@ def a_log(name: str, removed_unix_s: int, size_bytes: int = 1) -> ArchivedLog:
     return replace(log, removed_unix_s=removed_unix_s, size_bytes=size_bytes)
 
 
-def test_a_file_name_describes_its_log() -> None:
+def test_log_metadata_round_trips_through_the_file_name() -> None:
     """Other files are ignored."""
     log = a_log("shop/a.b_c-run-1", 7)
     assert parse_file_name(log.file_name, 7, 1) == log

@@ -377,7 +377,7 @@ async def test_a_container_that_is_removed_during_a_query_is_read_from_the_archi
         assert await rig.texts(tail=1) == [b"b"]
 
 
-async def test_a_search_follows_new_lines(rig: Talking) -> None:
+async def test_grep_with_follow_returns_old_and_new_matches_once(rig: Talking) -> None:
     """Each match comes once."""
     async with rig.daemon():
         await rig.deploy(1, b"error 1", b"fine")
@@ -546,7 +546,9 @@ async def test_job_output_of_an_earlier_release_is_imported(rig: Talking) -> Non
 
 
 @pytest.mark.parametrize("follow", [True, False])
-async def test_a_run_stays_while_its_output_is_being_read(rig: Talking, follow: bool) -> None:
+async def test_a_job_container_is_kept_while_its_output_is_being_read(
+    rig: Talking, follow: bool
+) -> None:
     """The timeout for readers of services does not cut off the result of a run."""
     run, count = "seq-run-1", QUEUE_LINES_MAX + 200
     async with rig.daemon() as agent:

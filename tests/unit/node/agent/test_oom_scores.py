@@ -16,6 +16,6 @@ from tests.support.clusters.node_agent import an_entry
         ({"limits": ResourceLimits(oom_score_adj=-100)}, [0, 0]),
     ],
 )
-def test_the_score_falls_with_data_and_with_age(options, scores):
+def test_older_and_stateful_containers_get_lower_oom_scores(options, scores):
     """A service with a score of its own gets no other."""
     assert [choose_oom_score(an_entry(**options), is_new=new) for new in (True, False)] == scores

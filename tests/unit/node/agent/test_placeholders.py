@@ -76,7 +76,7 @@ def test_placeholders_expand_to_node_task_and_service_values() -> None:
     ("creatable", "is_made"),
     [("data-{{.Task.Slot}}", True), ("data-3", True), ("data-2", False)],
 )
-def test_a_volume_is_made_under_the_name_that_the_task_gives_it(
+def test_a_templated_volume_name_is_expanded_and_created_only_if_allowed(
     creatable: str, is_made: bool
 ) -> None:
     """If the leader lists it as it is in the file, or that very one."""
@@ -140,7 +140,9 @@ def a_fill(*requests: ContentFileRequest) -> TemplateRenderer:
     )
 
 
-async def test_contents_are_filled_in_once_for_a_task(tmp_path: Path) -> None:
+async def test_configs_are_expanded_and_kept_in_memory_if_they_embed_a_secret(
+    tmp_path: Path,
+) -> None:
     """A config that has a secret in it is kept in memory, as secrets are."""
     leader = Contents()
     files = ContentFileStore(leader, tmp_path, tmp_path / "run")
@@ -165,7 +167,7 @@ async def test_contents_are_filled_in_once_for_a_task(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("template", "is_told"), [(b'{{config "key"}}', True), (b'{{config (secret "key")}}', False)]
 )
-async def test_a_content_that_cannot_be_filled_in_is_refused(
+async def test_a_config_template_error_is_refused_without_leaking_secrets(
     tmp_path: Path, template: bytes, is_told: bool
 ) -> None:
     """With the config's name, and the cause unless a secret may be in it."""

@@ -85,13 +85,13 @@ def test_a_wrong_port_or_address_fails_early_and_is_named(case, text):
     assert (failed.status, text in failed.reason) == (PortStatus.FAILED, True)
 
 
-def test_a_port_that_the_predecessor_had_too_does_not_shorten_a_slow_start():
+def test_an_open_management_port_does_not_fail_a_slow_start_early():
     """A JVM opens its management port long before it serves."""
     result = check((9010, 40_000), routes=(80,), known=(80, 9010), after_s=600)
     assert result.status is PortStatus.WAITING
 
 
-def test_a_published_port_that_worked_needs_its_new_target():
+def test_changing_a_published_port_to_a_closed_target_fails_readiness():
     """A typo in `ports` fails the update."""
     result = check(
         (80,), known=(80,), ports=(PublishedPort(target=81, published=8015),), after_s=60
@@ -99,7 +99,7 @@ def test_a_published_port_that_worked_needs_its_new_target():
     assert (result.status, result.report.missing) == (PortStatus.FAILED, (81,))
 
 
-def test_a_first_start_may_set_itself_up_on_localhost():
+def test_a_first_start_listening_only_on_loopback_keeps_waiting():
     """Database images do."""
     assert check(routes=(80,), loopback=(80,), after_s=200).status is PortStatus.WAITING
 

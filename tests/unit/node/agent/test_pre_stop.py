@@ -20,7 +20,9 @@ from dray.node.agent.tasks import lifecycle
         ([Unavailable("no engine")], "pre_stop `a` could not run: no engine"),
     ],
 )
-async def test_the_first_failure_is_returned(monkeypatch, results, failure):
+async def test_the_first_hook_failure_is_returned_and_the_container_still_stops(
+    monkeypatch, results, failure
+):
     """The container gets its whole grace period afterwards."""
     monkeypatch.setattr(lifecycle, "run_hook", AsyncMock(side_effect=results))
     spec = ContainerSpec(ImageOptions("app"), stop_grace_s=2, pre_stop=(Hook(("a",)), Hook(("b",))))

@@ -28,7 +28,7 @@ def test_a_lease_is_claimed_as_held_only_until_it_expires():
         assert [claim.is_held for claim in request.claims] == held
 
 
-def test_a_wait_grants_nothing_and_an_extension_outlasts_later_renewals():
+def test_a_wait_reply_grants_no_lease_and_renewals_keep_an_extension():
     """A grant for a task that is over does not hide the others."""
     table = LeaseTable()
     table.add_claim(TASK, SLOT)

@@ -150,7 +150,7 @@ async def test_a_singleton_stopped_by_its_guard_restarts_with_a_new_lease(
         assert "its singleton lease expired" in describe_interruption(report)
 
 
-async def test_a_singleton_that_outlived_its_lease_and_guard_is_stopped(
+async def test_a_lease_that_expired_during_downtime_is_guarded_as_expiring_now(
     rig: Rig, guard: SeenGuard
 ) -> None:
     """The guard's process takes no notice of what was over long ago: it is told that it is now."""

@@ -24,7 +24,7 @@ def set_back(file: Path, state: str) -> None:
 
 
 @pytest.mark.parametrize(("stored", "call"), [("CREATING", "create"), ("STARTING", "start")])
-async def test_a_refusal_ends_the_container_that_runs_already(
+async def test_a_refused_repeat_of_a_step_leaves_only_the_next_attempt_running(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stored: str, call: str
 ) -> None:
     """The disk is behind the engine when a daemon is killed just after a start."""

@@ -32,7 +32,7 @@ ALIVE, SUSPECT, DEAD = MemberState.ALIVE, MemberState.SUSPECT, MemberState.DEAD
         (None, MemberState.LEFT, False),
     ],
 )
-def test_a_successor_is_doubted_after_a_stall_or_while_a_node_is_away(
+def test_a_successor_may_be_lost_after_a_stall_or_while_a_node_is_down(
     successor, other_node, is_doubted
 ):
     """Neither the task itself nor another replica counts as its successor."""
@@ -50,7 +50,7 @@ def test_a_successor_is_doubted_after_a_stall_or_while_a_node_is_away(
     assert not may_have_lost_successor(a_task(stop=True), view, has_stalled=True)
 
 
-def test_a_stall_is_known_before_and_after_its_check():
+def test_a_stall_is_detected_from_an_overdue_timer_or_a_recorded_fault():
     """After a stall, an order may be read before any timer runs."""
     clock = ManualClock()
     faults = FaultRegistry(clock, get_logger("agent"))
@@ -62,7 +62,7 @@ def test_a_stall_is_known_before_and_after_its_check():
     assert faults.has_stalled()
 
 
-async def test_a_doubted_stop_begins_when_the_leader_confirms_it(tmp_path, monkeypatch):
+async def test_a_stop_with_a_possibly_lost_successor_waits_for_the_leader(tmp_path, monkeypatch):
     """Until then the container runs, and its report says why."""
     rig = await asyncio.to_thread(Machine, tmp_path / "node")
     async with rig.daemon() as agent:

@@ -214,7 +214,7 @@ def test_an_engine_outage_fails_nothing_and_resets_the_start_deadline() -> None:
 
 
 @pytest.mark.parametrize("at", [S.RUNNING, S.STOPPING])
-def test_a_refusal_ends_no_container_that_may_run(at: AttemptState) -> None:
+def test_an_engine_refusal_is_retried_later_while_the_container_may_run(at: AttemptState) -> None:
     """The step is repeated after a pause, not at once: the refusal may last."""
     after = run(a_state(at), NO_IMAGE)
     assert after.state is at
@@ -307,7 +307,7 @@ def test_a_late_exit_report_does_not_delay_the_restart() -> None:
     assert ended.next_attempt_unix_s == NOW.unix_s + 3.0
 
 
-def test_a_health_change_is_published_without_a_state_change() -> None:
+def test_becoming_healthy_updates_health_but_not_the_task_state() -> None:
     """A check that succeeds is news for discovery only."""
     after = run(a_state(S.RUNNING), HealthObserved(Health.HEALTHY))
     assert (after.state, after.health) == (S.RUNNING, Health.HEALTHY)
@@ -341,7 +341,7 @@ def test_the_restart_window_defines_a_stable_run() -> None:
     assert pauses_of(RestartPolicy(window_s=120.0), (60.0, 60.0, 130.0)) == [0.1, 0.2, 0.0]
 
 
-def test_limited_attempts_keep_the_configured_delay() -> None:
+def test_with_max_attempts_backoff_starts_at_the_configured_delay() -> None:
     """What the service waits for may need a while; so may a registry."""
     limited = RestartPolicy(attempts_max=9)
     assert pauses_of(limited, (3600.0, 1.0, 1.0, 1.0)) == [0.0, 5.0, 10.0, 20.0]
@@ -408,7 +408,7 @@ def test_no_event_moves_a_task_state_backwards(at: AttemptState, event: TaskEven
     assert next_command(after).kind in CommandKind
 
 
-def test_oom_kills_outlast_their_container() -> None:
+def test_oom_kill_and_restart_counters_accumulate_across_attempts() -> None:
     """The container's own counter is gone before it is scraped."""
     state = a_state(S.RUNNING)
     for is_oom in (True, False, True):
@@ -425,7 +425,7 @@ def test_an_unhealthy_container_with_data_keeps_running():
     assert (state.state, state.health) == (S.RUNNING, Health.UNHEALTHY)
 
 
-def test_the_next_attempt_reports_why_dray_ended_the_last():
+def test_the_next_attempt_reports_an_expired_lease_as_the_interruption():
     """It begins at once, so the leader may see no report of the end."""
     ended = ContainerExited(0, has_lease_expired=True)
     state = run(a_state(S.RUNNING), ended, WaitElapsed())

@@ -52,7 +52,9 @@ def _copied(rig: FakeRig, name: str, **identity: Any) -> FakeContainer:
     ],
     ids=["task id", "attempt", "slot", "of an old attempt", "copy"],
 )
-async def test_an_ambiguous_container_is_left_alone(rig: FakeRig, identity: dict[str, Any]) -> None:
+async def test_a_foreign_container_with_copied_task_labels_is_ignored(
+    rig: FakeRig, identity: dict[str, Any]
+) -> None:
     """Somebody ran an image that was made of a task: it has the task's labels."""
     async with rig.daemon():
         await rig.assign(a_task(1))

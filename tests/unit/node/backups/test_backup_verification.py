@@ -132,7 +132,7 @@ def live(tmp_path: Path) -> Path:
     return tmp_path / "live"
 
 
-async def test_a_database_that_the_trial_creates_fails_the_verification(node: Node) -> None:
+async def test_verification_fails_if_the_container_initializes_a_new_database(node: Node) -> None:
     """One that the restored data already has passes."""
 
     async def initialize(elapsed_s: float) -> None:
@@ -195,7 +195,7 @@ async def test_a_subpath_without_restored_files_is_refused(node: Node, subpath, 
             await node.check()
 
 
-async def test_a_check_that_would_prove_nothing_is_refused(node: Node) -> None:
+async def test_verification_is_refused_without_the_mount_health_check_or_task(node: Node) -> None:
     """The service does not mount the data, has no health check, or has left the node."""
     async with node.run_service():
         with pytest.raises(FailedPrecondition, match="does not mount shop_other"):
@@ -240,7 +240,7 @@ async def test_an_exit_just_after_a_passed_check_fails(node: Node) -> None:
             await node.check(crash)
 
 
-async def test_trial_secrets_outlive_the_task(node: Node) -> None:
+async def test_verification_secrets_survive_removal_of_the_task(node: Node) -> None:
     """They are its own files."""
 
     async def remove_task(elapsed_s: float) -> None:

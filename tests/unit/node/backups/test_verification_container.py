@@ -47,7 +47,7 @@ def build_body(**changes):
 
 
 @pytest.mark.parametrize("mode", NetworkMode)
-def test_a_trial_has_no_network_devices_or_privileges(mode: NetworkMode) -> None:
+def test_the_container_has_no_network_devices_or_privileges(mode: NetworkMode) -> None:
     """Whatever the service has."""
     security = Security(
         privileged=True,
@@ -85,7 +85,7 @@ def test_a_trial_has_no_network_devices_or_privileges(mode: NetworkMode) -> None
     }
 
 
-def test_a_trial_keeps_the_program_but_not_the_labels() -> None:
+def test_the_container_keeps_the_services_command_but_not_its_labels() -> None:
     """Neither a proxy nor the agent recognizes it."""
     body = build_body(
         user="70",
@@ -109,7 +109,7 @@ def test_a_trial_keeps_the_program_but_not_the_labels() -> None:
         ({"network_mode": NetworkMode.HOST}, "host1"),
     ],
 )
-def test_a_trial_has_the_tasks_hostname_and_resolves_it(changes, hostname: str) -> None:
+def test_the_container_has_the_tasks_hostname_and_resolves_it(changes, hostname: str) -> None:
     """RabbitMQ finds its data by it."""
     body = build_body(**changes)
     assert body["Hostname"] == hostname
@@ -150,7 +150,7 @@ def test_bind_mounts_at_below_and_above_a_restored_path_get_its_data() -> None:
     assert others == mounts[2:]
 
 
-def test_a_mount_that_stays_cannot_change_its_source() -> None:
+def test_retained_mounts_are_read_only_without_relabelling_or_copying() -> None:
     """Docker would relabel a directory, and fill an empty volume from the image."""
     options = BindOptions("rshared", selinux="Z", recursive="writable")
     bind = isolate_mount(Mount(MountKind.BIND, "/a", "/a", bind=options), SourceKind.FILE)

@@ -65,7 +65,7 @@ def test_broken_certificate_files_at_startup_are_an_error(files):
         CertificateStore(files)
 
 
-def test_a_renewed_certificate_is_read(files):
+def test_certificate_and_key_are_written_to_one_private_file(files):
     """Three files become two, which only root reads."""
     for tls in (issued(), issued(), issued()):
         write_certificate(files, tls)

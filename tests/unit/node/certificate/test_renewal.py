@@ -216,7 +216,7 @@ async def test_a_certificate_is_renewed_soon_after_a_ca_change(node):
         assert (await node.certificate.read_async()).ca == cluster.authority.pem
 
 
-async def test_a_renewal_under_a_wrong_clock_is_undone(node):
+async def test_a_future_dated_certificate_is_replaced_after_clock_correction(node):
     """On a manager, node and issuer share a clock; their certificate begins in the future."""
     right_s = node.clock.unix_s()
     async with node.running():

@@ -32,12 +32,14 @@ def test_only_a_running_request_is_waited_for(connection, is_running):
 @pytest.mark.parametrize("is_proxied", [False, True])
 @pytest.mark.parametrize("socket_id", [1, 2])
 @pytest.mark.parametrize(("age_s", "is_running"), [(0.1, False), (1.5, True)])
-def test_a_later_request_counts_only_if_it_is_slow(is_proxied, socket_id, age_s, is_running):
+def test_a_request_begun_during_the_drain_is_waited_for_only_if_slow(
+    is_proxied, socket_id, age_s, is_running
+):
     """Steady traffic does not hold up a stop for its whole grace period."""
     later = TcpConnection(socket_id, 9, 8, age_s, 2.0, age_s)
     assert has_running_request([later], {1: UNANSWERED}, is_proxied=is_proxied) is is_running
 
 
-def test_a_silent_connection_of_the_proxy_is_a_paused_response():
+def test_an_idle_proxied_connection_counts_as_a_running_request():
     """The proxy would close it otherwise."""
     assert has_running_request([IDLE], {1: IDLE}, is_proxied=True)

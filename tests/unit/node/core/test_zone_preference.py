@@ -43,7 +43,7 @@ def list_targets(world: World) -> list[str]:
     return targets
 
 
-def test_containers_still_find_every_replica() -> None:
+def test_tasks_and_slot_names_resolve_replicas_in_every_zone() -> None:
     """Databases discover their peers by these names."""
     world = build_world()
     assert world.addresses("tasks.web", an_asker()) == [NEAR, FAR]

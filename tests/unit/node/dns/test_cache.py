@@ -76,7 +76,7 @@ def test_short_lived_answers_expire_after_a_second() -> None:
     assert list(cache.get_response_table(SHOP)) == [b"2"]
 
 
-def test_only_repeatable_queries_are_cached() -> None:
+def test_an_uncacheable_response_is_not_stored() -> None:
     """An answer to a query that never comes again is not kept."""
     cache = ResponseCache()
     cache.put(SHOP, b"1", EncodedResponse((b"IDx",), is_cacheable=False))

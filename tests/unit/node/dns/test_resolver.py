@@ -234,7 +234,7 @@ def test_a_malformed_query_gets_an_error_code_or_no_response(data: bytes, code: 
         assert message.id == int.from_bytes(data[:2], "big")
 
 
-def test_the_node_itself_has_no_short_names() -> None:
+def test_a_single_label_query_from_the_host_is_forwarded_upstream() -> None:
     """A name of one label from the machine itself goes upstream, whatever projects there are."""
     world = World()
     world.web(1)

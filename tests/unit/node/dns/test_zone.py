@@ -415,7 +415,7 @@ def test_names_invalid_in_dns_are_skipped() -> None:
     assert world.addresses("a b.node.dray.internal") == []
 
 
-def test_nodes_come_before_a_project_of_that_name() -> None:
+def test_node_names_take_precedence_over_a_project_named_node() -> None:
     """A project called "node" cannot take over a node's name; its other names work."""
     world = World()
     service = ServiceKey("node", "b")

@@ -97,12 +97,12 @@ def test_the_leader_can_lift_the_fence(assignment: LeaseAssignment) -> None:
     assert holder.list_expiries() == {}
 
 
-def test_a_lease_that_the_leader_relies_on_is_enforced() -> None:
+def test_a_lease_assigned_as_acquired_is_enforced_without_stored_state() -> None:
     """Also by a node that has lost its state."""
     assert start("h", holding(replace(OLD, is_acquired=True))).list_expiring(0.0) == ["db"]
 
 
-def test_a_holder_that_hears_nothing_stops_renewing() -> None:
+def test_a_holder_without_responses_sends_probes_instead_of_renewals() -> None:
     """Its probes keep no lease from being revoked; one that is answered leads to a renewal."""
     holder, witness = start("h", holding(replace(NEW, is_acquired=True))), start("e", WITNESSED)
     for now_s in range(30):
@@ -115,7 +115,7 @@ def test_a_holder_that_hears_nothing_stops_renewing() -> None:
     assert holder.list_expiries() == {"db": 29 + WRITE_LEASE_S}
 
 
-def test_only_a_silent_lease_is_revoked() -> None:
+def test_a_witness_revokes_a_lease_only_after_renewals_have_stopped() -> None:
     """It is refused at once, reported once stored, and stays revoked while it is assigned."""
     request = start("h", holding(OLD)).build_requests(bytes(16), 0.0)[0].data
     witness = start("a", WITNESSED)

@@ -86,7 +86,7 @@ def test_a_lease_that_has_already_expired_is_not_acquired():
     assert holder.receive(encode(PROBE_RESPONSE, 1), 11.0) is None
 
 
-def test_a_change_of_other_leases_keeps_renewals_and_silences():
+def test_assigning_another_lease_keeps_existing_expiry_and_silence_timers():
     """Otherwise each change would stop the writers, or delay a failover."""
     holder, witness = start("h", HOLDING), start("a", WITNESSING)
     send(holder, 1)
@@ -107,7 +107,7 @@ def test_a_new_revision_alone_is_not_written_to_the_disk():
     assert witness.find_unstored() == DurableState(replace(WITNESSING, epoch=2))
 
 
-def test_a_restarted_witness_waits_a_whole_silence():
+def test_a_restarted_witness_waits_the_full_timeout_before_revoking():
     """It may have renewed the lease just before."""
     witness, revoking = start("a", WITNESSING, 100.0), (LEASE.lease_id,)
     witness.assign(replace(WITNESSING, to_revoke=revoking), 99.5 + REVOCATION_SILENCE_S)

@@ -176,7 +176,7 @@ def test_a_lone_node_has_no_probe_target() -> None:
 
 
 @pytest.mark.parametrize("count", [2, 3, 5, 8, 64])
-def test_no_member_waits_much_longer_than_a_period(count: int) -> None:
+def test_the_gap_between_probes_of_a_member_is_bounded(count: int) -> None:
     """With clocks that agree the time between two probes of one member has its bound."""
     period_s, begin_s = 2.0, 1_700_000_000.3
     probed: dict[int, list[float]] = {}
@@ -193,7 +193,7 @@ def test_no_member_waits_much_longer_than_a_period(count: int) -> None:
         assert len(gaps) >= 3 * count - 4
 
 
-def test_a_turn_is_now_or_later_and_at_most_a_period_away() -> None:
+def test_the_next_probe_round_starts_within_one_period() -> None:
     """The next turn never lies in the past."""
     for now_s in (0.0, 0.25, 12.999, 1e9 + 0.1):
         for place in range(4):
@@ -264,7 +264,7 @@ def test_a_fanout_of_one_picks_a_random_member() -> None:
     assert {roster.choose_recipients(me, 1)[0].node_id for _ in range(200)} == set(ring)
 
 
-def test_precedence_is_a_total_order() -> None:
+def test_rumours_are_ordered_by_boot_number_incarnation_and_state() -> None:
     """Life before incarnation before state; LEFT over DEAD over SUSPECT over ALIVE."""
     ordered = [
         Rumour(node_id("a"), life, incarnation, state)

@@ -73,7 +73,7 @@ def test_silence_is_reported_once_after_steady_replies(replies: str, expected: l
 @pytest.mark.parametrize(
     "change", [{"node_id": node_id("b")}, {"life": 2}, {"address": "10.0.0.3"}]
 )
-def test_replies_of_one_machine_say_nothing_of_another(change: dict[str, Any]) -> None:
+def test_reply_history_resets_when_the_pinged_neighbour_changes(change: dict[str, Any]) -> None:
     """The new neighbour may be behind a firewall."""
     link = Link()
     pulse = EchoMonitor(link)
@@ -105,7 +105,7 @@ def pinged(bench: Bench, name: str) -> int:
     return sum(isinstance(each, SendDatagram) for each in effects)
 
 
-def test_silence_begins_one_probe_and_is_no_evidence() -> None:
+def test_missed_echoes_start_one_probe_without_suspecting_the_member() -> None:
     """None while one is under way, and none of itself or a stranger."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())

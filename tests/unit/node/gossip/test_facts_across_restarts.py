@@ -56,7 +56,7 @@ def test_a_restart_drops_nothing_before_its_facts_arrive() -> None:
     assert slots(between) == [1, 2]
 
 
-def test_a_fact_may_be_the_first_sign_of_a_restart() -> None:
+def test_old_facts_are_kept_when_a_new_boots_fact_precedes_its_rumour() -> None:
     """Another member may pass it on before the rumour of the restart arrives."""
     reader = Reader()
     before = reader.hear()
@@ -96,7 +96,7 @@ def test_a_withdrawn_fact_is_gone_at_once() -> None:
     assert slots(Reader().hear(service_fact("a", version=2))) == []
 
 
-def test_losing_an_old_endpoint_is_urgent() -> None:
+def test_dropping_a_carried_over_endpoint_is_not_an_add_only_change() -> None:
     """The store sees the new fact as an addition; for readers it removes an endpoint."""
     reader = Reader()
     reader.hear(member("b"), service_fact("b", 3), member("a", life=2))

@@ -95,7 +95,7 @@ def test_a_refutation_changes_no_service_of_a_member_that_was_alive() -> None:
     assert store.view().changed_since(before) == frozenset()
 
 
-def test_views_name_their_own_changes_when_the_history_is_compacted(monkeypatch) -> None:
+def test_changed_services_are_exact_or_unknown_after_history_compaction(monkeypatch) -> None:
     """Every view answers exactly, or that it cannot tell; for the last three services, exactly."""
     monkeypatch.setattr(store_module, "HISTORY_SERVICES_MAX", 3)
     store = FactStore()

@@ -140,7 +140,7 @@ def test_a_successful_indirect_probe_prevents_suspicion() -> None:
         pytest.param(2, 1.0, id="both"),
     ],
 )
-def test_a_node_doubts_itself_when_no_helper_answers(nacks: int, scale: float) -> None:
+def test_probe_timeouts_grow_when_no_indirect_prober_responds(nacks: int, scale: float) -> None:
     """Half of a cluster that is cut off is no reason to wait longer for the rest."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())

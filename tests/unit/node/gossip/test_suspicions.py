@@ -228,7 +228,7 @@ def probe_until_suspected(bench: Bench) -> None:
     raise AssertionError("a was never probed")
 
 
-def test_a_stalled_machine_that_is_gone_is_dead_soon() -> None:
+def test_a_stalled_member_is_soon_dead_once_tcp_probes_go_unanswered() -> None:
     """Once the kernel of a stalled member is silent in two checks it is dead."""
     bench = Bench()
     suspected(bench)
@@ -295,7 +295,7 @@ def test_direct_messages_postpone_a_suspects_death() -> None:
         assert bench.state("a") is MemberState.SUSPECT
 
 
-def test_a_ping_for_another_node_gets_not_me() -> None:
+def test_a_ping_for_another_node_gets_wrong_target_which_counts_as_refused() -> None:
     """A ping for another node is answered by NotMe, and that counts as a refusal."""
     bench = Bench()
     sent = bench.hear(A, Ping(7, node_id("former")))

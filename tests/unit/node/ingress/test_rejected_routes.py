@@ -42,7 +42,7 @@ def isolate(wanted, loaded=None):
     return omit_rejected(wanted, loaded, rejected), errors, runs
 
 
-def test_an_offender_loses_all_routes_of_that_service_and_nothing_else():
+def test_a_rejected_route_drops_all_routes_of_its_service_and_no_others():
     """Its other route would serve the path that the rejected one protects."""
     good = (route("bank"), route("shop", service="api", host="api.test"))
     bad = (route("shop"), route("shop", BAD_PORT, path="/admin"))
@@ -51,7 +51,7 @@ def test_an_offender_loses_all_routes_of_that_service_and_nothing_else():
 
 
 @pytest.mark.parametrize(("host", "is_kept"), [("shop.test", True), ("new.test", False)])
-def test_an_offender_keeps_its_loaded_routes_while_it_claims_their_names(host, is_kept):
+def test_a_rejected_service_keeps_its_loaded_routes_for_unchanged_hosts(host, is_kept):
     """Another project's change is loaded either way."""
     loaded = IngressConfig((route("bank"), route("shop")))
     wanted = IngressConfig((route("bank", 81), route("shop", BAD_PORT, host=host)))
@@ -71,7 +71,7 @@ def test_a_rejected_certificate_is_blamed_on_its_supplier(owner, is_kept):
     assert errors == {"shop": "the certificate of a.test: no"}
 
 
-def test_of_two_parts_that_clash_the_newer_is_rejected():
+def test_of_two_conflicting_routes_the_newer_is_rejected():
     """Whatever their order."""
     first, second = route("bank", host="a.test"), route("shop", host="a.test")
     wanted = IngressConfig((first, second))
@@ -79,7 +79,7 @@ def test_of_two_parts_that_clash_the_newer_is_rejected():
     assert isolate(wanted, IngressConfig((first,)))[1] == {"shop": "no"}
 
 
-def test_a_project_full_of_offenders_takes_few_dry_runs():
+def test_isolating_500_bad_routes_takes_under_40_dry_runs():
     """Other projects' changes wait for the search."""
     bad = [route("mall", BAD_PORT, f"s{n}", path=f"/{n}") for n in range(500)]
     config, _, runs = isolate(IngressConfig((route("bank"), *bad, route("shop"))))

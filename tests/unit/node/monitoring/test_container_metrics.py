@@ -71,7 +71,7 @@ def test_limits_are_exported_as_cadvisor_does():
     assert "container_spec_cpu_quota" not in plain
 
 
-def test_the_hosts_traffic_is_not_a_containers():
+def test_a_host_network_container_has_no_network_metrics():
     """With `network_mode: host` there are no network metrics."""
     name = "container_network_receive_bytes_total"
     assert name in {item.name for item in export(TEMPLATE)}
@@ -79,7 +79,7 @@ def test_the_hosts_traffic_is_not_a_containers():
     assert name not in {item.name for item in export(on_host)}
 
 
-def test_users_text_stays_a_label_and_no_series_repeats():
+def test_label_values_are_escaped_and_no_series_repeats():
     """Either would make Prometheus reject the whole scrape."""
     text = 'a"} 1\nup{b="\\'
     container = replace(TEMPLATE.container, image=replace(TEMPLATE.container.image, reference=text))

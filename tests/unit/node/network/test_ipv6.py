@@ -38,7 +38,7 @@ def test_addresses_end_in_the_ipv4_address():
     assert map_to_ipv6(RANGE6, "10.192.2.0/23") == "fd00:1::ac0:200/119"
 
 
-def test_proxy_addresses_lie_outside_the_rejected_range():
+def test_proxy_source_addresses_are_loopback_and_outside_the_target_range():
     """A client's stand-in is outside the range that the table rejects, or replies would be."""
     targets = ipaddress.ip_network(PROXY_TARGET_RANGE)
     assert derive_proxy_target("0:0::1") == derive_proxy_target("::1") != derive_proxy_target("::")
@@ -50,7 +50,7 @@ def test_proxy_addresses_lie_outside_the_rejected_range():
         assert source not in targets
 
 
-def test_one_network_with_ipv6_is_enough():
+def test_a_task_gets_ipv6_from_any_ipv6_network_unless_a_sysctl_disables_it():
     """Unless the service disables IPv6 by sysctl."""
     parts = ProjectParts("shop", (NetworkSpec("a", "a"), NetworkSpec("b", "b", enable_ipv6=True)))
     container = ContainerSpec(ImageOptions("web"))
@@ -81,7 +81,7 @@ def test_tunnel_entries_copy_those_of_ipv4():
     assert plan_tunnel_entries(RANGE6, ipv4, correct) == []
 
 
-def test_only_interfaces_that_accept_advertisements_now_keep_doing_so():
+def test_interfaces_that_accept_router_advertisements_are_listed():
     """Interfaces that are created later copy `default`."""
     settings = [("eth0", "1", "0"), ("eth1", "0", "0"), ("eth2", "1", "1"), ("eth3", "2", "0")]
     settings += [("default", "1", "0"), ("all", "1", "0")]

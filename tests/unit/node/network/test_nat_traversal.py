@@ -156,7 +156,7 @@ def test_a_stopped_daemon_changes_no_path():
     assert network.run(120).host() == PUBLIC[OFFICE.address]
 
 
-def test_relayed_packets_are_dropped_only_if_they_pull_a_direct_path_back():
+def test_relayed_traffic_is_paused_when_it_displaces_a_direct_path():
     """WireGuard follows the source of each packet."""
     network = Network().run(10)
     network.endpoints[HOME.address][OFFICE.address] = HostPort(relayed(RELAY, OFFICE), PORT)
@@ -165,7 +165,7 @@ def test_relayed_packets_are_dropped_only_if_they_pull_a_direct_path_back():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_loss_rarely_moves_a_direct_path(seed):
+def test_one_percent_packet_loss_rarely_moves_a_direct_path_to_a_relay(seed):
     """And a relay is never reached through another, which could nest packets without end."""
     network, relayed_polls = Network(seed, loss=0.01).run(10), 0
     for _ in range(400):
@@ -184,7 +184,7 @@ def test_a_node_without_any_relay_is_cut_off():
 
 
 @pytest.mark.parametrize("host", ["10.192.6.2", "248.0.0.9", "127.0.0.1", "fe80::1", "224.0.0.1"])
-def test_an_offer_inside_the_tunnel_is_not_probed(host):
+def test_an_advertised_endpoint_inside_the_tunnel_is_not_probed(host):
     """Such an endpoint would send WireGuard's packets into WireGuard."""
     network = Network()
     network.selectors[OFFICE.address].local_hosts = [host, "192.168.1.4"]
@@ -195,7 +195,7 @@ def test_an_offer_inside_the_tunnel_is_not_probed(host):
     assert host not in probed
 
 
-def test_a_probe_is_read_only_whole_and_with_its_secret():
+def test_a_truncated_modified_or_wrongly_keyed_probe_is_rejected():
     """No shortened or changed datagram passes."""
     probe = Probe(True, "248.0.0.3", 12.5, HostPort("2001:db8::1", 1), (HostPort("192.0.2.1", 2),))
     data = encode_probe(probe, b"secret")

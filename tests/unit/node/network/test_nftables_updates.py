@@ -66,7 +66,7 @@ def test_a_shared_entry_stays_until_its_last_owner_is_removed() -> None:
     assert tables.owners() == frozenset()
 
 
-def test_a_contested_key_goes_to_the_lower_owner() -> None:
+def test_a_conflicting_entry_goes_to_the_owner_that_sorts_first() -> None:
     """The lower owner is served, both are named, and the other one inherits."""
     tables, nft = started()
     key = NftEntry("pub_0", "tcp . 80")
@@ -135,7 +135,7 @@ def test_long_element_lists_are_split_across_commands() -> None:
     assert len(nft.elements["known"]) == count
 
 
-def test_the_skeleton_holds_the_addresses_it_was_made_with() -> None:
+def test_the_base_table_has_its_chains_gateway_and_address_ranges() -> None:
     """The ranges and the gateway are in it, and every chain that it leads to."""
     nft = Nft()
     text = "\n".join(base_table_commands(LAYOUT))

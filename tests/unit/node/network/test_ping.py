@@ -30,7 +30,7 @@ def test_an_echo_request_has_the_probed_size() -> None:
     assert build_echo_request(1, 2, 1450) == build_echo_request(1, 2) + bytes(1450 - 28)
 
 
-def test_usual_packet_sizes_are_tried() -> None:
+def test_mtu_probe_sizes_cover_common_network_mtus() -> None:
     """Those of common networks within a few bytes, whatever the interface says."""
     for interface in (1_450, 8_950):
         sizes = mtu_probe_sizes(interface)

@@ -178,7 +178,7 @@ CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
 }  # fmt: skip
 
 
-def test_an_open_network_needs_no_rules_to_bypass_docker() -> None:
+def test_a_nat_unprotected_network_needs_no_raw_prerouting_rules() -> None:
     """Docker 28 and later leaves its containers to dray's filter, if the network says so."""
     for network in (
         replace(DOCKER, is_nat_unprotected=True),
@@ -334,7 +334,7 @@ def test_a_peer_change_is_planned_without_inspecting_the_host() -> None:
     assert plan_peer_changes(CONFIG, CONFIG) == ()
 
 
-def test_a_subnet_that_another_peer_has_too_stays() -> None:
+def test_removing_a_peer_keeps_a_subnet_that_another_peer_also_claims() -> None:
     """Of two peers that name one subnet, one goes: the other's entries are not taken along."""
     own, two, three = CONFIG.peers
     again = NetworkPeer(node_id(4), "192.0.2.4", three.subnet)

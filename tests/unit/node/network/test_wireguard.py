@@ -57,7 +57,7 @@ def test_a_correct_host_needs_nothing():
     assert plan() == []
 
 
-def test_the_guard_comes_before_the_interface():
+def test_the_unreachable_route_and_rules_are_added_before_the_interface():
     """Whatever step fails on a new host, nothing is routed around WireGuard."""
     steps = plan(ObservedWireGuard({}))
     assert [step.text.split()[:2] for step in steps[:3]] == [
@@ -98,7 +98,7 @@ def test_plain_packets_are_dropped_only_while_no_node_may_send_them():
     ] * 2
 
 
-def test_a_plain_zone_is_accepted_before_it_is_used():
+def test_an_unencrypted_zone_is_accepted_before_it_is_routed():
     """And only between two nodes that both have it."""
     testing = replace(STABLE, phase=EncryptionPhase.TESTING, next_plain_zones=("dc1",))
     switching = replace(testing, phase=EncryptionPhase.SWITCHING)
@@ -113,7 +113,7 @@ def test_a_plain_zone_is_accepted_before_it_is_used():
     assert [step.text for step in plan(thrown)] == ["route delete throw 192.0.2.2 table 7777"]
 
 
-def test_keys_are_kept_private_and_deleted(tmp_path):
+def test_key_files_are_private_replaced_if_damaged_and_deleted_if_unused(tmp_path):
     """A damaged file is replaced."""
     first = WireGuardKeys(tmp_path, get_logger("test")).ensure_keys([1, 4])
     (tmp_path / "wireguard-4.key").write_text("damaged")
@@ -134,7 +134,7 @@ def test_the_stored_form_has_new_fields_only_with_encryption():
     assert not {"encryption", "public_keys"} & {*stored, *stored["peers"][0]}
 
 
-async def test_a_check_keeps_a_key_that_was_just_announced(tmp_path, monkeypatch):
+async def test_reconciling_an_outdated_config_keeps_a_newly_announced_key(tmp_path, monkeypatch):
     """It may still run with the configuration from before."""
     monkeypatch.setattr(wireguard, "remove_wireguard", lambda: None)
     log, worker = get_logger("test"), SerialThreadWorker("test")

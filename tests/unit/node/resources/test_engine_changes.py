@@ -14,7 +14,7 @@ ENGINE = EngineInfo(
 )
 
 
-async def test_an_engine_change_in_the_hello_reconnects_once() -> None:
+async def test_new_engine_labels_reconnect_once_but_a_live_restore_change_does_not() -> None:
     """A label counts, live-restore does not: faults tell of that."""
     clock, streams = ManualClock(), 0
     seen: list[EngineInfo | None] = [None]

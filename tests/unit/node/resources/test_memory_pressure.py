@@ -52,13 +52,13 @@ def test_only_sustained_low_memory_is_a_fault_and_it_ends_after_a_minute():
     assert not host.run(5, 5 * GIB).memory_fault
 
 
-def test_a_large_host_needs_no_tenth_of_its_memory_free():
+def test_a_512_gib_host_with_6_gib_free_has_no_memory_fault():
     """A tenth of it would be 51 GiB."""
     assert not _Host(512 * GIB).run(60, 6 * GIB).memory_fault
 
 
 @pytest.mark.parametrize("is_over_limit", [False, True])
-def test_a_kill_is_a_fault_only_if_the_node_was_full(is_over_limit):
+def test_an_oom_kill_is_a_fault_only_if_the_node_ran_out_of_memory(is_over_limit):
     """A container over its own limit says nothing about its node."""
     usage = _Host().run(5, 5 * GIB, kills=[MemoryKill("t", GIB, is_over_limit)])
     assert bool(usage.memory_fault) is not is_over_limit
@@ -70,7 +70,7 @@ def test_stalls_are_a_fault_only_while_memory_is_scarce():
     assert _Host().run(60, 1500 * MIB, stall=600).memory_fault
 
 
-def test_other_programs_count_beyond_the_reserve_and_without_noise():
+def test_non_task_memory_excludes_the_reserve_and_ignores_brief_changes():
     """Small changes and single readings are not reported."""
     host, tasks = _Host(), [TaskUsage("t", memory_bytes=5 * GIB, cache_bytes=3 * GIB)]
     assert host.run(10, 4 * GIB, tasks=tasks).other_memory_bytes == 3 * GIB
@@ -96,7 +96,9 @@ def test_the_page_cache_is_reported_apart(tmp_path, is_v2, stat):
 
 
 @pytest.mark.parametrize("path", ["/", "/docker/a"])
-async def test_an_exiting_process_is_not_measured_as_the_whole_host(monkeypatch, tmp_path, path):
+async def test_a_process_in_the_root_cgroup_is_not_measured_as_a_container(
+    monkeypatch, tmp_path, path
+):
     """Its service would be estimated at the node's size for a week."""
     monkeypatch.setattr(proc_files, "_read_text", lambda _: f"4:memory:{path}\n3:cpuacct:{path}\n")
     runtime = SimpleNamespace(inspect=AsyncMock(return_value=SimpleNamespace(pid=7)))
@@ -109,7 +111,9 @@ async def test_an_exiting_process_is_not_measured_as_the_whole_host(monkeypatch,
     ("full", "is_over_limit"),
     [("global_oom", False), ("oom_memcg=/docker", False), ("oom_memcg={}", True)],
 )
-def test_the_kernel_log_tells_a_limit_from_a_full_node(cgroup, full, is_over_limit):
+def test_kernel_log_oom_kills_distinguish_cgroup_limits_from_a_full_node(
+    cgroup, full, is_over_limit
+):
     """With both cgroup drivers; kills outside containers are ignored."""
     head = f"oom-kill:constraint=X,nodemask=(null),cpuset={CONTAINER},mems_allowed=0"
     sizes = "total-vm:9000kB, anon-rss:2000kB, file-rss:4kB, shmem-rss:48kB, UID:0"

@@ -53,7 +53,7 @@ def test_export_subdirectories_and_spaces_in_paths_are_parsed() -> None:
     assert found(*lines) == {"/srv": "nfs4 files:/srv", "/opt/my shop": "nfs4 files:/srv/shop"}
 
 
-def test_local_mounts_below_are_named_and_hidden_ones_are_not() -> None:
+def test_local_submounts_are_listed_and_shadowed_mounts_are_not() -> None:
     """What is mounted over a path hides everything below it."""
     nfs = "30 22 0:50 / /srv/files rw - nfs4 files:/srv rw"
     disk = "31 30 8:17 / /srv/files/fast rw - ext4 /dev/sdb1 rw"

@@ -12,7 +12,7 @@ from dray.node.resources.monitor import _has_replied
 from dray.node.resources.proc_files import TaskReading
 
 
-def test_only_ports_that_others_reach_are_listening(monkeypatch):
+def test_listening_ports_exclude_loopback_listeners(monkeypatch):
     """A server on the loopback address passes its health check and serves nobody."""
     rows = ["00000000:0050 00000000:0000 0A", "0100007F:1F90 00000000:0000 0A"]
     rows.append("0200000A:9C40 0300000A:1538 01")

@@ -160,7 +160,7 @@ async def test_close_ends_all_listeners() -> None:
 
 
 @pytest.mark.parametrize("told", ["before", "after", "never"])
-async def test_a_kill_for_memory_is_known_though_the_exit_came_first(told: str) -> None:
+async def test_an_oom_kill_is_detected_before_or_after_the_die_event(told: str) -> None:
     """The event decides where the engine's record was made too early."""
     engine = Engine()
     async with engine.hub.listen() as listener:

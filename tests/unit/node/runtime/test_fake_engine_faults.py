@@ -166,7 +166,7 @@ async def test_only_live_restore_keeps_containers_over_a_restart() -> None:
         assert (await seen(runtime, container_id)).state is state
 
 
-async def test_a_reboot_ends_everything_and_loses_nothing() -> None:
+async def test_a_reboot_stops_containers_and_keeps_volumes() -> None:
     """After power loss containers have ended, images and volumes are there."""
     fake = engine()
     fake.volumes["data"] = "local"

@@ -44,7 +44,7 @@ def with_manifest(*images):
 
 
 @pytest.mark.parametrize("size_bytes", [1, 700, 65_536])
-async def test_the_result_has_the_image_and_no_name(size_bytes):
+async def test_the_assembled_archive_keeps_config_and_layers_but_drops_tags(size_bytes):
     """The engine reads only files that it knows by name."""
     named = dict.fromkeys(("index.json", "oci-layout", "repositories"), b"bank:1")
     data = await assemble(pack(FILES | named), size_bytes=size_bytes)

@@ -60,7 +60,7 @@ def inspect(directory: Path, driver: str, options: dict, started_at: str = "") -
         ("syslog", {}, "container-cached.log.4.gz"),
     ],
 )
-async def test_a_log_with_all_its_files_is_rotated(
+async def test_a_log_counts_as_rotated_once_its_oldest_file_exists(
     tmp_path: Path, driver: str, options: dict, oldest: str
 ) -> None:
     """Each driver has its own names and defaults."""

@@ -48,7 +48,7 @@ async def test_the_exit_of_a_containers_process_is_detected(is_its: bool) -> Non
 
 
 @pytest.mark.parametrize("process_id", [0, 2**22 + 1], ids=["none", "no-such"])
-async def test_a_missing_process_falls_back_to_waiting(process_id: int) -> None:
+async def test_watching_a_missing_process_reports_no_exit(process_id: int) -> None:
     """A container without a process, or whose process is gone by then, is just waited for."""
     noticed = asyncio.Event()
     async with watch_process_exit(process_id, "f" * 64, noticed.set):

@@ -38,7 +38,7 @@ def stored() -> Snapshot:
     )
 
 
-def test_a_new_ca_signs_when_all_schedulers_know_it() -> None:
+def test_a_new_ca_starts_signing_after_a_propagation_delay() -> None:
     """Until then it is accepted already; the first one of a cluster signs at once."""
     made = rotation.add_signing_ca(stored(), SECOND, OF_STORE, at(1_000.0)).snapshot_after
     assert made.authority is not None

@@ -90,7 +90,7 @@ def test_a_change_never_raises_the_rights_of_a_service(writers, names):
     assert list_names(deploy(*writers)) == names
 
 
-def test_a_revision_of_an_older_version_passes_on_its_author():
+def test_the_author_of_a_legacy_revision_becomes_a_socket_user():
     """It stores no socket users. A writer who was removed meanwhile replaces nobody."""
     old = build_record("dev")
     assert list_names(deploy(ADMIN, record=old, users=[ADMIN, DEPLOYER])) == ["dev"]
@@ -110,7 +110,9 @@ def test_a_revision_of_an_older_version_passes_on_its_author():
         (TENANT, DEPLOYER, {}, False),
     ],
 )
-def test_no_higher_role_succeeds_a_user_who_has_left(former, writer, options, is_replaced):
+def test_a_departed_socket_user_is_not_replaced_by_a_higher_role(
+    former, writer, options, is_replaced
+):
     """Whether the user was removed, or has lost the project."""
     record = deploy(former, **options)
     for users in ([writer], [writer, User(former.name, Role.DEPLOYER, ("bank",))]):
@@ -118,7 +120,7 @@ def test_no_higher_role_succeeds_a_user_who_has_left(former, writer, options, is
         assert names[0] == (writer if is_replaced else former).name
 
 
-def test_a_task_passes_its_limits_on_to_the_services_that_it_creates():
+def test_services_created_by_a_task_inherit_its_socket_users():
     """Otherwise it could create one with more rights than it has."""
     parent = deploy(WITH_BLOG, WITH_BANK)
     store = build_store(WITH_BLOG, WITH_BANK, records=[parent], tasks={1: [a_task(1)]})
@@ -193,7 +195,7 @@ def test_a_task_in_a_tenants_project_has_the_tenants_rights():
         ),
     ],
 )
-def test_a_user_enters_only_containers_without_more_rights(record, name, is_allowed):
+def test_a_user_cannot_exec_into_a_container_with_more_rights(record, name, is_allowed):
     """For a tenant, even reading the cluster is more."""
     store = build_store(ADMIN, DEPLOYER, WIDE, TENANT)
     if is_allowed:
@@ -221,7 +223,7 @@ def test_only_those_who_can_deploy_anything_control_the_engine(user, task_access
     assert decide_engine_access(Caller(None, user, task_access)) is expected
 
 
-def test_a_revision_of_an_older_version_calls_as_its_author():
+def test_a_legacy_revisions_task_has_its_authors_rights():
     """It stores no socket users."""
     assert resolve(build_record("dev"), ADMIN, DEPLOYER) == DEPLOYER
 

@@ -94,7 +94,7 @@ def test_etcd_servers_restart_one_at_a_time() -> None:
     assert turns(new, new, new) == [False, False, False]
 
 
-def test_older_releases_keep_the_etcd_ca() -> None:
+def test_the_etcd_ca_is_not_rotated_while_a_manager_runs_an_older_release() -> None:
     """That of machines and people is replaced all the same, and the reply names them."""
     draft = rotation.add_signing_ca(
         stored(EtcdTlsState(OLD_ID, (OLD_ID,)), None), OF_CLUSTER, NEW, CALL
@@ -103,7 +103,7 @@ def test_older_releases_keep_the_etcd_ca() -> None:
     assert draft.reply.managers == (ADDRESSES[1],)
 
 
-def test_a_rotation_waits_for_servers_still_retiring_the_last_ca() -> None:
+def test_the_etcd_ca_is_not_rotated_while_servers_still_trust_a_retired_ca() -> None:
     """What it signs is endorsed by stored ones alone, and such a server trusts none of them."""
     waiting, done = EtcdTlsState(NEW_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (NEW_ID,))
     made = replaced(stored(waiting, waiting, waiting))

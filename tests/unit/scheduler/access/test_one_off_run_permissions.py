@@ -43,7 +43,7 @@ def publish(port):
         ),
     ],
 )
-def test_what_cannot_be_deployed_cannot_be_run(options, error):
+def test_a_run_with_options_that_a_deployment_forbids_is_refused(options, error):
     """The deployed service is harmless, so only the options can be the cause."""
     store = apply(EMPTY, BY_ANN, publish(8080))
     with pytest.raises(error):

@@ -98,7 +98,7 @@ def test_a_removed_user_can_do_nothing():
     assert not list_allowed(replace(log_in(Role.ADMIN), user=None))
 
 
-def test_a_deploy_key_obtains_nothing_that_outlives_it():
+def test_a_deploy_key_cannot_create_users_keys_tokens_or_certificates():
     """Even if its user is an admin."""
     allowed = list_allowed(log_in(Role.ADMIN, key_login={"deploy_key": "k1"}))
     assert allowed >= {"ApplyProject", "ListTasks", "UpdateNode"}
@@ -144,7 +144,7 @@ def test_a_tenant_sees_only_its_own_projects():
 
 
 @pytest.mark.parametrize("project", ["dray-ingress", "no-stack", "node"])
-def test_shared_projects_are_never_a_tenants(project):
+def test_a_tenants_wildcard_does_not_grant_shared_projects(project):
     """No pattern grants them."""
     users = [User("ann", role, ("*",)) for role in Role]
     assert [user.role for user in users if may_change(user, project)] == [Role.ADMIN, Role.DEPLOYER]

@@ -133,7 +133,7 @@ def test_the_old_key_stays_while_a_manager_is_off() -> None:
     assert len(last.keys) == 1
 
 
-def test_a_cluster_without_a_key_has_none_to_replace() -> None:
+def test_rotation_is_refused_without_a_secrets_key() -> None:
     """It says where to read on."""
     with pytest.raises(FailedPrecondition, match="no secrets key"):
         rotate_key(stored(OLD), Sealer(), NEW, CALL)

@@ -45,7 +45,7 @@ def limit(snapshot):
         (ResourceLimits(memory_bytes=GIB, memory_swap_bytes=-1), "memswap_limit"),
     ],
 )
-def test_no_spelling_exceeds_the_maximum(limits, key):
+def test_limits_above_the_maximum_are_refused_for_tenants_but_not_admins(limits, key):
     """An admin is not bound by it."""
     with pytest.raises(PermissionDenied) as refused:
         apply(limit(EMPTY), BY_ANN, build_service(limits=limits))
@@ -74,7 +74,7 @@ def test_defaults_change_no_spec_and_come_with_the_next_revision():
     assert record.spec_entry.confinement.default_limits == ContainerLimits(2_000, GIB, 500)
 
 
-def test_the_lowest_default_counts_but_covers_the_reservation():
+def test_the_lowest_default_limit_applies_but_rises_to_the_reservation():
     """Up to the maximum."""
     other = replace(ANN, default_limits=ContainerLimits(pids=100))
     for reserved, expected in ((2, 2), (9, 4)):
@@ -89,7 +89,7 @@ def test_the_lowest_default_counts_but_covers_the_reservation():
         assert combined == ContainerLimits(2_000, expected * GIB, 100)
 
 
-def test_omitted_limits_stay_and_empty_ones_go():
+def test_omitted_user_limits_are_kept_and_empty_ones_are_cleared():
     """An older client, which omits them, removes none."""
     assert resolve_user_limits(ANN, LIMITED) == LIMITED
     empty = replace(ANN, default_limits=ContainerLimits(), max_limits=ContainerLimits())
@@ -111,7 +111,7 @@ def test_limits_that_cannot_work_are_refused(changes):
         resolve_user_limits(replace(LIMITED, **changes), None)
 
 
-def test_a_tenant_takes_half_of_the_addresses_that_others_leave():
+def test_a_tenant_gets_at_most_half_of_the_remaining_vips():
     """An admin may take more, and the tenant can still change what it has."""
     bank = {
         ServiceKey("bank", name): replace(
@@ -127,7 +127,7 @@ def test_a_tenant_takes_half_of_the_addresses_that_others_leave():
 
 
 @pytest.mark.parametrize(("first", "last"), [(30_000, 32_000), (32_768, 65_535)])
-def test_a_range_takes_no_more_than_half_of_the_ports(first, last):
+def test_a_tenant_cannot_publish_more_than_half_of_the_ports(first, last):
     """Nor of those from which dray assigns."""
     ports = (PublishedPort(80, published=first, published_end=last, mode=PublishMode.HOST),)
     more = (*ports, PublishedPort(81, published=2_000, mode=PublishMode.HOST))
@@ -135,7 +135,7 @@ def test_a_range_takes_no_more_than_half_of_the_ports(first, last):
         apply(EMPTY, BY_ANN, a_service(ports=more))
 
 
-def test_a_tenant_takes_half_of_the_certificates():
+def test_a_tenant_cannot_exceed_its_share_of_certificate_storage():
     """The cluster has room for about 840 public ones."""
     routes = tuple(IngressRoute(f"s{n}.example.com", 80) for n in range(500))
     services = [

@@ -110,7 +110,7 @@ def test_a_malformed_allowance_is_refused(item):
 
 
 @pytest.mark.parametrize("count", [25, 1000])
-def test_a_refusal_is_never_cut_in_transit(count):
+def test_a_long_refusal_fits_the_grpc_error_detail_without_truncation(count):
     """Half a command would allow another path."""
     needs = [Need(f"services.s{n}.volumes", f"host_path=/srv/{n}") for n in range(count)]
     with pytest.raises(PermissionDenied) as refusal:
@@ -126,7 +126,7 @@ def test_reserved_projects_match_no_pattern():
     assert [name for name in names if may_change(replace(ANN, projects=("*",)), name)] == ["shop"]
 
 
-def test_a_removed_user_is_not_taken_for_an_unrestricted_one():
+def test_an_apply_by_a_removed_user_is_refused():
     """A user can be removed between the authorization of a call and its commit."""
     with pytest.raises(PermissionDenied, match="removed"):
         apply(EMPTY, replace(BY_ANN, user="gone"), build_service(security=PRIVILEGED))
@@ -168,7 +168,7 @@ def test_a_tenant_cannot_use_an_admins_host_volume():
         TenantPolicy(store, ANN, "shop").check_volume("shop_data")
 
 
-def test_after_a_withdrawal_a_service_can_only_stay_shrink_or_comply():
+def test_after_losing_an_allowance_a_service_can_only_stay_shrink_or_comply():
     """Its open streams end."""
     web = build_service(security=PRIVILEGED)
     store = allow(apply(allow(EMPTY, "privileged"), BY_ANN, web))
@@ -212,7 +212,7 @@ def test_qualified_aliases_are_refused_on_a_network_of_others(alias):
         TenantPolicy(shared, ANN, "shop").check_service(web, "run")
 
 
-def test_an_image_is_trusted_as_much_as_the_user_who_chose_it():
+def test_an_image_chosen_by_a_tenant_stays_confined_after_admin_changes():
     """Restarts, reverts and runs by others do not change that."""
 
     def get_confinement(store, name="web"):

@@ -153,7 +153,7 @@ def load_sample(path):
     return pytest.fail(f"add a sample of {path} to MORE_SAMPLES")
 
 
-def test_every_compose_key_is_free_or_needs_an_item():
+def test_every_compose_key_needs_exactly_its_expected_allowances():
     """A refusal's items are valid and sufficient. Unsupported keys are refused for all roles."""
     wrong = {}
     for row in KEY_SUPPORT_TABLE:
@@ -207,7 +207,7 @@ def test_an_unclassified_field_is_refused_when_it_is_set(monkeypatch):
     ]
 
 
-def test_the_guide_lists_every_item():
+def test_the_tenant_guide_lists_every_allowance():
     """Admins look them up there."""
     guide = (Path(__file__).parents[4] / "docs/guides/tenants.md").read_text()
     spellings = [*(f"`{item}`" for item in FLAG_ITEMS), *(f"`{item}=" for item in VALUE_ITEMS)]

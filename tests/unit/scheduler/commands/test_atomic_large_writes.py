@@ -226,7 +226,7 @@ async def test_a_large_environment_is_stored_once() -> None:
         assert one.spec.task.container.environment is other.spec.task.container.environment
 
 
-async def test_a_store_that_would_be_full_refuses_a_large_change_first() -> None:
+async def test_a_change_that_would_fill_etcd_is_refused_before_any_write() -> None:
     """Elections need room, too; and what was refused has written nothing."""
     world = await _made()
     async with world.mirrored() as mirror:
@@ -253,7 +253,7 @@ async def test_a_change_that_an_older_scheduler_cannot_read_is_refused() -> None
 
 
 @pytest.mark.unmeasured
-async def test_large_environments_of_old_revisions_are_given_up(
+async def test_large_environments_of_old_revisions_are_pruned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """However often all of them change, the store holds those of few revisions."""

@@ -81,7 +81,7 @@ def test_a_revert_keeps_the_current_replica_count() -> None:
     assert replicas(draft) == 7
 
 
-def test_a_user_scales_within_the_bounds_and_switches_off() -> None:
+def test_manual_scaling_is_allowed_only_within_the_bounds_or_to_zero() -> None:
     """The answer says for how long the number holds."""
     draft = scale_services(a_store(7), "shop", {"web": 9}, CALL)
     assert replicas(draft) == 9

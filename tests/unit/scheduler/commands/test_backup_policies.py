@@ -61,7 +61,7 @@ def test_a_changed_policy_is_stored_in_normal_form_and_replaces_no_task(shop):
         (replace(BIND, volume="/srv/../etc/passwd"), "x-dray.backup[/srv/../etc/passwd]"),
     ],
 )
-def test_an_api_client_is_refused_like_a_file(shop, policy, field):
+def test_an_invalid_policy_from_the_api_is_refused_with_its_field(shop, policy, field):
     """The error names the field."""
     with pytest.raises(InvalidRequest) as caught:
         shop.apply(replace(SHOP, backups=(policy,)))
@@ -101,7 +101,7 @@ def test_a_partial_apply_cannot_break_a_stored_policy(shop):
         shop.apply(select_services(agent, ["agent"]), is_partial=True)
 
 
-def test_a_revert_restores_policies_but_keeps_as_many_backups(shop):
+def test_a_revert_restores_policies_but_keeps_the_higher_retention(shop):
     """The reverted apply has removed one policy and changed the other."""
     newer = load_project(FILE.replace("db:1", "db:2"))
     shop.apply(replace(newer, backups=(replace(DATA, keep=30, before=None),)))

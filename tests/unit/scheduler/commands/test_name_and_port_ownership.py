@@ -47,7 +47,7 @@ def cluster():
 @every_kind
 @both_roles
 @pytest.mark.parametrize("external", [True, False])
-def test_a_resource_needs_rights_or_consent(cluster, kind, user, external):
+def test_another_projects_resource_needs_rights_to_it_or_shared_with(cluster, kind, user, external):
     """With and without `external`; a tenant does not learn the owner."""
     wanted = kind("x", "ledger", external)
     cluster.up("root", "bank", kind("data", "ledger", shared_with=("blog",)))
@@ -58,7 +58,7 @@ def test_a_resource_needs_rights_or_consent(cluster, kind, user, external):
     assert cluster.list_owners("shop") == ["bank"]
 
 
-def test_a_label_consents_for_docker_clients(cluster):
+def test_the_shared_with_label_shares_a_secret_with_listed_projects(cluster):
     """`docker secret create` cannot send `x-dray`."""
     cluster.up("root", "no-stack", SecretSpec("pw", "pw", labels=(("dray.shared_with", "a,shop"),)))
     cluster.up("tenant", "shop", SecretSpec("pw", "pw", external=True))
@@ -66,7 +66,7 @@ def test_a_label_consents_for_docker_clients(cluster):
 
 
 @every_kind
-def test_a_guest_neither_passes_consent_on_nor_inherits(cluster, kind):
+def test_a_borrowing_project_can_neither_reshare_nor_inherit_a_resource(cluster, kind):
     """The owner stays the owner while it is removed."""
     cluster.up("root", "bank", kind("data", "ledger", shared_with=SHOP))
     guest = kind("x", "ledger", shared_with=("*",))
@@ -82,13 +82,13 @@ def test_a_guest_neither_passes_consent_on_nor_inherits(cluster, kind):
 @every_kind
 @both_roles
 @pytest.mark.parametrize("name", ["bank_data", "shop_eu_data"])
-def test_a_name_cannot_be_claimed_before_its_project_is_deployed(cluster, kind, user, name):
+def test_a_name_with_the_prefix_of_another_users_project_is_refused(cluster, kind, user, name):
     """Another user's projects reserve their prefixes."""
     assert name in cluster.refuse(user, "shop", kind("eu_data", name))
 
 
 @pytest.mark.parametrize("external", [True, False])
-def test_an_admin_does_not_share_by_accident(cluster, external):
+def test_an_admin_needs_shared_with_for_a_network_name_already_taken(cluster, external):
     """Nothing reserved the name when the deployer took it."""
     cluster.up("deployer", "shop", NetworkSpec("x", "crm_default", external))
     network = NetworkSpec("default", "crm_default")
@@ -96,7 +96,7 @@ def test_an_admin_does_not_share_by_accident(cluster, external):
     cluster.up("root", "crm", replace(network, shared_with=SHOP))
 
 
-def test_default_names_do_not_collide(cluster):
+def test_colliding_default_volume_names_are_refused_but_explicit_ones_shared(cluster):
     """`my` and `my_app` would share data; what is named on purpose is shared."""
     cluster.up("", "my", VolumeSpec("app_data", "my_app_data"))
     text = cluster.refuse("", "my_app", VolumeSpec("data", "my_app_data"), error=AlreadyExists)
@@ -107,7 +107,7 @@ def test_default_names_do_not_collide(cluster):
 
 
 @both_roles
-def test_the_data_of_a_removed_project_stays_its_own(cluster, user):
+def test_a_removed_projects_volume_stays_reserved_for_it(cluster, user):
     """It comes back with the project."""
     pins = {VolumeKey("bank", "ledger"): VolumePin("bank", "ledger", node_id(1))}
     cluster.snapshot = replace(cluster.snapshot, volume_pins=pins)
@@ -131,7 +131,7 @@ def test_a_tenant_cannot_name_what_no_project_owns(cluster, kind, external):
     "name",
     ['{{"bank_data"}}', "ba{{.Service.Labels.x}}", "bank_db-2", "shop_{{.Service.Labels.x}}"],
 )
-def test_placeholders_do_not_hide_a_name(cluster, user, name):
+def test_a_templated_volume_name_does_not_bypass_ownership(cluster, user, name):
     """Neither in the guest's name nor in the owner's."""
     per_replica = VolumeSpec("db", "bank_db-{{.Task.Slot}}")
     cluster.up("banker", "bank", VolumeSpec("data", "bank_data"), per_replica)
@@ -140,7 +140,7 @@ def test_placeholders_do_not_hide_a_name(cluster, user, name):
     cluster.up("tenant", "blog", VolumeSpec("x", "{{.Service.Name}}-{{.Task.Slot}}"))
 
 
-def test_a_guest_cannot_move_a_volume(cluster):
+def test_only_the_owning_project_can_move_a_shared_volume(cluster):
     """Consent is to mount it."""
     cluster.up("banker", "bank", VolumeSpec("data", "bank_data", shared_with=SHOP))
     cluster.up("tenant", "shop", VolumeSpec("x", "bank_data"))
@@ -161,7 +161,9 @@ BORROWED = pytest.mark.parametrize(
 
 @BORROWED
 @pytest.mark.parametrize("is_old_record", [True, False])
-def test_without_consent_only_the_next_up_is_refused(cluster, owned, wanted, is_old_record):
+def test_revoking_shared_with_refuses_only_the_next_full_apply(
+    cluster, owned, wanted, is_old_record
+):
     """Also for projects that an earlier release has stored."""
     cluster.up("banker", "bank", replace(owned, shared_with=SHOP))
     cluster.up("tenant", "shop", wanted)
@@ -251,7 +253,7 @@ def test_other_spellings_and_placeholders_are_invalid(cluster, wanted):
         route(host="shop.test", redirect_from=("*.example.test",)),
     ],
 )
-def test_consent_covers_only_the_paths_below_its_route(cluster, wanted):
+def test_shared_with_covers_only_the_paths_below_its_route(cluster, wanted):
     """Not the owner's other routes, another guest's, or the certificate."""
     private = (route(), route("/apps/admin"), route("/apps/deep/admin"))
     cluster.up("banker", "bank", *private, route("/apps", shared_with=SHOP))
@@ -260,7 +262,7 @@ def test_consent_covers_only_the_paths_below_its_route(cluster, wanted):
     cluster.up("tenant", "shop", route("/apps/shop"))
 
 
-def test_the_comparison_of_routes_is_bounded(cluster):
+def test_too_many_new_routes_on_a_shared_host_are_refused(cluster):
     """Only new routes on a shared host count."""
     owned = [route(f"/a{number}", shared_with=SHOP) for number in range(250)]
     cluster.up("banker", "bank", *owned)
@@ -294,7 +296,7 @@ def test_the_owner_of_a_wildcard_takes_no_name_that_came_later(cluster):
     assert "would take" in cluster.refuse("tenant", "shop", route("/login"))
 
 
-def test_a_guest_adds_no_route_while_the_owner_is_removed(cluster):
+def test_a_borrowing_project_adds_no_route_while_the_owner_is_removed(cluster):
     """An admin's apply hands the name over."""
     cluster.up("banker", "bank", route("/apps", shared_with=SHOP))
     cluster.up("tenant", "shop", route("/apps/shop"))
@@ -320,7 +322,7 @@ def test_a_host_gets_only_its_owners_certificate(cluster):
     assert list(select_served_keys(cluster.snapshot)) == []
 
 
-def test_an_admin_does_not_deploy_behind_another_teams_route(cluster):
+def test_a_route_above_another_projects_path_needs_shared_with_even_for_admins(cluster):
     """A path that was claimed early would get the site's logins."""
     cluster.up("tenant", "shop", route("/login", shared_with=("*",)))
     for user in ("root", "banker"):
@@ -337,7 +339,7 @@ def test_an_admin_does_not_deploy_behind_another_teams_route(cluster):
         PublishedPort(80, 7400),
     ],
 )
-def test_a_tenants_port_cannot_be_shared(cluster, wanted):
+def test_a_tenant_cannot_publish_a_port_used_by_another_project_or_the_proxy(cluster, wanted):
     """On any node and address."""
     proxy = proxy_project("caddy", Acme(), is_everywhere=False)
     cluster.snapshot = cluster.draft("root", proxy).snapshot_after

@@ -168,7 +168,7 @@ def test_a_first_project_over_quota_gets_a_hint_to_raise_it() -> None:
     assert "`dray user set dan --cpus 3 --memory 3GiB`" in refused.value.hint
 
 
-def test_concurrent_changes_cannot_jointly_exceed_a_quota() -> None:
+def test_only_a_scale_up_is_conditional_on_the_users_record() -> None:
     """What takes some of the quota holds only if its user has taken nothing since; others wait."""
     record = ProjectRecord(ProjectSpec("shop"))
     key = user_key("dan")

@@ -62,7 +62,7 @@ def test_a_database_server_is_distinguished_from_its_tools(service, server):
         ("image: mine, command: mongod --dbpath /db", "/db"),
     ],
 )
-def test_replicas_on_a_chosen_data_directory_are_refused(service, target):
+def test_two_database_replicas_on_a_custom_data_directory_are_refused(service, target):
     """The image, `PGDATA` or an option chooses it."""
     db = f'{service}, volumes: ["data:{target}"]'
     with pytest.raises(FailedPrecondition, match="2 database servers"):
@@ -102,13 +102,13 @@ def test_a_second_database_server_on_a_volume_is_refused(after, check_text):
     ],
     ids=["sidecar", "stopped", "own directory", "own volumes", "global", "uploads"],
 )
-def test_deliberate_sharing_is_neither_refused_nor_a_problem(services):
+def test_sharing_a_volume_but_no_database_files_is_allowed(services):
     """No two servers have the same files."""
     check_database_servers(a_snapshot(), store(**services), "shop")
     assert not list(list_server_symptoms(store(**services)))
 
 
-def test_servers_that_run_already_are_a_problem_that_can_be_repaired():
+def test_existing_database_conflicts_are_reported_and_may_not_grow():
     """Only more of them are refused."""
     before = store(db=scaled(3), postgres=DB)
     problems = [symptom.problem for symptom in list_server_symptoms(before)]
@@ -159,7 +159,7 @@ def test_no_service_takes_over_the_volume_of_a_running_orphan(check_text):
     ],
     ids=["name", "key", "key and service", "key with the old name", "another service"],
 )
-def test_a_renamed_volume_starts_empty(after, is_empty):
+def test_a_renamed_volume_gets_a_warning_that_it_starts_empty(after, is_empty):
     """The warning says how to keep the data."""
     warnings = list(list_empty_volume_warnings(store(db=APP), store(**after), "shop"))
     assert len(warnings) == is_empty

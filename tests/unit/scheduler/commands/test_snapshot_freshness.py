@@ -58,7 +58,7 @@ async def a_store(writes: int) -> MemoryStore:
         pytest.param(1, 9, True, [1], True, id="others use the store: nothing more is heard"),
     ],
 )
-async def test_a_refusal_is_made_from_the_newest_view(
+async def test_a_write_refused_on_a_stale_snapshot_is_retried_on_a_newer_one(
     seen: int, needs: int, is_deaf: bool, drafts: list[int], is_refused: bool
 ) -> None:
     """What a view lacks is no reason to refuse while the store is ahead of it."""

@@ -62,7 +62,7 @@ def name_after(store: Snapshot, volume: VolumeSpec) -> str:
 
 
 @pytest.mark.parametrize("after", [LABELLED, MEMORY, PLUGIN])
-def test_data_is_never_swapped_for_an_empty_volume(after: VolumeSpec) -> None:
+def test_redefining_a_volume_that_has_data_is_refused(after: VolumeSpec) -> None:
     """What the volume holds would be out of sight; the refusal says what to do."""
     with pytest.raises(FailedPrecondition, match="shop_data exists with data") as raised:
         name_after(a_store(PLAIN), after)
@@ -71,7 +71,7 @@ def test_data_is_never_swapped_for_an_empty_volume(after: VolumeSpec) -> None:
 
 
 @pytest.mark.parametrize(("before", "after"), [(MEMORY, LARGER), (MEMORY, PLAIN), (SHARE, MEMORY)])
-def test_a_changed_volume_without_own_data_is_recreated(
+def test_a_changed_volume_without_own_data_gets_a_generated_name(
     before: VolumeSpec, after: VolumeSpec
 ) -> None:
     """Under another name, as containers may still use the first one; and again after that."""
@@ -86,7 +86,7 @@ def test_a_generated_volume_name_stays_until_the_definition_changes() -> None:
     assert name_after(a_store(PLAIN), PLAIN) == "shop_data"
 
 
-def test_another_name_is_another_volume() -> None:
+def test_a_volume_may_be_redefined_under_a_new_name() -> None:
     """Whoever writes it means it; the first volume stays with its data."""
     assert name_after(a_store(PLAIN), replace(LABELLED, name="other")) == "other"
 
@@ -107,7 +107,7 @@ def test_a_volume_that_was_never_created_may_change() -> None:
     assert name_after(a_store(PLUGIN, pinned=None, used=False), PLAIN) == "shop_data"
 
 
-def test_another_driver_keeps_data_and_has_no_pin() -> None:
+def test_changing_the_driver_of_a_used_plugin_volume_is_refused() -> None:
     """Where a task could have been, there may be data."""
     with pytest.raises(FailedPrecondition):
         name_after(a_store(PLUGIN, pinned=None), PLAIN)
@@ -149,7 +149,7 @@ def test_a_change_cannot_separate_replicas_from_their_data(
         assert resolve_volume_names(store, _asked(number, after)).volumes == (after,)
 
 
-def test_services_follow_a_volume_that_was_moved() -> None:
+def test_a_move_repins_only_an_unused_local_volume() -> None:
     """It counts as made there, so that an empty one never takes its place."""
     call = WriteContext(RequestId(an_id(9)), 7.0)
     store = replace(a_store(PLAIN), nodes={node_id(2): a_node(2)})

@@ -135,6 +135,6 @@ async def test_the_responses_of_many_slow_nodes_are_kept_until_all_are_there():
     await asyncio.wait({running})
 
 
-async def test_a_pulled_image_that_the_node_cannot_run_ends_the_update():
+async def test_a_pulled_image_for_another_platform_is_a_permanent_failure():
     """A registry serves an image of one platform to every node."""
     assert await check("web:2", LACKS, LACKS, [], fetched=FOREIGN) == ("final", ["pull"])

@@ -24,7 +24,7 @@ from tests.support.builders import a_key, a_record, a_service, node_id, task_id
         ([*[ExecOutput(stdout=b"y")] * 2_000, ExecOutput(exit_code=0)], False, True),
     ],
 )
-async def test_only_success_means_primary(output, is_primary, has_failed):
+async def test_only_exit_code_zero_marks_a_member_as_primary(output, is_primary, has_failed):
     """A command that cannot run is reported, and holds no update up."""
     relays = SimpleNamespace(
         open=lambda _, request: contextlib.nullcontext(FakeRelay(output, request))

@@ -33,7 +33,7 @@ def _due(leftovers: GarbageTracker, snapshot: Snapshot, now_s: float) -> set[str
     return {key for key, _ in leftovers.find_deletable_keys(snapshot, now_s)}
 
 
-def test_abandoned_staged_data_is_deleted_after_a_delay() -> None:
+def test_abandoned_staged_data_is_due_for_deletion_after_a_delay() -> None:
     """Its writer may still be at work before that; what was stored anew has all its time again."""
     leftovers, snapshot = GarbageTracker(), _snapshot()
     assert _due(leftovers, snapshot, 0.0) == set()

@@ -52,7 +52,7 @@ def test_history_is_compacted_when_the_database_grows() -> None:
     assert clock.look(MIB + COMPACT_AFTER_GROWTH_BYTES) is None, "growth counts from there"
 
 
-def test_a_store_that_went_back_is_not_compacted_ahead_of_itself() -> None:
+def test_compaction_ignores_revisions_from_before_a_restore() -> None:
     """Revisions of before a restore are not asked for."""
     clock = Clock()
     for _ in range(10):

@@ -94,7 +94,7 @@ def with_registered(*numbers: int, cluster: ClusterRecord = CLUSTER) -> Snapshot
     )
 
 
-def test_a_cluster_with_joining_admits_only_registered_nodes() -> None:
+def test_a_cluster_with_a_ca_admits_only_its_first_and_registered_nodes() -> None:
     """Else whoever was removed returns with a certificate that still holds. The first founds it."""
     found = find_or_register(HELLO, with_registered(2), 50.0, has_authority=True)
     assert isinstance(found, Refused)

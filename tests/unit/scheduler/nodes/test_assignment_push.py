@@ -122,7 +122,7 @@ def test_a_global_service_creates_its_volume_on_every_node() -> None:
     assert parts(with_task(a_record(spec))).creatable_volumes == ("shop_data",)
 
 
-def test_a_volume_whose_data_is_elsewhere_is_made_on_any_node() -> None:
+def test_a_plugin_or_nfs_volume_may_be_created_without_a_pin() -> None:
     """A driver's volume, or a share of a server, is the same wherever it is made."""
     for volume in (
         VolumeSpec("data", "shop_data", driver="ceph"),
@@ -134,7 +134,7 @@ def test_a_volume_whose_data_is_elsewhere_is_made_on_any_node() -> None:
         assert told.creatable_volumes == ("shop_data",)
 
 
-def test_a_volume_without_data_of_its_own_may_be_made_again() -> None:
+def test_a_bind_volume_may_be_recreated_only_on_its_pinned_node() -> None:
     """The folder that it shows has the data; its node makes it again if its options change."""
     options = (("device", "/srv"), ("o", "bind"), ("type", "none"))
     volume = VolumeSpec("data", "shop_data", driver_opts=options)
@@ -206,7 +206,7 @@ def test_in_place_changes_apply_to_older_tasks() -> None:
         )
 
 
-def test_the_key_of_an_undefined_network_is_not_its_name() -> None:
+def test_an_undefined_network_gets_a_project_prefixed_name() -> None:
     """A task that outlives its network's entry must not join another project's network."""
     snapshot = with_task(a_record(with_everything()))
     snapshot = replace(snapshot, projects={"shop": ProjectRecord(ProjectSpec("shop"))})

@@ -12,7 +12,7 @@ def build_tree(*holders: str) -> CopyTree:
     return CopyTree(dict.fromkeys(holders))
 
 
-def test_a_node_waits_for_the_copy_into_its_zone_while_that_moves():
+def test_a_node_waits_for_a_copy_into_its_zone_unless_it_is_slow():
     """Then it gets its own copy from outside."""
     tree, zones = build_tree("a1"), {"a1": "a", "b1": "b", "b2": "b"}
     copy = tree.begin("b1", "a1", zones, 0.0)

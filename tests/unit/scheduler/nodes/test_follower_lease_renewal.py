@@ -49,7 +49,7 @@ async def ask_leader(store, snapshot, clock, claim):
     return grant.wait_s
 
 
-async def test_a_successor_waits_until_the_deputys_lease_has_expired():
+async def test_a_successor_waits_until_a_follower_renewed_lease_expires():
     """The same task, and other slots, do not wait."""
     clock = ManualClock()
     store, snapshot = await create_cluster(clock)
@@ -64,7 +64,7 @@ async def test_a_successor_waits_until_the_deputys_lease_has_expired():
     assert not await ask_leader(store, snapshot, clock, successor)
 
 
-async def test_a_successor_waits_while_the_deputys_leases_are_unknown(monkeypatch):
+async def test_a_successor_waits_while_follower_leases_cannot_be_read(monkeypatch):
     """A held lease is still renewed."""
 
     async def fail(_):

@@ -80,7 +80,7 @@ async def test_old_keys_stay_for_a_node_that_only_its_peers_reach():
         assert await ring_after(100.0, streams) == RING
 
 
-def test_many_replacements_at_once_keep_the_key_that_all_nodes_have():
+def test_rapid_rotations_keep_the_oldest_key_in_a_bounded_keyring():
     """Nodes learn of a ring within half a second, in which several may be removed."""
     snapshot = replace(
         a_snapshot(), keyring=(OLD,), mod_revisions={GOSSIP_KEYRING_KEY: StoreRevision(1)}

@@ -53,7 +53,7 @@ def test_a_host_stays_up_while_its_peers_say_nothing() -> None:
     assert (observe(term).condition, observe(term).is_host_up) == (NodeCondition.DOWN, True)
 
 
-def test_a_power_cut_right_after_a_response_is_known_with_the_verdict() -> None:
+def test_a_host_that_goes_silent_is_marked_down_and_off_together() -> None:
     """So the failover is no later than the verdict."""
     term = settled()
     term.sessions.handle(StreamClosed(1), term.now_s)
@@ -88,7 +88,7 @@ def test_a_node_that_has_left_is_not_judged_by_earlier_probes() -> None:
     assert (observe(term).condition, observe(term).is_host_up) == (NodeCondition.DOWN, None)
 
 
-def test_an_anonymous_volume_has_data_unless_its_node_denies_it() -> None:
+def test_an_anonymous_volume_has_data_unless_reported_as_dispensable() -> None:
     """An earlier release does not say."""
     term = settled()
     volumes = (

@@ -40,7 +40,7 @@ async def test_nodes_that_cannot_send_the_image_are_skipped() -> None:
     assert await copy(*failing, [b"a", b"b"], [b"c"]) == b"ab"
 
 
-async def test_only_a_missing_image_is_final() -> None:
+async def test_a_missing_image_is_not_found_and_a_failed_copy_is_unavailable() -> None:
     """A node that failed may have it, and a copy that broke off begins again."""
     with pytest.raises(NotFound):
         await copy([NotFound("no")], [Unimplemented("old")])

@@ -47,7 +47,7 @@ def test_a_project_gets_the_image_of_its_own_tasks() -> None:
     assert sources("shop") == [(node_id(2), ImageLookup(TAG, "id2", "linux/amd64"))]
 
 
-def test_another_project_does_not_get_it_by_its_name() -> None:
+def test_another_project_gets_an_image_only_by_pinned_digest() -> None:
     """Only by a pin, which the registry has confirmed to it."""
     assert sources("other") == []
     by_digest = ImageLookup(f"{TAG}@{DIGEST}", platform="linux/amd64")
@@ -55,7 +55,7 @@ def test_another_project_does_not_get_it_by_its_name() -> None:
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
-def test_a_project_with_a_login_gets_an_image_that_no_other_one_names(is_shared: bool) -> None:
+def test_a_registry_login_allows_copying_an_image_no_other_project_uses(is_shared: bool) -> None:
     """An unpinned service whose only replica fails over has no task to copy from."""
     other = a_service(image="example.com/app:2" if is_shared else "example.com/api:1")
     records = [a_record(a_service(image=TAG)), a_record(other, project="other")]

@@ -31,7 +31,7 @@ async def test_work_per_loop_pass_is_limited_and_ordered() -> None:
     assert max(after - before for before, after in itertools.pairwise(counts)) <= AT_ONCE
 
 
-async def test_a_failed_work_item_releases_its_turn() -> None:
+async def test_a_failed_work_item_releases_the_throttle() -> None:
     """Nobody waits forever behind it."""
     turns = LoopThrottle(1)
     for _ in range(3):

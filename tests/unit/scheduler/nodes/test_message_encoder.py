@@ -9,7 +9,7 @@ from dray.scheduler.nodes.message_encoder import MessageEncoder
 from tests.support.builders import CLUSTER_ID, EPOCH, a_record, a_service, a_task, node_id
 
 
-def test_messages_equal_those_of_the_converter() -> None:
+def test_cached_encoding_equals_uncached_encoding() -> None:
     """Also when a revision has changed in place."""
     web, changed = (a_record(a_service(image=image)).spec_entry for image in ("a:1", "a:2"))
     db = a_record(a_service("db")).spec_entry

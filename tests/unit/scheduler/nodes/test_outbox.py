@@ -78,7 +78,7 @@ def test_a_revision_changed_in_place_is_resent() -> None:
     assert taken(outbox).assignment.specs == (changed,)
 
 
-def test_many_revisions_go_ahead_of_the_assignment() -> None:
+def test_excess_revisions_are_sent_in_batches_before_the_assignment() -> None:
     """What does not fit into one message is sent before, and each revision once."""
     names = [f"s{number:02}" for number in range(2 * PUSH_SPECS_MAX + 1)]
     outbox = Outbox()

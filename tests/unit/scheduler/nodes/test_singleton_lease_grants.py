@@ -38,7 +38,7 @@ def test_another_task_waits_until_the_last_lease_expires() -> None:
     assert wait_s(book, 1, LATER_S + 5.0 + SINGLETON_FAILOVER_WAIT_S, is_held=True) > 0.0
 
 
-def test_a_slot_is_free_when_its_task_is_over() -> None:
+def test_a_lease_is_released_when_a_complete_request_omits_its_task() -> None:
     """Its node says so by no longer naming it in a complete request."""
     book = SingletonLeaseTable(0.0)
     assert wait_s(book, 1, LATER_S) == 0.0

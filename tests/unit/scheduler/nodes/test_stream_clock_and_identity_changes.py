@@ -51,7 +51,7 @@ def faults(streams):
 
 
 @pytest.mark.parametrize("step_s", [70 * 86_400.0, -70 * 86_400.0])
-async def test_ages_stay_when_the_clock_is_set(step_s):
+async def test_task_and_node_ages_survive_a_jump_of_the_leaders_clock(step_s):
     """Timeouts and monitoring periods neither end at once nor last for months."""
     clock = ManualClock()
     streams, link = await connect(clock)

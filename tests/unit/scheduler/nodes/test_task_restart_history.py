@@ -30,7 +30,7 @@ def test_former_attempts_are_kept_newest_first() -> None:
     assert memory.observed().attempts[task_id(1)].exit_code == 14
 
 
-def test_a_task_that_is_forgotten_leaves_nothing() -> None:
+def test_a_forgotten_task_loses_its_attempt_history() -> None:
     """What a node has forgotten is not remembered here either."""
     memory = Observations(0.0)
     told(memory, report(1, AttemptState.FAILED, 1))

@@ -170,7 +170,7 @@ async def test_nodes_are_notified_before_the_migration_and_admitted_after():
     assert sum("/tokens/" in key for key in await world.keys(world.new)) == 2
 
 
-async def test_schedulers_of_an_older_release_stop_nothing(monkeypatch):
+async def test_older_schedulers_abort_the_migration_and_leave_the_cluster_intact(monkeypatch):
     """They tell nobody, so the cluster is not closed."""
     monkeypatch.setattr(etcd_migration, "ANNOUNCE_TIMEOUT_S", 3.0)
     world = World(obeys=False)

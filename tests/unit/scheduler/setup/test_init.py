@@ -60,7 +60,7 @@ async def stored(store: MemoryStore) -> ClusterRecord:
     return decode_as(item, ClusterRecord)
 
 
-async def test_a_cluster_is_made_with_its_key() -> None:
+async def test_init_stores_the_cluster_with_a_primary_gossip_key() -> None:
     """Cluster and keyring are written together; the first key seals."""
     store = a_store()
     cluster, keyring = made()
@@ -113,7 +113,7 @@ async def test_a_restore_raises_the_generation() -> None:
     assert (await stored(store)).cluster_id == cluster.cluster_id
 
 
-async def test_nodes_accept_restored_assignments() -> None:
+async def test_a_restore_moves_assignments_to_the_new_generation() -> None:
     """They may have had later assignments since the backup: these are of the new generation."""
     store = a_store()
     await store_new_cluster(store, *made())

@@ -106,7 +106,7 @@ def test_a_slow_node_delays_a_deployment_only_for_a_while():
     assert not view_web(reporting(()), **late).is_converged
 
 
-def test_a_removed_port_is_waited_for():
+def test_convergence_waits_until_a_removed_port_is_closed():
     """It is still open."""
     assert not view_web(reporting(), ports=()).is_converged
     assert view_web(reporting(()), ports=()).is_converged
@@ -119,7 +119,7 @@ def test_ports_on_the_addresses_of_different_nodes_are_published():
 
 
 @pytest.mark.parametrize("is_stopping", [True, False])
-def test_a_stopping_container_is_not_another_program(is_stopping):
+def test_a_port_held_by_a_stopping_container_does_not_block_a_service(is_stopping):
     """One in the host's network frees its port soon."""
     old = a_service("old")
     old = replace(old, task=replace(old.task, network_mode=NetworkMode.HOST))
@@ -176,7 +176,7 @@ def test_a_dependency_blocks_when_it_can_never_meet_its_condition(report, blocke
     }
 
 
-def test_only_a_service_that_waits_is_blocked():
+def test_a_failed_dependency_blocks_only_waiting_services_that_require_it():
     """Also through another one; not by an optional dependency."""
     chain = [depending("web", "api"), depending("api", "db")]
     assert "depends on db" in view_dependent(chain, FAILED, ("web", "api")).blocked_reason

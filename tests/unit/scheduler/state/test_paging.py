@@ -14,7 +14,7 @@ from dray.scheduler.state.paging import LIST_TTL_S, Paginator
 from tests.support.builders import an_id
 
 
-async def test_a_list_is_kept_while_it_is_read() -> None:
+async def test_reading_a_page_extends_the_ttl_of_its_list() -> None:
     """A hundred slow pages take longer than the time that a list is kept."""
     clock = ManualClock()
     states: Any = SimpleNamespace(current=object)

@@ -105,7 +105,7 @@ def test_a_slow_start_or_unknown_ports_are_no_problem_without_requests(ports, he
     assert not describe_failing_routes(site.observe(), a_key())
 
 
-def test_clients_that_give_up_during_an_update_do_not_end_the_wait():
+def test_client_aborts_during_a_slow_start_open_no_problem():
     """The successor listens after 35 s."""
     site = Site(())
     site.run(35, requests=50, silent_errors=50)
@@ -132,7 +132,7 @@ def test_few_failures_and_client_errors_are_no_problem():
     assert not site.run(50)
 
 
-def test_a_stopped_service_is_no_problem_and_proxies_confirm_its_page():
+def test_a_stopped_service_is_no_problem_and_changes_its_route_digest():
     """The digest differs, so a start is done only when the page is gone."""
     stopped, running = Site((), replicas=0), Site(())
     assert not stopped.run(120, requests=9, errors=9)
@@ -140,7 +140,7 @@ def test_a_stopped_service_is_no_problem_and_proxies_confirm_its_page():
     assert stopped.target.digest != running.target.digest
 
 
-def test_proxies_do_not_get_shared_with():
+def test_the_shared_with_field_is_stripped_from_proxy_routes():
     """It counts toward no limit, so it could make their message too large."""
     assert Site(()).target.route == replace(ROUTE, shared_with=())
 
@@ -148,6 +148,6 @@ def test_proxies_do_not_get_shared_with():
 @pytest.mark.parametrize(
     ("page", "cause"), [("é" * 20_000, "limit"), ("./503.html", "file name")], ids=["size", "file"]
 )
-def test_a_page_that_is_too_large_or_a_file_name_is_refused(page, cause):
+def test_an_unavailable_page_that_is_too_large_or_a_file_name_is_refused(page, cause):
     """Its size counts in bytes."""
     assert cause in route_problem(replace(ROUTE, unavailable_page=page))[0]

@@ -66,7 +66,7 @@ def test_a_new_changed_or_removed_route_waits_for_the_proxy(wanted, loaded):
     }
 
 
-def test_rejected_routes_are_final():
+def test_routes_rejected_by_the_proxy_are_a_permanent_failure():
     """The cause is the proxy's error."""
     assert describe(CLOSED, CLOSED, rejection="bad hash") == {
         f"{NOT_IN_FORCE}, whose proxy rejects them: bad hash": True

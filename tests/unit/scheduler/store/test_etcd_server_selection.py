@@ -66,7 +66,9 @@ def called_after_s(monkeypatch: pytest.MonkeyPatch, *slow_s: float) -> tuple[flo
 OFF = float("inf")
 
 
-def test_a_machine_without_power_holds_up_no_call(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_call_fails_over_quickly_from_a_powered_off_server(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The next server is asked long before the limit for a connection."""
     after_s, port = called_after_s(monkeypatch, OFF, 0.0)
     assert port == 2
@@ -80,7 +82,9 @@ def test_a_server_that_is_slow_to_answer_is_reached(monkeypatch: pytest.MonkeyPa
     assert after_s < 2.0
 
 
-def test_without_any_server_a_call_fails_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_call_raises_unavailable_when_all_servers_are_off(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """After `away_s`, and nothing was changed."""
     with pytest.raises(Unavailable):
         called_after_s(monkeypatch, OFF, OFF, OFF)

@@ -74,7 +74,7 @@ def test_excess_events_are_summarized_as_a_count() -> None:
     assert last.message.startswith("6 more")
 
 
-def test_a_noisy_project_leaves_the_others_their_share() -> None:
+def test_a_noisy_project_does_not_evict_the_others_share_of_events() -> None:
     """So does it leave the cluster's own events; those of a removed project go."""
     ring: Ring = {}
     store(ring, [EventDraft(EventKind.NODE, EventLevel.INFO, "node n1", "down")])

@@ -133,7 +133,7 @@ async def test_client_that_was_cut_off_too_long_must_list_again() -> None:
             await anext(watch)
 
 
-async def test_slow_watch_is_bounded() -> None:
+async def test_a_slow_watch_gets_a_bounded_backlog_after_compaction() -> None:
     """A compaction keeps so many changes for a watch that does not read, and then says no more."""
     data = MemoryData(Hand())
     store = MemoryStore(data)

@@ -137,7 +137,7 @@ async def test_keys_of_a_newer_version_are_left_alone() -> None:
         assert "/dray/v1/wonders/1" not in mirror.snapshot.mod_revisions
 
 
-async def test_nothing_is_known_before_the_first_listing() -> None:
+async def test_reading_the_mirror_before_its_first_listing_raises_unavailable() -> None:
     """A mirror that has not read anything says so, rather than showing an empty cluster."""
     with pytest.raises(Unavailable, match="not read the store"):
         _ = World().mirror.snapshot
@@ -235,7 +235,7 @@ async def test_a_compacted_history_is_listed_again() -> None:
         assert len(mirror.snapshot.nodes) == 4
 
 
-async def test_a_store_that_went_back_is_listed_again() -> None:
+async def test_the_mirror_reloads_after_the_store_is_restored() -> None:
     """A reply with a lower revision throws the copy away; what the older store holds comes back."""
     world = World()
     async with world.mirrored() as mirror:
@@ -285,7 +285,7 @@ async def test_a_value_announced_by_its_writer_is_reused() -> None:
         assert mirror.snapshot.assignments[node_id(1)].epoch == Epoch(1, 2)
 
 
-async def test_a_service_has_the_replicas_that_were_decided_on_for_its_revision() -> None:
+async def test_autoscaled_replicas_apply_only_to_their_service_revision() -> None:
     """Until the decision goes, or a newer revision comes with a number of its own."""
     world, scaled = World(), ServiceExtensions(autoscale=Autoscale(1, 9, 50))
     key, found = keys.scaling_key(a_key()), []

@@ -38,7 +38,7 @@ def test_an_encrypted_secret_round_trips() -> None:
     assert sealer().unseal(one).content == b"hunter2"
 
 
-def test_configs_and_clusters_without_a_key_are_left_alone() -> None:
+def test_nothing_is_encrypted_for_configs_or_without_a_key() -> None:
     """A config is no secret; without a key nothing is sealed, and nothing sealed is opened."""
     config = replace(SECRET, ref=replace(SECRET.ref, kind=ContentKind.CONFIG))
     assert sealer().seal(config) == config

@@ -73,6 +73,6 @@ async def test_attempts_back_off_and_start_afresh_after_a_quiet_time(error):
         assert expected_s[-1] == PAUSE_MAX_S
 
 
-async def test_a_follower_leaves_it_to_the_leader():
+async def test_a_follower_does_not_defragment_etcd():
     """Two schedulers would pause two servers at once."""
     assert await run(is_responsible=False) == []

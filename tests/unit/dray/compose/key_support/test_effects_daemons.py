@@ -37,14 +37,14 @@ from tests.unit.dray.compose.key_support.daemon_samples import (
 
 
 @pytest.mark.parametrize("path", SERVICE)
-def test_a_key_of_a_service_reaches_the_daemons(path: str) -> None:
+def test_each_service_key_changes_the_project_spec(path: str) -> None:
     """What is asked of the cluster differs with the key."""
     without, with_it = SERVICE[path]
     assert projected(with_it).project != projected(without).project
 
 
 @pytest.mark.parametrize("path", TOP)
-def test_a_top_level_key_reaches_the_daemons(path: str) -> None:
+def test_each_top_level_key_changes_the_project_spec(path: str) -> None:
     """What is asked of the cluster differs with the key."""
     without, with_it = TOP[path]
     assert projected({}, **with_it).project != projected({}, **without).project
@@ -103,7 +103,9 @@ def test_devices_resources_and_affinities_restrict_the_nodes(
         ({"depends_on": {"db": {"condition": "service_started"}}}, 0),
     ],
 )
-def test_a_leader_key_sets_how_many_tasks_start(service: dict[str, Any], slots: int) -> None:
+def test_mode_and_dependency_keys_set_how_many_tasks_start(
+    service: dict[str, Any], slots: int
+) -> None:
     """One slot a node, completions of a job, and nothing before what comes first."""
     db = next(each for each in projected({}).project.services if each.name == "db")
     snapshot = a_snapshot([a_record(_spec(service)), a_record(db)], {1: [], 2: []})

@@ -18,7 +18,7 @@ from tests.support.compose_configs import a_config, project_of
 _CANONICAL_ONLY: Final = (".Path", ".Rate", ".Weight", "networks.default", "secrets.*.content")
 
 
-def test_every_key_of_the_specification_has_a_row_and_no_row_is_left_over() -> None:
+def test_the_support_table_lists_each_compose_key_exactly_once() -> None:
     """The table of keys and the table of treatments hold the same keys, each once."""
     keys = {path for path, _ in key_paths()}
     rows = [row.path for row in KEY_SUPPORT_TABLE if ".x-" not in f".{row.path}"]
@@ -94,7 +94,7 @@ def test_a_refusal_names_key_reason_and_remedy(
     check_text(refusal)
 
 
-def test_meaningless_keys_are_listed_with_their_reason(check_text) -> None:
+def test_keys_without_effect_are_listed_with_their_reason(check_text) -> None:
     """They are accepted, and said to have no effect; other tools' extensions are not listed."""
     config = a_config(
         {"attach": False, "cpu_count": 2, "develop": {"watch": []}, "x-mine": 1},
@@ -151,7 +151,7 @@ def test_the_encrypted_network_option_reaches_the_cluster(value) -> None:
     assert "encrypted" in dict(result.project.networks[0].driver_opts)
 
 
-def test_each_unsupported_security_option_is_reported() -> None:
+def test_allow_ignored_drops_and_reports_each_network_security_option() -> None:
     """Also with --allow-ignored, which goes without them."""
     options = {"encrypted": "", "com.docker.network.bridge.enable_icc": "false"}
     config = a_config({}, networks={"a": {"driver_opts": options}})

@@ -211,7 +211,7 @@ def test_a_file_with_very_many_services_is_accepted() -> None:
 
 
 @pytest.mark.unmeasured
-def test_hostile_input_needs_little_memory() -> None:
+def test_a_10000_entry_file_loads_within_the_memory_limit() -> None:
     """A tenth of the largest project takes a tenth of what is promised."""
     tracemalloc.start()
     try:

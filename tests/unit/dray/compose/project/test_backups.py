@@ -56,7 +56,7 @@ def build_file(backup="", volume="", db="", mount="", other=""):
     )
 
 
-def test_both_forms_load_into_one_sorted_list():
+def test_volume_and_bind_mount_policies_load_into_one_sorted_list():
     """Schedules are in the normal form of jobs' schedules."""
     hook = Hook(("a",), environment=(EnvVar("K", "hush"),))
     assert load_project(FULL).backups == (
@@ -85,7 +85,7 @@ def test_an_export_loads_unchanged_and_can_hide_the_hooks_variables():
     assert "hush" not in dump_config_yaml(config)
 
 
-def test_the_json_schema_knows_both_forms():
+def test_the_json_schema_accepts_backup_policies_and_flags_a_typo():
     """Editors accept the keys, and mark a typo in a mount."""
     config = export_project(load_project(FULL))
     assert not list(violations(config, compose_schema()))
@@ -93,7 +93,7 @@ def test_the_json_schema_knows_both_forms():
     assert list(violations(config, compose_schema()))
 
 
-def test_a_change_is_shown_and_touches_no_service():
+def test_a_policy_change_appears_in_the_diff_and_changes_no_service():
     """Added, changed and removed policies."""
     old = load_project(FULL)
     new = load_project(FULL.replace("500ms", "2s").replace("to: near", "to: far"))

@@ -111,7 +111,7 @@ def test_valid_swarm_placeholders_are_accepted_unexpanded() -> None:
     assert [mount.source for mount in container.mounts] == ["data", "/srv/{{.Task.Slot}}"]
 
 
-def test_replicas_with_data_of_their_own_may_be_kept_apart() -> None:
+def test_per_slot_volumes_allow_one_replica_per_node() -> None:
     """Their volume is called what the file says."""
     placed = {"deploy": {"replicas": 3, "placement": {"max_replicas_per_node": 1}}}
     name = "data-{{.Task.Slot}}"
@@ -125,7 +125,9 @@ def test_replicas_with_data_of_their_own_may_be_kept_apart() -> None:
     ("extensions", "expected"),
     [({"schedule": "@daily"}, "data-shop_web"), ({}, "data-{{ .Service.Name }}")],
 )
-def test_all_runs_of_a_job_share_its_volume(extensions: dict[str, str], expected: str) -> None:
+def test_a_service_name_placeholder_in_a_jobs_volume_is_expanded_at_load(
+    extensions: dict[str, str], expected: str
+) -> None:
     """Each is a service of its own, whose name it would have."""
     volumes = {"data": {"name": "data-{{ .Service.Name }}"}}
     found = loaded(a_file({**MOUNTED, "x-dray": extensions}, volumes=volumes))

@@ -46,7 +46,7 @@ jobs:
         assert [each.service for each in found[name].depends_on] == ["db"]
 
 
-def test_a_later_file_keeps_the_trigger() -> None:
+def test_an_override_file_keeps_a_jobs_schedule() -> None:
     """What it does not say stays; a job that no file triggers runs by hand."""
     first = "jobs: {dump: {image: a, triggers: {schedule: '@daily'}}, load: {image: a}}"
     found = services(first, "jobs: {dump: {image: b}}")

@@ -53,7 +53,7 @@ def test_unsupported_x_ports_entries_are_refused(told: str, check_text) -> None:
     check_text(result.deploy_errors)
 
 
-def test_two_services_cannot_have_one_name_and_path() -> None:
+def test_two_services_cannot_route_the_same_host_and_path() -> None:
     """The place is that in Uncloud's key, whatever is wrong before it."""
     config = a_config({"x-ports": ["8000", "a.test:80", "b.test:80"]})
     config["services"]["api"] = {  # type: ignore[index]

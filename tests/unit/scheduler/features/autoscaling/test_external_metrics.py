@@ -86,7 +86,7 @@ async def test_a_metric_command_never_runs_twice_at_once() -> None:
     assert len(relays.asked) == 1
 
 
-def test_a_metric_command_runs_in_a_shell_with_a_timeout() -> None:
+def test_a_metric_command_runs_in_a_shell_and_keeps_output_and_exit_code() -> None:
     """By a shell, which is ended when it takes too long."""
     relays = Relays()
     questions = ExternalMetrics(relays, ManualClock())

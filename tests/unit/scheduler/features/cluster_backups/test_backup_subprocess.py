@@ -139,7 +139,7 @@ async def test_a_backup_command_that_cannot_run_is_a_failure(plan, argv, told):
 
 
 @pytest.mark.parametrize("is_starting", [False, True])
-async def test_a_backup_ends_with_its_scheduler(plan, monkeypatch, is_starting):
+async def test_stopping_the_scheduler_interrupts_a_running_backup(plan, monkeypatch, is_starting):
     """As by Ctrl-C, so that it removes what it has written; also if its start has not returned."""
     loop, connected = asyncio.get_running_loop(), asyncio.Event()
     connect = loop.connect_read_pipe
@@ -171,6 +171,6 @@ def test_the_backup_command_parses_and_has_no_prompt_or_secret(plan):
     assert (given.key_file, given.passphrase_file) == (str(plan.key_file), None)
 
 
-def test_backups_are_stored_in_the_data_directory():
+def test_the_default_backup_directory_matches_the_host_layout():
     """`dray leave` removes them, and `dray cluster restore-state` keeps them."""
     assert SchedulerSettings.model_fields["backup_dir"].default == HostLayout().backup_directory

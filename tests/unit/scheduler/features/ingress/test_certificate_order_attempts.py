@@ -54,7 +54,7 @@ def test_a_failure_at_another_ca_is_forgotten_on_returning_to_the_first():
     )
 
 
-def test_a_request_outlives_an_attempt_that_began_before_it():
+def test_a_renewal_request_stays_due_if_an_earlier_attempt_fails():
     """That attempt may have failed for what the user has just repaired."""
     requested = replace(VALID, requested_unix_s=5.0)
     failed, _ = record_failure(requested, Attempt(PRODUCTION, 0.0, 6.0), ERROR)

@@ -47,7 +47,7 @@ def test_a_secret_may_have_certificate_and_key_in_any_order() -> None:
     assert validity_period(chain)[1] > NOW_S
 
 
-def test_proxies_get_nothing_of_a_secret_that_they_could_refuse() -> None:
+def test_stray_text_is_stripped_and_unusual_curves_or_long_chains_are_refused() -> None:
     """They would refuse the certificates of everybody with it."""
     authority = CertificateAuthority.new(NOW_S)
     chain, key = issue_local_certificate(authority, "a.example.com", NOW_S)

@@ -30,7 +30,7 @@ def test_the_wait_covers_a_stop_and_a_start(
     assert request_wait_s(a_service(container=container)) == wait_s
 
 
-def test_requests_to_a_stopped_service_fail_soon() -> None:
+def test_a_stopped_service_has_a_shorter_request_timeout() -> None:
     """Other replica counts make no difference, so scaling reloads no proxy."""
     assert [request_wait_s(a_service(replicas=count)) for count in (0, 1, 9)] == [10, 40, 40]
 

@@ -49,7 +49,7 @@ def test_each_route_shows_its_certificate_state() -> None:
     assert [bool(each.issuer) for each in found] == [True, True, True, True, False]
 
 
-def test_a_message_has_room_for_all_but_the_largest_routes() -> None:
+def test_an_oversized_proxy_config_drops_the_largest_routes() -> None:
     """One project with much text takes it from nobody else, and no node loses its stream."""
     text = "x" * 4_000
     large = tuple(

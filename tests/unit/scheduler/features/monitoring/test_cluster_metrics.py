@@ -89,7 +89,7 @@ def test_replicas_are_desired_ready_or_unknown(changes, expected):
     assert tuple(values[name, "shop", "web"] for name in names) == expected
 
 
-def test_only_lasting_problems_are_exported():
+def test_only_open_problems_are_exported_and_only_by_the_leader():
     """A follower exports nothing, rather than zeros."""
     lasting = Problem("replicas", "shop/web", "shop")
     problems = [lasting, Problem("disk", "host1", ended_unix_s=5.0)]
@@ -180,7 +180,7 @@ def test_a_node_that_is_down_stays_a_target():
     assert read(state)["dray_cluster_node_ready", name] == 0
 
 
-def test_only_a_task_with_the_key_reads_metrics():
+def test_reading_metrics_needs_opt_in_the_tasks_node_and_no_tenant():
     """Another node cannot ask in its name, and a tenant in its project ends the access."""
     container = replace(WEB.task.container, read_metrics=True)
     snapshot = build_state(replace(WEB, task=replace(WEB.task, container=container))).snapshot

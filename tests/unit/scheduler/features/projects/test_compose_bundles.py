@@ -129,7 +129,7 @@ def test_a_build_needs_an_image():
         ("web:1-dray-0123456789ab", "web:2", "", False),
     ],
 )
-def test_a_build_of_the_same_tag_stays(built, image, pull, is_kept):
+def test_a_deployed_build_is_kept_if_the_image_tag_is_unchanged(built, image, pull, is_kept):
     """`dray up` names its builds by their content."""
     deployed = convert_service(f"image: '{built}'").project
     project = convert_service(f"build: ., image: '{image}'", deployed=deployed, pull=pull).project

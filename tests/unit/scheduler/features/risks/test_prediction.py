@@ -39,7 +39,7 @@ def test_the_suggested_node_removes_a_capacity_risk():
     assert Cluster("aaaa").run("web", 1, 2, 3, **large).predict() == {}
 
 
-def test_nothing_is_rescheduled_without_quorum():
+def test_losing_the_only_manager_is_an_outage_for_singletons_elsewhere():
     """A singleton stops on the other nodes too."""
     cluster = Cluster().run("one", 3, dray=ServiceExtensions(singleton=True))
     assert set(cluster.predict(managers=THREE_MANAGERS)) == {"n3 interruption replicas"}
@@ -84,7 +84,7 @@ def test_an_image_missing_on_other_nodes_is_a_risk(holders, unknown, expected):
     assert set(Cluster().run("web", 1).predict(images=images)) == {f"n1 {expected}"}
 
 
-def test_services_that_only_share_a_program_are_judged_alone():
+def test_services_that_only_share_an_image_are_not_judged_as_a_set():
     """Nothing suggests that they replicate each other."""
     cluster = Cluster()
     for number, name in enumerate(("cache", "queue", "sessions"), 1):

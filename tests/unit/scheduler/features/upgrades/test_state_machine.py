@@ -66,7 +66,7 @@ def test_a_failed_backup_stops_the_upgrade():
     assert (after.phase, after.failure) == (STOPPED, "the backup failed: disk full")
 
 
-def test_a_retry_keeps_the_backup_of_the_old_release():
+def test_a_retry_raises_the_number_of_backups_kept():
     """Its own backup has data that the new release wrote."""
     model = Model(1, 1).start()
     assert machine.count_backups_kept(model.upgrade, model.facts) == 3
@@ -95,7 +95,7 @@ def test_the_upgrade_is_not_done_while_an_upgraded_node_is_gone():
     assert "upgraded nodes are not connected: w01" in model.upgrade.failure
 
 
-def test_a_daemon_that_crashes_after_its_trial_stops_an_upgrade_but_no_rollback():
+def test_a_crash_after_the_switch_stops_an_upgrade_but_not_a_rollback():
     """It is connected again by the time the leader looks."""
     model = Model(1, 2)
     for version, phase in ((NEW, STOPPED), ("", DONE)):
@@ -179,7 +179,7 @@ def test_another_build_of_a_version_that_nodes_run_is_refused():
     assert model.start(bundles=(rebuilt, replace(BUNDLE, architecture="arm64"))).run(20) is DONE
 
 
-def test_only_the_same_upgrade_or_a_rollback_may_meet_a_running_one():
+def test_a_running_upgrade_allows_only_a_repeat_or_a_rollback():
     """The same one is joined."""
     model = Model().start()
     assert model.start().upgrade.upgrade_id == "1"

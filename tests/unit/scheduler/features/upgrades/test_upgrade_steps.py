@@ -68,7 +68,7 @@ def test_a_node_is_judged_by_its_report_about_this_upgrade():
     assert NodeFacts("w1", "w1").judge(STAGING) is NodeUpgradeState.ABSENT
 
 
-def test_no_manager_restarts_unless_all_of_the_control_plane_is_known_to_work():
+def test_unhealthy_etcd_or_a_missing_scheduler_is_a_health_problem():
     """With an external etcd, the number of its members says nothing about schedulers."""
     facts = observe(m2="staged", w1="absent")
     assert facts.find_health_problem() == ""
@@ -87,7 +87,7 @@ def test_an_upgrade_is_announced_and_backed_up_before_any_order():
     assert machine.finish_backup(backup, "there", "") == replace(STAGING, backup="there")
 
 
-def test_remarks_do_not_restart_a_timeout():
+def test_status_messages_do_not_count_as_upgrade_progress():
     """Otherwise nodes that come and go would keep an upgrade waiting forever."""
     remarks = replace(STAGING, waiting="a", failure="b", log_tail="c", behind=("w1",))
     assert machine.progress_of(remarks) == STAGING
@@ -236,7 +236,7 @@ def test_etcd_versions_are_compared_as_numbers():
     assert advance(upgrade, observe("3.10.1"), 0.0).phase is UpgradePhase.DONE
 
 
-def test_a_finished_upgrade_undoes_no_change_by_hand():
+def test_a_finished_upgrade_applies_only_to_missed_and_new_nodes():
     """It changes only nodes that it missed, and only while the leader runs its release."""
     behind, facts = replace(DONE, behind=("w1",)), observe(w1="pending", w2="pending")
     assert list_orders(behind, facts) == {"w1": STAGE}
@@ -268,7 +268,7 @@ def test_only_a_late_manager_waits_for_a_healthy_cluster():
     assert advance(behind, observe(m2="staged", is_healthy=False), 5.0).switching == ()
 
 
-def test_a_node_that_joins_with_the_version_from_elsewhere_gets_the_release():
+def test_a_new_node_with_the_right_version_but_no_bundle_stages_it():
     """Its daemon has the right version, but does not run from a bundle."""
     node = replace(build_node("w1", "pending", joined_unix_s=200.0), version=NEW)
     assert list_orders(DONE, replace(observe(), nodes=(node,))) == {"w1": STAGE}

@@ -54,7 +54,7 @@ def test_a_shortage_names_the_killed_service_first():
     assert [event.subject for event in events] == ["node n1", "shop/leak.1"]
 
 
-def test_a_killed_task_leaves_instead_of_a_healthy_one():
+def test_an_oom_killed_task_moves_instead_of_a_healthy_one():
     """The node looks half empty after each kill."""
     cluster = _crowd({"healthy": 2, "victim": 3})
     cluster.killed = {"victim"}
@@ -64,7 +64,7 @@ def test_a_killed_task_leaves_instead_of_a_healthy_one():
     assert _list_moved(cluster) == ["victim"]
 
 
-def test_a_second_killed_task_does_not_wait_for_the_first_move_to_show():
+def test_two_oom_killed_tasks_move_in_quick_succession():
     """A healthy one does."""
     cluster = _crowd({"a": 2, "b": 2, "healthy": 2})
     for name in "ab":

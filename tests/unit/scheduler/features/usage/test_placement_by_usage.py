@@ -83,7 +83,7 @@ def test_services_within_their_reservations_pack_without_a_margin():
     assert cluster.find_nodes("a") == cluster.find_nodes("b")
 
 
-def test_an_estimate_outlives_the_leader_and_the_node_and_leaves_nothing_pending():
+def test_failover_uses_stored_estimates_and_overfills_only_as_a_last_resort():
     """The empty small node is chosen only when nothing else is left."""
     cluster = UsageCluster(8 * GIB, 8 * GIB, 2 * GIB)
     cluster.other[2] = 4 * GIB

@@ -50,7 +50,7 @@ def test_a_peak_fades_within_nine_days_with_about_one_write_a_day():
     assert cluster.write_count <= 12
 
 
-def test_kills_raise_the_estimate_once():
+def test_repeated_oom_kills_raise_the_estimate_only_once():
     """A crash loop must not raise it without end."""
     cluster = _start(GIB)
     cluster.killed = {"web"}
@@ -59,7 +59,7 @@ def test_kills_raise_the_estimate_once():
 
 
 @pytest.mark.parametrize("size", [-1, 9 * GIB, 2**62])
-def test_an_impossible_measurement_leaves_the_guess(size):
+def test_an_impossible_measurement_is_not_stored(size):
     """The node has 8 GiB."""
     cluster = _start(size)
     cluster.run(100)

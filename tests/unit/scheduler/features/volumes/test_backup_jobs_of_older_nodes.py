@@ -45,7 +45,7 @@ class Storage:
             yield piece.upper()
 
 
-async def test_connections_on_the_jobs_relay_are_relayed(monkeypatch):
+async def test_an_older_nodes_backup_traffic_is_relayed_and_reported(monkeypatch):
     """`dray status` names the node to upgrade."""
     node, storage, reports = a_node(1), a_node(2), []
     relays = SimpleNamespace(

@@ -120,7 +120,7 @@ def test_servers_conflict_unless_each_has_its_own_files(snapshot, expected):
     assert {conflict.name: count for conflict, count in conflicts.items()} == expected
 
 
-def test_running_servers_are_a_problem_at_once():
+def test_conflicting_database_servers_are_reported_without_a_grace_period():
     """It says which to stop. Replicas that autoscaling has not added are none."""
     first, second = list_server_symptoms(store(db("a"), db("b", replicas=2)))
     tail = "are database servers on the same files in pg: they can corrupt them"
@@ -157,7 +157,7 @@ def test_a_refusal_blames_the_server_that_is_added(before, after, cause, field):
     writers.check_database_servers(after, after, "shop")
 
 
-def test_the_first_replica_of_an_orphan_keeps_its_volume_too():
+def test_only_a_job_may_share_the_volume_of_an_orphans_first_replica():
     """A job may share it."""
     old, new = db("old", "apart", image="app"), db("new", image="app")
     with pytest.raises(FailedPrecondition, match="new would write to volume pg beside old"):
@@ -180,7 +180,7 @@ def test_the_first_replica_of_an_orphan_keeps_its_volume_too():
         (db(source="/srv/{{.Task.ID}}"), False),
     ],
 )
-def test_data_is_written_if_a_later_task_may_find_it(spec, is_written):
+def test_system_paths_and_per_task_volumes_do_not_count_as_written_data(spec, is_written):
     """Not a path of the system, nor what only one task has a name for."""
     (item,) = users.list_data_mounts(store(spec), a_record(spec))
     assert item.is_written is is_written
@@ -256,7 +256,7 @@ def warn(before, after, pins=WITH_DATA):
         ("/srv/db", "/srv/db. To keep it, mount /srv/db again, or copy it into the volume"),
     ],
 )
-def test_a_volume_that_starts_empty_is_reported_once_with_the_way_back(source, advice):
+def test_an_empty_volume_warning_appears_once_and_says_how_to_keep_the_data(source, advice):
     """Whatever else its service mounts."""
     others = (mount("/srv/x", "/x"), mount("nfs", "/n"))
     new = with_container(db(), mounts=(*others, mount("new", f"{PGDATA}/")))
@@ -264,7 +264,7 @@ def test_a_volume_that_starts_empty_is_reported_once_with_the_way_back(source, a
     assert warn(before, [new, db("twin", "new")]) == [advice]
 
 
-def test_each_volume_that_starts_empty_is_reported():
+def test_each_mount_switched_to_an_empty_volume_gets_a_warning():
     """Also the second of one service."""
     old = also_mounting(db(), mount("/srv/db", "/files"))
     assert len(warn([old], [also_mounting(db(source="new"), mount("second", "/files"))])) == 2
@@ -314,7 +314,7 @@ def test_a_successor_waits_only_for_a_task_that_can_reach_its_data(
     assert volume_handover.list_started(planned) == (["new"] if is_started else [])
 
 
-def test_services_that_swap_their_data_both_stop():
+def test_services_that_swap_their_data_update_stop_first():
     """Each would otherwise wait for the other."""
     here, there = volume_handover.DATA, 'image: app, volumes: ["/srv/x:/data"]'
     snapshot = volume_handover.deploy({"a": here, "b": there}, {"a": there, "b": here})

@@ -29,7 +29,9 @@ HOME = "/var/lib/postgresql"
         (f"{HOME}/data", f"{HOME}/data", True, False),
     ],
 )
-def test_a_database_beside_its_volume_is_a_problem(target, anonymous, has_files, is_missed):
+def test_a_database_in_an_anonymous_volume_is_reported_and_blocks_a_move(
+    target, anonymous, has_files, is_missed
+):
     """Its path or its files identify it."""
     snapshot = store(db=f'image: postgres, volumes: ["data:{target}"]')
     snapshot = replace(snapshot, nodes={node_id(n): a_node(n) for n in (1, 2)})

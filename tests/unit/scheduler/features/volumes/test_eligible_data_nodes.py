@@ -81,7 +81,7 @@ def next_holders(view, *synced, obstructed=()):
         (service(), avoiding(service("web", ()), "db"), "affinity"),
     ],
 )
-def test_a_node_that_placement_refuses_gets_no_current_copy(db, web, cause):
+def test_no_volume_is_moved_or_restored_to_an_ineligible_node(db, web, cause):
     """It keeps its replica until a better node has one."""
     view = with_web_on_holder(db, web)
     snapshot, nodes = view.snapshot, view.observed.nodes
@@ -102,7 +102,7 @@ def test_a_node_that_placement_refuses_gets_no_current_copy(db, web, cause):
     assert choose_destination(emptied, group_of(view), None) == N2
 
 
-def test_a_zone_rule_counts_the_tasks_of_other_nodes():
+def test_replica_placement_respects_zone_anti_affinity():
     """Only n4 is outside the zone of web."""
     view = with_web_on_holder(avoiding(service(), "web", "zone"), service("web", ()), zones="abbc")
     assert next_holders(view, N2) == (N2, node_id(4))

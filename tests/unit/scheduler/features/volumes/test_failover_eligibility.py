@@ -127,7 +127,7 @@ def test_a_failover_waits_for_the_failover_delay(down_s, is_due, is_clusters) ->
     assert is_failover_due(view, group_of(view)) is is_due
 
 
-def test_no_failover_is_due_without_volume_loss_or_while_the_node_is_not_down() -> None:
+def test_failover_needs_a_down_node_and_a_volume_loss_setting() -> None:
     """A daemon that restarts is not a lost node."""
     restarting = with_node(protected(), N1, condition=NodeCondition.AGENT_DOWN)
     for view in (protected(), restarting, lose(protected(service(loss_max_s=0.0)))):
@@ -199,7 +199,7 @@ def test_files_in_an_anonymous_volume_are_a_problem_before_the_node_is_lost() ->
     assert problem_of(view).startswith("its replicas are incomplete: the files in /data/pg")
 
 
-def test_files_in_an_anonymous_volume_are_never_left_behind() -> None:
+def test_files_in_an_anonymous_volume_block_moves_and_failover() -> None:
     """Not by a move, a drain, a failover or a recovery, also under a later leader."""
     view = store_remains(with_node(protected(), N1, anonymous_data=ANONYMOUS))
     assert "/data/pg" in explain_immovable(group_of(view))
@@ -272,12 +272,12 @@ def test_whatever_would_prevent_a_failover_is_a_problem_now(view, cause) -> None
         lose(protected(), N4),
     ],
 )
-def test_a_failover_that_would_happen_is_promised(view) -> None:
+def test_a_protected_volume_shows_failover_as_armed_and_no_problem(view) -> None:
     """There is no problem then."""
     assert (describe(view).is_failover_armed, problem_of(view)) == (True, "")
 
 
-def test_the_promise_includes_the_writes_of_one_more_lease() -> None:
+def test_predicted_data_loss_is_the_replica_age_plus_one_lease() -> None:
     """A node that is cut off writes for another 10 s."""
     assert describe(protected(), 50.0).is_failover_armed
     assert "may lack 1m1s" in describe(protected(), 50.5).failover_obstacle

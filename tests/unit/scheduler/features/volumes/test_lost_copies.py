@@ -98,7 +98,7 @@ REMOVALS = {
 
 
 @pytest.mark.parametrize(("view", "node", "expected"), REMOVALS.values(), ids=REMOVALS)
-def test_a_removal_loses_the_data_that_only_its_node_has(view, node, expected):
+def test_node_removal_predicts_the_loss_of_data_without_another_copy(view, node, expected):
     """The error says what to do first."""
     loss = find_data_loss(view.snapshot, view.observed.nodes, node)
     assert expected in str(loss) if expected else loss is None

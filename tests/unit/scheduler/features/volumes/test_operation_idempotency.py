@@ -26,7 +26,7 @@ class SlowTerm:
             self.pins += build(SimpleNamespace(snapshot=store(*self.pins)))[0]
 
 
-async def test_an_operation_does_not_conflict_with_itself():
+async def test_a_retried_start_is_stored_once_and_a_second_start_is_refused():
     """But with another one."""
     term = SlowTerm()
     runner, backup = Runner(term, {}), VolumeOperation(kind=Kind.BACKUP)

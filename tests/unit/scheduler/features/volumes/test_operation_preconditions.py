@@ -158,7 +158,7 @@ def test_a_task_that_has_started_during_a_move_aborts_it(step, node):
         (NodeCondition.DOWN, ""),
     ],
 )
-def test_tasks_on_a_lost_node_are_not_waited_for(condition, user):
+def test_tasks_on_a_lost_node_do_not_block_a_restore(condition, user):
     """Those of a daemon that restarts still run."""
     view = silence(with_tasks(protected(), {1: [DB]}), N1, condition)
     assert facts_of(view, at(Kind.RESTORE, node_id=N2)).user == user
@@ -274,7 +274,7 @@ def test_a_failure_is_recorded_for_each_volume():
         (at(Kind.MOVE, Step.STOP), FULL, False),
     ],
 )
-def test_a_conversion_is_retried_unasked_only_if_that_is_a_passing_cause(
+def test_a_conversion_is_retried_automatically_only_after_a_transient_error(
     operation, error, is_deferred
 ):
     """And only if it has stopped nothing."""
@@ -302,7 +302,9 @@ UNCONVERTED = with_state(protected(), is_pooled=False, conversion_error="no btrf
         (with_state(UNCONVERTED, is_pooled=True), False, True),
     ],
 )
-def test_a_failed_conversion_stops_no_service_again(view, is_explained, may_convert):
+def test_a_failed_conversion_is_retried_only_while_the_volume_is_unused(
+    view, is_explained, may_convert
+):
     """It is repeated while nothing uses the volume."""
     problem = intents.explain_failed_conversion(group_of(view))
     assert problem.endswith("tries again: no btrfs") if is_explained else problem == ""
@@ -448,7 +450,7 @@ def test_a_wait_and_each_operation_have_their_own_timer():
 
 
 @pytest.mark.parametrize("operation", [None, at(Kind.MOVE, "", problem="p"), at(Kind.FAILOVER)])
-def test_a_failover_and_an_operation_that_has_ended_are_not_stuck(operation):
+def test_failovers_and_finished_operations_are_not_reported_as_stuck(operation):
     """The former is a problem of its replication."""
     symptoms = list_symptoms(operation, at(Kind.BACKUP))
     assert [symptom.problem.subject for symptom in symptoms] == ["shop/wal"]

@@ -89,7 +89,7 @@ def test_a_replica_is_usable_until_its_volume_is_converted_back() -> None:
     assert takeover.node_id == node_id(2)
 
 
-def test_another_zone_comes_before_a_lower_load() -> None:
+def test_replica_placement_prefers_another_zone_over_a_lower_load() -> None:
     """Witnesses prefer other zones too."""
     assert holders_of(cluster(service()), {node_id(2): 1}) == ["n3"]
     view = cluster(service(), zones="aaabc")
@@ -151,7 +151,7 @@ def test_the_clean_up_keeps_what_no_other_copy_has(name, lineage, age_s, is_writ
     assert [item.action for item in commands] == [ReplicaAction[a] for a in actions.split()]
 
 
-def test_a_problem_is_reported_again_only_if_its_words_change() -> None:
+def test_a_problem_that_differs_only_in_duration_gives_no_new_event() -> None:
     """Growing numbers do not flood the events."""
     volume = list_groups(cluster(service()).snapshot)[0].volumes[0]
     volume = volume.with_state(replace(volume.state, problem="n2 lacks 40s"))

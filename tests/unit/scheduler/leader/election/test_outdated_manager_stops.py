@@ -102,7 +102,7 @@ async def formed(directory):
     return manager
 
 
-async def test_a_manager_that_comes_back_stops_before_it_leads(tmp_path):
+async def test_a_returning_manager_stops_if_a_peer_has_a_later_generation(tmp_path):
     """Its etcd still lists the peer, whose lease has not expired yet."""
     manager = await formed(tmp_path)
     manager.peer_generation = 2
@@ -142,7 +142,7 @@ async def test_the_recovered_manager_calls_a_lost_one_until_it_has_answered(tmp_
     assert await asyncio.to_thread(read_stale_etcd_marker, tmp_path) is None
 
 
-async def test_a_manager_that_left_in_order_is_forgotten(tmp_path):
+async def test_a_manager_that_left_cleanly_is_no_longer_polled(tmp_path):
     """Its address may belong to anybody by now."""
     manager = await formed(tmp_path)
     manager.members = {OWN.host}

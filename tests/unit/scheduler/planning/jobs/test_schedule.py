@@ -77,7 +77,7 @@ def test_ticks_do_not_depend_on_when_they_are_asked_for(text: str, day: str) -> 
         )
 
 
-def test_the_latest_tick_after_a_long_gap_is_found_quickly() -> None:
+def test_the_latest_tick_is_found_after_a_gap_of_years() -> None:
     """A second's job that nobody led for a year costs no million steps."""
     start = unix_s("2026-01-01")
     year = start + 365 * 86_400

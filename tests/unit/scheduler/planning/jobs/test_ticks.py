@@ -57,7 +57,7 @@ def test_missed_ticks_run_once_or_are_skipped(missed: MissedTicks, runs: bool) -
     assert soon.tick_to_run_unix_s == 4_200.0
 
 
-def test_a_clock_that_was_years_ahead_is_forgotten() -> None:
+def test_a_schedule_resumes_after_a_clock_years_ahead_is_corrected() -> None:
     """Otherwise the job would not run for years."""
     ticks = advance_ticks(MINUTES, TickState(1e9, queued_tick_unix_s=1e9), 630.0, is_busy=False)
     assert (ticks.decided_until_unix_s, ticks.tick_to_run_unix_s, ticks.queued_tick_unix_s) == (

@@ -73,7 +73,7 @@ def test_the_largest_capacity_is_still_a_limit() -> None:
     assert (left < view.free[0]).tolist() == [False, True, True, True, True]
 
 
-def test_a_node_given_twice_is_a_bug() -> None:
+def test_a_duplicate_node_fails_an_assertion() -> None:
     """Two rows of one node would give its room out twice."""
     with pytest.raises(AssertionError, match="twice"):
         build_placement_view([a_placement_node(1), a_placement_node(1)])

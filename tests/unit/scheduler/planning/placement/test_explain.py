@@ -239,7 +239,7 @@ def test_running_tasks_count_as_free_only_if_they_stop_first() -> None:
     )
 
 
-def test_gpus_and_limits_per_node_are_counted_for_all() -> None:
+def test_suggested_gpu_counts_and_per_node_limits_cover_all_pending_tasks() -> None:
     """Whole devices, parts of one, and replicas of a node."""
     capacity = NodeCapacity(64_000, 64 * GIB, gpus=tuple(Gpu(each, "T4") for each in "abcd"))
     node = a_placement_node(1, capacity=capacity)
@@ -268,6 +268,6 @@ def test_a_gang_that_is_given_up_is_explained() -> None:
     assert "4 CPUs free (needs 8)" in second.explanation
 
 
-def test_an_empty_cluster_is_said_to_be_empty() -> None:
+def test_a_cluster_without_nodes_suggests_dray_join() -> None:
     """Without nodes there is a next step all the same."""
     assert "dray join" in refused([], a_group()).explanation

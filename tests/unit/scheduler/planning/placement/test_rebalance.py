@@ -212,7 +212,7 @@ def test_a_node_is_emptied_only_if_the_saving_justifies_the_moves() -> None:
     assert plan_moves(build_placement_view(nodes), 10).emptied_nodes == ()
 
 
-def test_no_node_gets_more_than_half_of_a_service() -> None:
+def test_compaction_keeps_two_replicas_on_separate_nodes() -> None:
     """Two replicas stay on two machines, though one has room for both."""
     spec = replicas(2, a_service(reservations=reserving(cpus=0.1)))
     nodes = [a_placement_node(number, running=(share(spec),)) for number in (1, 2)]
@@ -292,7 +292,7 @@ def test_rebalancing_converges(counts: list[list[int]]) -> None:
     raise AssertionError(f"still {plan.moves}")
 
 
-def test_compaction_frees_what_an_exact_packing_frees() -> None:
+def test_compaction_frees_at_least_90_percent_of_the_optimum() -> None:
     """On half-empty fleets it frees nine tenths of what a solver frees within the same budget."""
     freed = exact = 0
     for seed in (1, 2):

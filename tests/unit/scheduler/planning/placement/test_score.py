@@ -57,7 +57,7 @@ def test_a_nodes_value_is_the_tasks_that_still_fit() -> None:
     assert value_rows(seen, rows(1), mix)[0] == pytest.approx(1250.5 / 500 * 0.5)
 
 
-def test_last_whole_task_is_worth_more_than_its_units() -> None:
+def test_a_nodes_value_drops_sharply_when_no_whole_task_fits() -> None:
     """One unit below a whole task, all that the single kinds were worth is gone."""
     seen = columns([(1000,)] * 2, free=[(499,), (500,)])
     mix = build_task_mix(seen, [demand(500)], [1.0])
@@ -81,7 +81,7 @@ def test_cpu_tasks_keep_off_nodes_whose_gpus_need_the_cpu() -> None:
     assert lost[1] < lost[0]
 
 
-def test_cpu_tasks_use_cpu_that_gpus_do_not_need() -> None:
+def test_a_node_with_no_free_gpu_scores_like_a_cpu_only_node() -> None:
     """Where the GPUs are taken, the CPU beside them is as good as any."""
     seen = columns([(8000,), (8000,)], gpus=[(0, 0), (-1, -1)])
     mix = build_task_mix(seen, [demand(4000, gpus=1, millis=1000), demand(2000)], [3.0, 1.0])
@@ -117,7 +117,7 @@ def test_unlimited_resources_never_bind() -> None:
     assert values[1] == pytest.approx(0.0, abs=0.001)
 
 
-def test_blend_is_the_average_of_all_kinds() -> None:
+def test_the_average_task_includes_kinds_beyond_the_mix_limit() -> None:
     """Kinds beyond the bound still count in the blend, which fits in part."""
     seen = columns([(1000,)], free=[(50,)])
     kinds = [demand(200)] * TASK_KINDS_MAX + [demand(100)] * TASK_KINDS_MAX
@@ -133,7 +133,7 @@ def test_an_empty_task_mix_scores_all_nodes_equally() -> None:
     assert score_rows(seen, rows(2), demand(50), mix).tolist() == [0.0, 0.0]
 
 
-def test_only_the_heaviest_kinds_count() -> None:
+def test_the_task_mix_keeps_only_the_highest_weighted_kinds() -> None:
     """The mix is bounded, so the price of a score is."""
     seen = columns([(1000,)])
     kinds = [demand(size) for size in range(1, TASK_KINDS_MAX + 20)]

@@ -103,7 +103,7 @@ def test_only_one_eligible_service_with_data_moves_at_a_time(snapshot, moved):
     assert all(move.is_with_data == (moved == "a") for move in moves)
 
 
-def test_replication_carries_the_move_out():
+def test_a_data_move_waits_for_replication_and_fails_with_it():
     """The planner starts no second task; a failure of the copy ends the move."""
     snapshot = advance(crowd_first_node())
     context = a_situation(snapshot)

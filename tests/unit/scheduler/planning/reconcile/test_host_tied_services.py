@@ -87,7 +87,7 @@ def test_independent_services_are_not_tied(app, store) -> None:
     assert not get_host_ties(_deploy(World.of(), app=app, store=store).snapshot())
 
 
-def test_a_reader_joins_another_projects_directory() -> None:
+def test_a_read_only_bind_mount_follows_its_writer_in_another_project() -> None:
     """A copy of the writing project does not."""
     world = _deploy(World.of(), store=_bind("/srv/a") | _on(3))
     assert _list_used_nodes(_deploy(world, "blog", app=_bind("/srv/a", read_only=True))) == [3]
@@ -132,7 +132,7 @@ def test_services_that_constraints_separate_run_with_a_note() -> None:
     "service",
     [SOCKET, SOCKET | {"image": "traefik"}, CALLER, {"pid": "host"}, _bind("/dev/ttyUSB0")],
 )
-def test_what_placement_cannot_solve_gets_a_warning(service) -> None:
+def test_a_host_dependent_service_gets_a_warning_unless_constrained(service) -> None:
     """A constraint silences it."""
     for project, count in ((_project(app=service), 1), (_project(app=service | _on(1)), 0)):
         assert len(list(check_host_assumptions(project.services, project))) == count

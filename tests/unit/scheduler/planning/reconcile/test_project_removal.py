@@ -164,7 +164,7 @@ def test_a_volume_that_is_no_longer_declared_keeps_its_pin() -> None:
 
 
 @pytest.mark.parametrize("adopted", [{}, {"shop_data": False}, {"shop_data": True}])
-def test_adopted_data_is_only_ever_released_after_a_move(adopted) -> None:
+def test_a_moved_adopted_volume_is_released_only_if_its_node_knows_it_is_adopted(adopted) -> None:
     """A node would delete a copy that it does not know to be adopted."""
     before, key = removing(pins=(replace(PIN, is_adopted=True),)), VolumeKey("shop", "shop_data")
     moved = pin_volume_to_node(before, key, node_id(2), NOW_S, is_made=True)

@@ -92,7 +92,7 @@ def test_a_singleton_waits_until_it_cannot_run_on_the_removed_node(
         (5, NodeCondition.DOWN, True),
     ],
 )
-def test_a_node_without_a_guard_must_be_down(
+def test_a_singleton_leaves_an_older_node_only_once_that_node_is_down(
     wire_minor: int, condition: NodeCondition, moves: bool
 ) -> None:
     """While its daemon is upgraded, its containers run on."""

@@ -31,7 +31,7 @@ from tests.unit.scheduler.planning.reconcile.volume_handover import (
     [{}, {"old": f"{DATA}, deploy: {{replicas: 0}}"}, {"old": "image: app"}],
     ids=["removed", "stopped", "without the volume"],
 )
-def test_a_successor_waits_and_says_for_what(rest, is_stopping):
+def test_a_new_service_waits_for_the_old_writer_of_its_volume(rest, is_stopping):
     """It starts as soon as the old task is gone."""
     snapshot = deploy({"old": DATA}, {"new": DATA, **rest})
     waiting = plan(snapshot, task_of("old", stop=is_stopping))
@@ -65,7 +65,7 @@ def test_a_renamed_project_waits_and_then_starts_where_the_data_is():
     ],
     ids=["shared", "reader", "after a reader", "a dependency", "a client"],
 )
-def test_a_service_that_succeeds_no_writer_starts_at_once(old, new):
+def test_a_service_that_replaces_no_writer_starts_at_once(old, new):
     """Nor does it wait for a service whose update waits for it."""
     assert "b" in list_started(plan(deploy(old, new), task_of("a")))
 
@@ -93,7 +93,7 @@ def test_a_database_on_a_network_volume_leaves_a_node_stop_first(service, starte
     assert list_started(planned) == started
 
 
-def test_autoscaling_adds_no_server_to_a_project_that_was_accepted_earlier():
+def test_autoscaling_adds_no_second_database_server_on_a_volume():
     """The first one keeps running."""
     scaled = f"{DATA}, x-dray: {{autoscale: {{min: 2, max: 3, cpu_percent: 50}}}}"
     snapshot, key = deploy({"db": scaled}), ServiceKey("shop", "db")

@@ -75,7 +75,7 @@ def test_a_replica_uses_only_its_own_data():
 
 
 @pytest.mark.parametrize("service", ["db", "renamed"])
-def test_a_task_counts_with_its_own_revision(service):
+def test_an_old_task_uses_the_volumes_of_its_own_revision(service):
     """Also when its service and its volume's key are gone from the file."""
     snapshot = deploy(FILE, f"services: {{{service}: {{image: db}}}}")
     old, new = a_task(1, a_slot(1, "db"), stop=True), a_task(2, a_slot(2, service), revision=1)

@@ -143,7 +143,7 @@ def test_a_volume_is_pinned_once_with_its_first_task() -> None:
     assert second.volume_pins == ()
 
 
-def test_a_task_that_went_elsewhere_than_its_volume_waits() -> None:
+def test_a_task_placed_away_from_its_shared_volume_is_deferred() -> None:
     """The first one decides where the volume is; the other one is left to the next plan."""
     actions = [a_creation(1, DATA), a_creation(2, DATA)]
     (only,) = build_steps(

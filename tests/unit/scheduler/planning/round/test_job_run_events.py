@@ -37,7 +37,7 @@ def test_a_run_outcome_gives_one_event() -> None:
         assert (event.level, event.message) == (level, f"run 1 of shop/dump {words}")
 
 
-def test_ticks_that_are_skipped_in_a_row_are_few_events() -> None:
+def test_frequent_skipped_ticks_give_one_event_and_daily_ones_one_each() -> None:
     """Those of a daily job are one each."""
     for period_s, expected in ((60.0, 1), (86_400.0, 3)):
         before, told = a_snapshot(), 0

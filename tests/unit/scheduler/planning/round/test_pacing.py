@@ -8,7 +8,7 @@ from dray.scheduler.planning.round.pacing import PAUSE_MAX_S, PAUSE_MIN_S, Round
 @pytest.mark.parametrize(
     ("slot_count", "pause_s"), [(50, PAUSE_MIN_S), (2_000, 0.5), (20_000, PAUSE_MAX_S)]
 )
-def test_the_pause_of_a_long_series_grows_with_its_slots(slot_count, pause_s):
+def test_the_pause_between_sustained_rounds_grows_with_the_slot_count(slot_count, pause_s):
     """Its first rounds do not wait, and neither does one after a quiet time."""
     pacer, pauses_s = RoundPacer(), []
     for _ in range(1_000):

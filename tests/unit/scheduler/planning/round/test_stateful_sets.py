@@ -67,7 +67,7 @@ START_FIRST = {"deploy": {"update_config": {"order": "start-first"}}}
         ({"x-dray": {"set": "a"}}, {"x-dray": {"set": "b"}}, False),
     ],
 )
-def test_a_set_is_one_program_on_separate_data(first, second, is_set):
+def test_services_with_one_program_and_separate_volumes_form_a_set(first, second, is_set):
     """Unless the file says otherwise."""
     services = as_services(2)
     cluster = Cluster({"m1": services["m1"] | first, "m2": services["m2"] | second})
@@ -89,7 +89,7 @@ def test_independent_services_stay_packed():
     assert len(set(Cluster(as_services(**{"x-dray": {"set": False}})).locate().values())) == 1
 
 
-def test_jobs_that_prepare_the_volumes_are_spread():
+def test_members_are_spread_even_if_init_jobs_mount_their_volumes_first():
     """They run first, so they decide the members' nodes."""
     services = as_services()
     for n in (1, 2, 3):
@@ -157,7 +157,7 @@ def test_an_update_waits_while_a_member_is_down_or_about_to_be(form, cause):
 
 
 @pytest.mark.parametrize("has_run", [True, False])
-def test_a_stopped_member_is_down_if_it_has_run(has_run):
+def test_a_stopped_member_blocks_an_update_only_if_it_has_run_before(has_run):
     """A spare service without replicas holds nothing up."""
     stopped = {"m3": as_services(deploy={"replicas": 0})["m3"]}
     cluster = Cluster(as_services() | ({} if has_run else stopped))
@@ -168,7 +168,7 @@ def test_a_stopped_member_is_down_if_it_has_run(has_run):
 
 @both_forms
 @pytest.mark.parametrize("has_health_check", [True, False])
-def test_a_bad_release_takes_one_member(form, has_health_check):
+def test_a_crashing_release_takes_down_only_one_member(form, has_health_check):
     """It serves for a moment before it crashes. The next release repairs that member first."""
     cluster = Cluster(form())
     cluster.has_health_check = has_health_check

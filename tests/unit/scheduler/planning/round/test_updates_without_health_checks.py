@@ -146,7 +146,7 @@ def test_a_release_that_crashes_within_monitor_leaves_old_replicas(replicas, kep
 
 
 @pytest.mark.parametrize(("is_default", "state"), [(True, "COMPLETED"), (False, "RUNNING")])
-def test_only_an_explicit_monitor_is_waited_for_twice(is_default, state):
+def test_only_an_explicit_monitor_period_delays_completion(is_default, state):
     """The first new task always outlives it."""
     service = PlainService(
         listen_after(0), 3, update=replace(PLAIN, has_default_monitor=is_default)

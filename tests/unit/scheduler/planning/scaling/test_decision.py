@@ -55,7 +55,7 @@ def test_an_unknown_metric_never_scales_down() -> None:
     assert decide_replicas(BOUNDS, 5, [wish(None), wish(7)], course, late_s).replicas == 7
 
 
-def test_a_manually_set_count_holds_for_the_stabilization_window() -> None:
+def test_a_manually_set_count_holds_for_the_scale_down_window() -> None:
     """A new leader, or one that finds another number than its own, lets it be for five minutes."""
     course = decide_replicas(BOUNDS, 3, [wish(3)], None, 0.0)
     course = decide_replicas(BOUNDS, 7, [wish(3)], course, 5.0)

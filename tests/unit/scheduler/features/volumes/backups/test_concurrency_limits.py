@@ -48,7 +48,7 @@ def test_a_backup_is_overdue_after_a_delay_that_fits_its_schedule(schedule, time
     assert is_overdue(times, midnight_s, midnight_s + limit_s + 1)
 
 
-def test_backups_of_one_set_take_turns():
+def test_members_of_one_set_are_not_backed_up_concurrently():
     """Each pauses a member."""
     etcd, redis = (frozenset({MemberSet("bank", name, ())}) for name in ("etcd", "redis"))
     running = [RunSlot("bank", "s3", "n2", sets=etcd)]

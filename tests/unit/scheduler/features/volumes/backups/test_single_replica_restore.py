@@ -83,7 +83,7 @@ def choose(snapshot, nodes, name, requested=""):
     ids=["volume", "directory"],
 )
 @pytest.mark.parametrize("lost", [1, 2])
-def test_a_lost_replica_is_restored_while_the_other_runs(text, pins, names, lost):
+def test_restoring_is_allowed_for_a_lost_replica_but_not_a_running_one(text, pins, names, lost):
     """It gets a node without a replica. The data of the running one is still refused."""
     snapshot, nodes = deploy(text, pins), observe(lost)
     restore_plan.refuse_if_in_use(snapshot, nodes, VolumeKey("shop", names[lost - 1]))
@@ -115,7 +115,7 @@ def test_the_key_of_per_replica_volumes_is_refused_with_their_names():
         refuse_if_per_replica(snapshot, find_policy_volume(snapshot, "shop", "data"))
 
 
-def test_the_volume_of_a_stopped_replica_moves():
+def test_a_per_replica_volume_may_move_once_its_task_has_stopped():
     """It exists, although the project declares only its template."""
     snapshot, key = deploy(VOLUMES, NODE_BY_VOLUME), VolumeKey("shop", "data-2")
     with pytest.raises(FailedPrecondition, match="uses the volume"):  # it has a second one

@@ -121,7 +121,7 @@ def test_a_replaced_target_keeps_its_results_only_with_its_url():
         assert (draft.snapshot_after, draft.reply) == (store(FAR), SetBackupTargetResponse())
 
 
-def test_a_target_is_not_replaced_by_accident():
+def test_replacing_a_target_needs_opt_in_and_a_matching_revision():
     """A new one is stored only if its name is still free."""
     with pytest.raises(AlreadyExists):
         targets.set_target(store(FAR), FAR, CALL, may_replace=False)
@@ -188,7 +188,7 @@ def test_a_volume_shows_only_the_results_of_its_present_repository(results, expe
     assert not list(status.describe_protected_volumes(snapshot, "bank", {}))
 
 
-def test_a_policy_without_its_target_is_never_silent():
+def test_a_missing_target_shows_in_the_list_a_warning_and_an_event():
     """It shows in the list, in the warnings of a deployment, and as an event."""
     snapshot, cause = store(FAR, data="far", wal="near"), "there is no backup target near;"
     _, wal = status.describe_protected_volumes(snapshot, "", {})

@@ -1,0 +1,441 @@
+"""The scheduler's side of backups, with nodes that keep their snapshots in a list."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from dray.access.identity import IdentityKind
+from dray.client import Write
+from dray.cluster.backup_jobs import BackupReport, SavedSnapshot, StoredSnapshot
+from dray.errors import DrayError, FailedPrecondition, Unimplemented
+from dray.model import (
+    BackupPolicy,
+    ConstraintOp,
+    Epoch,
+    Mount,
+    MountKind,
+    NodeCondition,
+    Placement,
+    PlacementConstraint,
+    VolumeSpec,
+)
+from dray.restic.failures import Failure, build_error
+from dray.restic.location import LocationKind
+from dray.scheduler.features.volumes.backups import loop
+from dray.scheduler.features.volumes.core.backups import history
+from dray.scheduler.features.volumes.core.problems import list_backup_symptoms
+from dray.scheduler.store.core import keys
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.interface import Delete, Put
+from dray.views import (
+    BackupCredentials,
+    BackupSelection,
+    BackupTargetSpec,
+    DataInventory,
+    Role,
+    TransferProgress,
+    User,
+)
+from tests.contract.client.deploy_keys import CA
+from tests.contract.client.rig import DEADLINE_S, FakeRelay, cluster, project_of
+from tests.contract.client.task_callers import shown_by
+from tests.contract.sync.rig import FENCE, run_in_background
+from tests.support.builders import a_container, a_node, a_service, a_slot, a_task, node_id
+
+PASSPHRASE = "correct horse battery"
+LATEST = BackupSelection()
+DATA = VolumeKey("shop", "shop_data")
+
+
+class Nodes:
+    """Runs the jobs of all nodes on one repository. `before` may raise, or change the cluster."""
+
+    def __init__(self) -> None:
+        self.snapshots, self.jobs, self.count = [], [], 0
+        self.tags = ()  # that a node adds
+        self.changed = asyncio.Event()
+
+    async def before(self, job):
+        """Do nothing."""
+
+    @asynccontextmanager
+    async def open(self, node, request):
+        """Give the relay of a job that has ended."""
+        if request.inspect_data:
+            yield FakeRelay([DataInventory()], request)
+            return
+        job = request.backup
+        self.jobs.append((node, job))
+        self.changed.set()
+        await self.before(job)
+        yield FakeRelay(list(self._run(job)), request)
+
+    def _run(self, job):
+        if job.query:
+            wanted = set(job.query.tags)
+            yield BackupReport(snapshots=tuple(s for s in self.snapshots if wanted <= set(s.tags)))
+        for source in job.back_up.sources if job.back_up else ():
+            self.count += 1
+            tags = (*source.tags, *self.tags)
+            self.snapshots.append(StoredSnapshot(f"{self.count:08}", self.count, "", tags))
+            yield BackupReport(saved=SavedSnapshot(source.name, self.snapshots[-1]))
+        if job.expire:
+            gone = job.expire.snapshot_ids
+            self.snapshots = [item for item in self.snapshots if item.snapshot_id not in gone]
+        if job.setup:
+            yield BackupReport(summary="created")
+
+    async def wait_for(self, holds):
+        """Wait for a condition that a job brings about."""
+        async with asyncio.timeout(DEADLINE_S):
+            while not holds():
+                self.changed.clear()
+                await self.changed.wait()
+
+
+async def drain(stream):
+    """Return the responses of an operation."""
+    return [response async for response in stream]
+
+
+@asynccontextmanager
+async def shop(schedule="never"):
+    """Run shop/db with two volumes on the worker n2; n3 cannot run it. Clients call a follower."""
+    mounts = (Mount(MountKind.VOLUME, "data", "/data"), Mount(MountKind.VOLUME, "wal", "/wal"))
+    placement = Placement((PlacementConstraint("node.hostname", ConstraintOp.NOT_EQUAL, "n3"),))
+    db = a_service("db", container=replace(a_container(), mounts=mounts), placement=placement)
+    project = replace(
+        project_of(db),
+        volumes=tuple(VolumeSpec(key, f"shop_{key}") for key in ("data", "wal")),
+        backups=tuple(BackupPolicy(key, "s3", schedule, keep=2) for key in ("data", "wal")),
+    )
+    async with cluster(2, authority=CA) as made:
+        nodes = Nodes()
+        made.first.relays.open = nodes.open
+        await made.register(replace(a_node(1), is_manager=True), *map(a_node, (2, 3, 4)))
+        made.lead()
+        tls = shown_by(CA, IdentityKind.USER, "root")
+        async with made.client(made.schedulers[1], tls=tls) as root:
+            warnings = (await root.apply_project(project)).header.warnings
+            assert "there is no backup target s3" in warnings[0]
+            spec, credentials = BackupTargetSpec("s3://bucket"), BackupCredentials(PASSPHRASE)
+            await drain(root.set_backup_target("s3", spec, credentials))
+            pins = [
+                VolumePin("shop", name, node_id(2), 5, True) for name in ("shop_data", "shop_wal")
+            ]
+            await made.write(*(Put(keys.volume_key("shop", p.volume), encode(p)) for p in pins))
+            await made.assign(
+                {1: [a_task(9, a_slot(1, "x", "other"))], 2: [a_task(1, a_slot(1, "db"))]}
+            )
+            loops = made.first.volumes.begin_term(FENCE, Epoch(1, 1))
+            async with (
+                run_in_background(loops["volume backups"]()),
+                run_in_background(loops["volume operations"]()),
+            ):
+                yield made, root, nodes
+
+
+def lose_node(made, number):
+    """Let the leader hold a node to be down."""
+    observed = dict(made.observed.nodes)
+    observed[node_id(number)] = replace(observed[node_id(number)], condition=NodeCondition.DOWN)
+    made.observed = replace(made.observed, nodes=observed)
+    made.lead()
+
+
+async def test_only_a_manager_gets_the_passphrase():
+    """It opens the cluster's keys. Nor is it readable in the store."""
+    async with shop() as (made, root, nodes):
+        await drain(root.back_up_volume("shop", "data"))
+        assert [(node, job.credentials.passphrase == PASSPHRASE) for node, job in nodes.jobs] == [
+            (node_id(1), True),
+            (node_id(2), False),
+        ]
+        items = (await made.writer.list(keys.KEY_ROOT)).items
+        assert not any(PASSPHRASE.encode() in item.value for item in items)
+
+
+async def test_the_volumes_of_a_lost_node_are_restored_on_one_suitable_node():
+    """Each plan is made before any restore, as the command does."""
+    async with shop() as (made, root, _):
+        saved = await drain(root.back_up_volume("shop", "wal"))
+        assert {item.saved.backup.volume for item in saved if item.saved} == {"data", "wal"}
+        with pytest.raises(DrayError, match="shop/db uses the volume"):
+            await drain(root.restore_volume("shop", "data", LATEST, node="n4"))
+        lose_node(made, 2)
+        with pytest.raises(DrayError, match="could not start after the restore"):
+            await drain(root.restore_volume("shop", "data", LATEST, node="n3"))
+        for name in ("data", "wal"):
+            [plan] = await drain(root.restore_volume("shop", name, LATEST, Write(dry_run=True)))
+            assert (plan.node, plan.previous_node, plan.is_previous_node_lost) == ("n4", "n2", True)
+        last = (await drain(root.restore_volume("shop", "data", LATEST, node="n1")))[-1]
+        assert "lost with n2: `dray volume restore shop/wal --at latest`" in last.header.warnings[0]
+        assert (await drain(root.restore_volume("shop", "wal", LATEST)))[0].node == "n1"
+        pin = made.first.mirror.snapshot.volume_pins[DATA]
+        assert (pin.node_id, pin.is_made, pin.stale_copies[0].node_id) == (
+            node_id(1),
+            True,
+            node_id(2),
+        )
+
+
+@pytest.mark.parametrize("step", ["back_up", "restore"])
+async def test_a_failed_restore_leaves_the_volume_where_it_was(step):
+    """If the present data cannot be saved, nothing is replaced."""
+    async with shop() as (made, root, nodes):
+        await drain(root.back_up_volume("shop", "data"))
+        await made.assign({2: []})
+
+        async def fail(job):
+            if getattr(job, step):
+                raise FailedPrecondition("the disk is full")
+
+        nodes.before = fail
+        with pytest.raises(DrayError, match="the disk is full"):
+            await drain(root.restore_volume("shop", "data", LATEST, node="n4"))
+        assert getattr(nodes.jobs[-1][1], step)
+        assert made.first.mirror.snapshot.volume_pins[DATA].node_id == node_id(2)
+
+
+async def test_a_service_that_starts_during_a_restore_keeps_its_copy():
+    """Otherwise what it writes would end up in a stale copy."""
+    async with shop() as (made, root, nodes):
+        await drain(root.back_up_volume("shop", "data"))
+        await made.assign({2: []})
+
+        async def start(job):
+            if job.restore:
+                await made.assign({2: [a_task(2, a_slot(1, "db"))]})
+                with pytest.raises(DrayError, match="shop/data is busy: restore"):
+                    await drain(root.back_up_volume("shop", "wal"))
+
+        nodes.before = start
+        with pytest.raises(DrayError, match="shop/db has started on the volume meanwhile"):
+            await drain(root.restore_volume("shop", "data", LATEST, node="n4"))
+        assert made.first.mirror.snapshot.volume_pins[DATA].node_id == node_id(2)
+
+
+async def test_damage_is_reported_until_a_newer_backup_is_restored():
+    """A backup that succeeds proves nothing: it may reuse the damaged blocks."""
+    async with shop() as (made, root, nodes):
+
+        async def find_problem():
+            return (await root.list_protected_volumes()).volumes[0].verifications.problem
+
+        async def damage(job):
+            if job.restore:
+                raise build_error(Failure.DAMAGED, "", job.url, LocationKind.S3)
+
+        await drain(root.back_up_volume("shop", "data"))
+        await made.assign({2: []})
+        nodes.before = damage
+        with pytest.raises(DrayError, match="damaged"):
+            await drain(root.restore_volume("shop", "data", LATEST))
+        del nodes.before
+        await drain(root.back_up_volume("shop", "data"))
+        await drain(root.restore_volume("shop", "data", LATEST))  # it is dated to 1970
+        assert "damaged" in await find_problem()
+        nodes.count = int(made.first.clock.unix_s()) + 1
+        await drain(root.back_up_volume("shop", "data"))
+        await drain(root.restore_volume("shop", "data", LATEST))
+        assert not await find_problem()
+
+
+async def test_a_volume_renamed_in_the_compose_file_has_no_backups_yet():
+    """They are tagged with the old key, and the error of a restore says so."""
+    async with shop() as (made, root, _):
+        await drain(root.back_up_volume("shop", "data"))
+        await made.assign({2: []})
+        spec = replace(
+            project_of(a_service("web")),
+            volumes=(VolumeSpec("files", "shop_data"),),
+            backups=(BackupPolicy("files", "s3", "never"),),
+        )
+        await root.apply_project(spec, remove_absent_services=True)
+        protected = (await root.list_protected_volumes()).volumes
+        assert [v.backups.succeeded_unix_s for v in protected if v.volume == "files"] == [0]
+        with pytest.raises(DrayError, match=r"backups of data, wal; .* `--into shop/files`"):
+            await drain(root.restore_volume("shop", "files", LATEST))
+
+
+async def test_a_failure_is_shown_until_a_backup_succeeds():
+    """The same failure twice is one event."""
+    async with shop() as (_, root, nodes):
+
+        async def refuse(job):
+            raise Unimplemented("unknown request")
+
+        nodes.before = refuse
+        for _ in range(2):
+            with pytest.raises(DrayError, match="n2 runs a release of dray without backups"):
+                await drain(root.back_up_volume("shop", "data"))
+        assert "n2 runs" in (await root.list_protected_volumes()).volumes[0].backups.problem
+        del nodes.before
+        await drain(root.back_up_volume("shop", "data"))
+        assert not (await root.list_protected_volumes()).volumes[0].backups.problem
+        events = (await root.list_events()).events
+        reasons = [event.reason for event in events if event.subject == "shop/data"]
+        assert sorted(reasons) == ["backup failed", "backup recovered"]
+
+
+async def test_a_full_target_is_pruned_without_a_successful_backup(monkeypatch):
+    """Otherwise the partial upload keeps it full."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop() as (_, root, nodes):
+
+        async def fill(job):
+            if job.back_up:
+                raise build_error(Failure.TARGET_FULL, "", job.url, LocationKind.S3)
+
+        nodes.before = fill
+        with pytest.raises(DrayError, match="is full"):
+            await drain(root.back_up_volume("shop", "data"))
+        await nodes.wait_for(lambda: any(j.expire and j.expire.frees_space for _, j in nodes.jobs))
+
+
+async def test_a_removed_target_is_one_warning_for_each_policy(monkeypatch):
+    """No backup is attempted any more, so none fails."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop() as (_, root, _):
+        await root.remove_backup_target("s3", force=True)
+        subjects = []
+        async with asyncio.timeout(DEADLINE_S):
+            while not subjects:
+                events = (await root.list_events()).events
+                subjects = [e.subject for e in events if e.reason == "backup target missing"]
+        assert sorted(subjects) == ["shop/data", "shop/wal"]
+
+
+async def test_the_schedule_makes_backups_and_expires_old_ones(monkeypatch):
+    """An hourly schedule, with a clock that jumps."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop("@hourly") as (made, _, nodes):
+        mirror = made.first.mirror
+        for count in (2, 4, 6):
+            statuses = lambda: mirror.snapshot.backup_statuses.values()  # noqa: E731
+            now = made.first.clock.unix_s() - 60
+            async with asyncio.timeout(DEADLINE_S):
+                while (
+                    sum(max(s.since_unix_s, s.backups.succeeded_unix_s) > now for s in statuses())
+                    < 2
+                ):
+                    await mirror.wait_changed(mirror.snapshot.revision)
+            made.first.clock.ahead_s += 3_600
+            await nodes.wait_for(lambda count=count: nodes.count == count)
+        await nodes.wait_for(lambda: len(nodes.snapshots) == 4)
+        assert [int(item.snapshot_id) for item in nodes.snapshots] == [3, 4, 5, 6]
+
+
+async def test_a_hanging_hook_does_not_stop_the_expiry(monkeypatch):
+    """It does not use the repository. The expiry gives way when the hook ends."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(history, "SLOW_AFTER_S", 0.0)
+    async with shop("@hourly") as (made, _, nodes):
+        mirror, activity = made.first.mirror, made.first.volumes.backups.activity
+        runner = made.first.volumes.leader.runner
+        expiry_ended = asyncio.Event()
+
+        async def hang(job):
+            if job.back_up:
+                activity.changed_targets.add("s3")
+            step = "running the before hook" if job.back_up else "uploading"
+            operation = mirror.snapshot.volume_pins[DATA].operation
+            runner.report_of(operation.operation_id).progress = TransferProgress(step)
+            try:
+                await asyncio.Event().wait()
+            finally:
+                if job.query:
+                    expiry_ended.set()
+
+        nodes.before = hang
+        async with asyncio.timeout(DEADLINE_S):
+            while len(mirror.snapshot.backup_statuses) < 2:
+                await mirror.wait_changed(mirror.snapshot.revision)
+            made.first.clock.ahead_s += 3_600
+            await expiry_ended.wait()
+        assert [bool(job.query) for _, job in nodes.jobs[1:3]] == [False, True]
+
+
+async def test_an_unexpectedly_empty_backup_is_a_problem_until_a_good_one_is_made():
+    """A failed backup in between does not hide it."""
+    async with shop() as (made, root, nodes):
+
+        def list_problems():
+            symptoms = list_backup_symptoms(made.first.mirror.snapshot, 0.0)
+            return [item.problem.message for item in symptoms if item.topic == "backup size"]
+
+        async def refuse(job):
+            raise Unimplemented("unknown request")
+
+        nodes.tags = ("size=0", "expected=5")
+        await drain(root.back_up_volume("shop", "data"))
+        assert nodes.jobs[-1][1].back_up.instance_ids == ("1",)
+        nodes.before = refuse
+        with pytest.raises(DrayError):
+            await drain(root.back_up_volume("shop", "data"))
+        assert "the newest backup is empty" in list_problems()[0]
+        del nodes.before
+        nodes.tags = ("size=0", "expected=0")
+        await drain(root.back_up_volume("shop", "data"))
+        assert not list_problems()
+
+
+@pytest.mark.parametrize(
+    ("project", "volume", "source", "message"),
+    [
+        ("bank", "data", ("shop", "data"), "may not read the backups of shop"),
+        ("shop", "data", ("bank", "data"), "may not change the project shop"),
+        ("bank", "/etc/cron.d", ("", ""), "a node's directory"),
+        ("bank", "x_data", ("", ""), "that its project declares"),
+    ],
+)
+async def test_a_tenant_reaches_only_its_own_volumes(project, volume, source, message):
+    """No job is started, and it sees neither other volumes nor the target's URL."""
+    async with shop() as (made, root, nodes):
+        await root.set_user(User("eve", Role.TENANT, ("bank",)))
+        nodes.jobs.clear()
+        async with made.client(made.first, tls=shown_by(CA, IdentityKind.USER, "eve")) as eve:
+            await made.first.mirror.wait_revision(made.schedulers[1].mirror.snapshot.revision)
+            with pytest.raises(DrayError, match=message):
+                await drain(eve.restore_volume(project, volume, LATEST, source=source))
+            assert not (await eve.list_protected_volumes()).volumes
+            assert [item.spec for item in (await eve.list_backup_targets()).targets] == [None]
+        assert not nodes.jobs
+
+
+async def test_an_external_volume_is_backed_up_and_restored_only_on_its_node():
+    """The restore saves the present data first."""
+    async with shop() as (made, root, nodes):
+        volumes = (VolumeSpec("ext", "outer", external=True),)
+        await root.apply_project(replace(project_of(), volumes=volumes), is_partial=True)
+        with pytest.raises(FailedPrecondition, match="is external"):
+            await drain(root.back_up_volume("shop", "ext"))
+        pin = VolumePin("shop", "outer", node_id(2), is_external=True)
+        await made.write(Put(keys.volume_key("shop", "outer"), encode(pin)))
+        await drain(root.back_up_volume("shop", "ext"))
+        with pytest.raises(FailedPrecondition, match="does not create it on another node"):
+            await drain(root.restore_volume("shop", "ext", LATEST, node="n4"))
+        await drain(root.restore_volume("shop", "ext", LATEST))
+        saved = [job.back_up.sources[0] for _, job in nodes.jobs if job.back_up]
+        assert [source.is_external for source in saved] == [True, True]
+        [restored] = [job.restore.volume for _, job in nodes.jobs if job.restore]
+        assert (restored.node, restored.is_external, restored.made) == ("n2", True, None)
+
+
+async def test_the_backup_status_of_a_removed_project_stays_with_its_data():
+    """That of a deleted volume goes."""
+    async with shop() as (made, root, _):
+        await drain(root.back_up_volume("shop", "data"))
+        removed = (keys.project_key("shop"), keys.volume_key("shop", "shop_wal"))
+        await made.write(*map(Delete, removed))
+        mirror = made.first.mirror
+        async with asyncio.timeout(DEADLINE_S):
+            while len(mirror.snapshot.backup_statuses) > 1:
+                await mirror.wait_revision(mirror.snapshot.revision + 1)
+        assert mirror.snapshot.backup_statuses[DATA].backups.succeeded_unix_s

@@ -1,0 +1,175 @@
+"""A node reports what its data contains, and starts no second server on a database."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from dray.node.runtime.docker.core.setups import parse_setup
+from dray.node.runtime.interface import ContainerMounts
+from dray.node.volumes.inventory import files
+from dray.node.volumes.inventory.files import PathReader, read_contents
+from dray.node.volumes.inventory.inspector import DataInspector
+from dray.views import DataQuery, DataWriter
+
+DATA = "/var/lib/postgresql/data"
+COMPOSED = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
+
+
+def label_task(project="shop", service="db", task="other"):
+    """Return the labels of a task's container."""
+    return {"dray.project": project, "dray.service": service, "dray.task-id": task}
+
+
+class Engine:
+    """Has containers that mount one host directory each."""
+
+    def __init__(self, directory):
+        self.directory, self.setups = directory, {}
+
+    def add(self, name, *, is_running=True, **options):
+        """Add a container, by default a PostgreSQL server."""
+        config = {
+            "Image": options.get("image", "postgres:17"),
+            "Entrypoint": ["docker-entrypoint.sh"],
+            "Cmd": options.get("command", "postgres").split(),
+            "Env": options.get("env"),
+            "Labels": options.get("labels"),
+        }
+        mount = {
+            "Type": "bind",
+            "Source": str(self.directory / options.get("source", "db")),
+            "Destination": options.get("target", DATA),
+            "RW": options.get("is_writable", True),
+        }
+        details = {"Config": config, "Mounts": [mount], "State": {"Running": is_running}}
+        self.setups[name] = parse_setup({"Name": f"/{name}", **details})
+
+    async def read_setup(self, name):
+        """Return a container."""
+        return self.setups.get(name)
+
+    async def list_mounts(self):
+        """Return the mounts of all containers."""
+        return [ContainerMounts(n, n, (s.spec.mounts[0].source,)) for n, s in self.setups.items()]
+
+    async def info(self):
+        """Return where volumes are."""
+        return SimpleNamespace(data_root=str(self.directory / "engine"))
+
+
+@pytest.fixture
+def engine(tmp_path):
+    """Return an engine whose host has a database, a link to it, and a directory of uploads."""
+    for path in ("db/PG_VERSION", "uploads/photo"):
+        (tmp_path / path).parent.mkdir()
+        (tmp_path / path).write_text("17")
+    (tmp_path / "link").symlink_to("db")
+    return Engine(tmp_path)
+
+
+CUSTOM = {"image": "mine", "command": "/run.sh", "target": "/pg"}
+UPLOADS = CUSTOM | {"source": "uploads"}
+RIVALS = {
+    "any server": ({}, {"image": "postgis"}),
+    "through a link": ({}, {"source": "link"}),
+    "through the parent": ({}, {"source": "", "target": "/a", "env": ["PGDATA=/a/db"]}),
+    "by its options": ({}, {"command": "-c fsync=on", "env": [f"PGDATA={DATA}"]}),
+    "by the files": ({"target": "/a"}, {"target": "/b"}),
+    "before the first files": ({"source": "new"}, {"source": "new"}),
+    "another project": ({}, {"labels": label_task("bank", "main")}),
+    "the same service of Compose": (CUSTOM, {"labels": COMPOSED}),
+    "the same unknown image": (CUSTOM, CUSTOM),
+    "an unknown replica": (CUSTOM, CUSTOM | {"labels": label_task()}),
+}
+NEIGHBORS = {
+    "stopped": ({}, {"is_running": False}),
+    "read-only": ({}, {"is_writable": False}),
+    "a tool": ({}, {"command": "pg_dump"}),
+    "as a tool": ({"command": "pg_dump"}, {}),
+    "another directory": ({"env": [f"PGDATA={DATA}/a"]}, {"env": [f"PGDATA={DATA}/b"]}),
+    "another engine": ({}, {"image": "redis", "command": "redis-server", "target": "/data"}),
+    "its previous attempt": ({}, {"labels": label_task(task="own")}),
+    "its sidecar": (CUSTOM, CUSTOM | {"labels": label_task(service="backup")}),
+    "uploads": (UPLOADS, UPLOADS | {"labels": COMPOSED}),
+    "replicas above it": (CUSTOM | {"source": ""}, CUSTOM | {"source": "", "labels": label_task()}),
+}
+
+
+@pytest.mark.parametrize("case", RIVALS | NEIGHBORS)
+async def test_a_start_waits_only_for_another_database_server_on_its_files(engine, case):
+    """A tenant does not learn which container that is."""
+    own, other = (RIVALS | NEIGHBORS)[case]
+    engine.add("own", is_running=False, labels=label_task(task="own"), **own)
+    engine.add("secret-name", **other)
+    async with DataInspector(engine).guard_start("own", is_job=False, is_tenant=True) as reason:
+        assert bool(reason) == (case in RIVALS)
+        assert "secret-name" not in reason
+        assert "bank" not in reason
+
+
+async def test_of_two_simultaneous_starts_one_waits(engine):
+    """The check and the start are one step."""
+    inspector = DataInspector(engine)
+
+    async def start(name):
+        engine.add(name, is_running=False, labels=label_task(name, task=name))
+        async with inspector.guard_start(name, is_job=False, is_tenant=False) as reason:
+            await inspector.inspect(DataQuery())  # lets the other one proceed
+            engine.add(name, is_running=not reason, labels=label_task(name, task=name))
+            return reason
+
+    first, second = sorted(await asyncio.gather(start("a"), start("b")))
+    assert (first, "dray stop" in second) == ("", True)
+
+
+async def test_a_second_database_server_on_a_tasks_files_is_reported(engine):
+    """The report ends with that container."""
+    inspector = DataInspector(engine)
+    engine.add("own", labels=label_task(task="own"))
+    engine.add("shop-db-1", labels=COMPOSED)
+    [second] = await inspector.list_second_servers({"own"}, ())
+    assert (second.service, "docker stop shop-db-1" in second.message) == ("db", True)
+    del engine.setups["shop-db-1"]
+    assert not await inspector.list_second_servers({"own"}, ())
+
+
+async def test_an_inventory_has_existing_paths_with_their_foreign_writers(engine, tmp_path):
+    """The container uses another path to the same directory."""
+    engine.add("shop-db-1", source="link", labels=COMPOSED)
+    query = DataQuery((str(tmp_path / "db"), str(tmp_path / "absent")))
+    [entry] = (await DataInspector(engine).inspect(query)).entries
+    assert (entry.database, entry.size_bytes) == ("PostgreSQL", 2)
+    assert entry.writers == (DataWriter("shop-db-1", "shop", "db", DATA, True, "."),)
+
+
+def test_a_large_tree_is_read_in_part(tmp_path, monkeypatch):
+    """Directories alone are no content."""
+    monkeypatch.setattr(files, "ENTRIES_MAX", 3)
+    (tmp_path / "lost+found").mkdir()
+    assert not read_contents(str(tmp_path)).has_content
+    for name in ("ibdata1", *"abcdefgh"):
+        (tmp_path / name).write_text("x")
+    contents = read_contents(str(tmp_path))
+    assert (contents.database, contents.is_partial) == ("MySQL", True)
+    assert contents.size_bytes <= 4
+
+
+async def test_a_hanging_path_takes_one_thread():
+    """Later callers do not wait for it again."""
+    released, threads = threading.Event(), []
+
+    def hang(_):
+        threads.append(threading.current_thread())
+        return released.wait()
+
+    reader = PathReader(timeout_s=0.01)
+    assert [await reader.call(hang, "/nfs") for _ in range(3)] == [None] * 3
+    released.set()
+    while not threads:
+        await asyncio.sleep(0)
+    await asyncio.to_thread(threads[0].join)
+    assert len(threads) == 1

@@ -1,0 +1,374 @@
+"""The steps of operations on volumes: their order, their conflicts, and what happens next."""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import replace
+
+import pytest
+
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, Unavailable
+from dray.scheduler.features.volumes.core import operations
+from dray.scheduler.features.volumes.core.operations import (
+    Abort,
+    Facts,
+    GoBack,
+    Kind,
+    Run,
+    Step,
+    VolumeBusy,
+    Wait,
+)
+from dray.scheduler.store.core.volume_records import (
+    OperationError,
+    VolumeOperation,
+    VolumeReplication,
+)
+from tests.unit.scheduler.features.volumes.builders import N2
+from tests.unit.scheduler.features.volumes.operations import (
+    DATA,
+    PLAIN,
+    POOLED,
+    SHOP,
+    WAL,
+    at,
+    running,
+    store,
+)
+
+CLEANUPS = [
+    (Kind.TRANSFER, Step.REMOVE_SOURCE),
+    (Kind.TRANSFER, Step.REMOVE_COPY),
+    (Kind.FORK, Step.REMOVE_SNAPSHOT),
+    (Kind.CONVERT, Step.RECORD_PLACES),
+]
+MAIN_STEPS = [(k, s) for k in Kind for s in operations.STEPS[k] if (k, s) not in CLEANUPS]
+
+
+def begin(snapshot, kind, keys=(DATA,), **fields):
+    """Return the operations that a new one stores, by volume."""
+    pins = operations.begin(snapshot, keys, VolumeOperation("new", kind, **fields))
+    return {pin.volume: pin.operation for pin in pins}
+
+
+# ---- the record
+
+
+@pytest.mark.parametrize(
+    ("kind", "expected"),
+    [
+        (Kind.MOVE, "pull_images catch_up STOP SEND_LAST PROMOTE"),
+        (Kind.TRANSFER, "check_target STOP COPY COMPARE remove_source"),
+        (Kind.CONVERT, "prepare STOP CONVERT"),
+        (Kind.FAILOVER, "take_over"),
+        (Kind.RECOVER, "take_over"),
+        (Kind.REVERT, "STOP ROLL_BACK"),
+        (Kind.RESTORE, "STOP SAVE_OLD RESTORE"),
+        (Kind.UPLOAD, "STOP RECEIVE"),
+        (Kind.FORK, "STOP SNAPSHOT CLONE remove_snapshot"),
+        (Kind.BACKUP, "back_up"),
+        (Kind.VERIFY, "verify"),
+    ],
+)
+def test_each_operation_has_the_expected_steps_and_volume_holds(kind, expected):
+    """Steps in capitals hold the volume; nothing is removed before it was compared or saved."""
+    operation, seen = begin(SHOP, kind)["shop_data"], []
+    for _ in expected.split():
+        name = Step(operation.step).name
+        seen.append(name if operation.is_holding else name.lower())
+        operation = operations.advance(operation)
+    assert " ".join(seen) == expected
+    assert operation == VolumeOperation("new", kind, has_held="STOP" in expected)
+
+
+def test_advancing_a_step_resets_the_resume_count_and_problem():
+    """Leader changes and waits count per step."""
+    operation = operations.advance(at(Kind.MOVE, resumptions=2, problem="slow"))
+    assert (operation.resumptions, operation.problem) == (0, "")
+
+
+@pytest.mark.parametrize(("kind", "step"), MAIN_STEPS)
+def test_an_abort_releases_the_volume_and_selects_the_cleanup_step(kind, step):
+    """The source of a move is never what is removed."""
+    undo = {
+        Step.COPY: Step.REMOVE_COPY,
+        Step.COMPARE: Step.REMOVE_COPY,
+        Step.SNAPSHOT: Step.REMOVE_SNAPSHOT,
+        Step.CLONE: Step.REMOVE_SNAPSHOT,
+        Step.CONVERT: Step.RECORD_PLACES,
+    }
+    failed = operations.abort(at(kind, step), NotFound("gone", hint="look"))
+    assert (failed.step, failed.is_holding) == (undo.get(step, ""), False)
+    assert failed.error == OperationError(ErrorCode.NOT_FOUND.value, "gone", "look")
+
+
+@pytest.mark.parametrize("error", [None, OperationError(9, "first")])
+@pytest.mark.parametrize(("kind", "step"), CLEANUPS)
+def test_a_cleanup_comes_last_and_does_not_change_the_outcome(kind, step, error):
+    """If it fails, that is noted as a leftover."""
+    operation = at(kind, step, error=error)
+    assert operations.advance(operation) == at(kind, "", error=error)
+    failed = operations.abort(operation, Unavailable("no disk"))
+    assert failed == at(kind, "", error=error, problem=f"{step} failed: no disk")
+
+
+def test_a_stored_error_is_bounded():
+    """It is part of a pin."""
+    error = operations.abort(at(Kind.MOVE), DrayError("m" * 5_000, hint="h" * 5_000)).error
+    assert (len(error.message), len(error.hint)) == (1_000, 1_000)
+
+
+def test_a_stored_error_is_raised_as_not_retryable():
+    """A client that retried the request would only get the same record."""
+    operations.raise_if_failed(at(Kind.MOVE, ""))
+    with pytest.raises(DrayError) as caught:
+        operations.raise_if_failed(operations.abort(at(Kind.MOVE), Unavailable("down", hint="ls")))
+    error = caught.value
+    assert (error.code, error.retryable) == (ErrorCode.UNAVAILABLE, False)
+    assert (error.message, error.hint) == ("down", "ls")
+
+
+def test_users_see_the_kind_the_step_and_the_wait():
+    """Both kinds of move have one name."""
+    assert operations.describe(at(Kind.TRANSFER, Step.COPY)) == "move: copying"
+    waiting = at(Kind.RESTORE, Step.RESTORE, problem="n1 is down")
+    assert operations.describe(waiting) == "restore: restoring (n1 is down)"
+
+
+def test_an_operation_is_found_only_while_it_runs():
+    """Its pins come in the order of their keys."""
+    names = ("c", "a", "b", "ended", "other", "idle")
+    records = (*[at(Kind.BACKUP)] * 3, at(Kind.BACKUP, ""), at(Kind.BACKUP, operation_id="x"), None)
+    pins = (replace(PLAIN, volume=n, operation=o) for n, o in zip(names, records, strict=True))
+    assert [pin.volume for pin in operations.find_pins(store(*pins), "old")] == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize(
+    ("pin", "operation", "state"),
+    [
+        (POOLED, at(Kind.MOVE, Step.STOP), VolumeReplication(is_pooled=True, is_held=True)),
+        (POOLED, at(Kind.MOVE, Step.CATCH_UP), VolumeReplication(is_pooled=True)),
+        (POOLED, at(Kind.REVERT), VolumeReplication(is_pooled=True)),
+        (running(at(Kind.MOVE, Step.STOP)), at(Kind.MOVE, ""), VolumeReplication(is_pooled=True)),
+        (PLAIN, at(Kind.CONVERT, Step.STOP), VolumeReplication(is_held=True)),
+        (PLAIN, at(Kind.RESTORE), None),
+        (PLAIN, at(Kind.REVERT, ""), None),
+        (replace(PLAIN, replication=VolumeReplication()), at(Kind.RESTORE), VolumeReplication()),
+    ],
+)
+def test_a_volume_hold_is_also_stored_in_the_legacy_field(pin, operation, state):
+    """Only where such a leader would also release it; a revert has its own mark."""
+    assert running(operation, pin) == replace(pin, operation=operation, replication=state)
+
+
+@pytest.mark.parametrize(
+    ("operation", "is_reverting"),
+    [(at(Kind.REVERT), True), (at(Kind.BACKUP, ""), True), (at(Kind.REVERT, ""), False)],
+)
+def test_only_the_end_of_the_revert_removes_its_mark(operation, is_reverting):
+    """Until then no task may start on the newer data."""
+    pin = replace(POOLED, replication=VolumeReplication(is_pooled=True, reverting_to="s"))
+    after = running(operation, pin).replication
+    assert after == replace(pin.replication, reverting_to="s" if is_reverting else "")
+
+
+# ---- conflicts
+
+INTERRUPTIONS = {
+    (Kind.FAILOVER, Kind.BACKUP),
+    (Kind.FAILOVER, Kind.VERIFY),
+    (Kind.RECOVER, Kind.BACKUP),
+    (Kind.RECOVER, Kind.VERIFY),
+    (Kind.RECOVER, Kind.FAILOVER),
+    (Kind.RESTORE, Kind.FAILOVER),
+    (Kind.FORK, Kind.FAILOVER),
+}
+
+
+@pytest.mark.parametrize("is_new_automatic", [False, True])
+@pytest.mark.parametrize("is_old_automatic", [False, True])
+def test_a_volume_has_one_operation_at_a_time(is_old_automatic, is_new_automatic):
+    """Only a way out of a lost node interrupts another, and any user a scheduled reader."""
+    started = set()
+    for new, old in itertools.product(Kind, Kind):
+        snapshot = store(running(at(old, is_automatic=is_old_automatic)))
+        try:
+            begin(snapshot, new, is_automatic=is_new_automatic)
+        except VolumeBusy:
+            continue
+        started.add((new, old))
+    scheduled = (Kind.BACKUP, Kind.VERIFY) if is_old_automatic and not is_new_automatic else ()
+    assert started == INTERRUPTIONS | set(itertools.product(Kind, scheduled))
+
+
+def test_an_operation_that_has_ended_is_no_conflict():
+    """Its record is replaced."""
+    assert begin(store(running(at(Kind.MOVE, ""))), Kind.FORK)["shop_data"].operation_id == "new"
+
+
+def test_a_refusal_names_the_operation_and_how_to_end_it():
+    """One busy volume refuses the whole group."""
+    snapshot = store(POOLED, running(at(Kind.MOVE, Step.STOP), SHOP.volume_pins[WAL]))
+    with pytest.raises(VolumeBusy, match="shop/wal is busy: move: stopping its") as caught:
+        begin(snapshot, Kind.BACKUP, [DATA, WAL])
+    assert "`dray volume cancel shop/wal`" in caught.value.hint
+
+
+@pytest.mark.parametrize("keys", [[DATA], [WAL], [DATA, WAL], [WAL, DATA]])
+def test_an_interrupted_operation_ends_on_all_of_its_volumes(keys):
+    """It fails there, and the new one starts on its own."""
+    snapshot = store(*(running(at(Kind.BACKUP), pin) for pin in SHOP.volume_pins.values()))
+    stored = begin(snapshot, Kind.FAILOVER, keys)
+    error = OperationError(ErrorCode.ABORTED.value, "the backup was interrupted by a failover")
+    new, ended = at(Kind.FAILOVER, operation_id="new"), at(Kind.BACKUP, "", error=error)
+    assert stored == {key.volume: new if key in keys else ended for key in (DATA, WAL)}
+
+
+def test_a_hold_of_the_previous_release_refuses_all_but_a_revert():
+    """The revert that such a leader has stored gets its operation this way."""
+    snapshot = store(replace(POOLED, replication=VolumeReplication(True, reverting_to="s")))
+    assert begin(snapshot, Kind.REVERT)["shop_data"].step == Step.STOP
+    for kind in set(Kind) - {Kind.REVERT}:
+        with pytest.raises(VolumeBusy, match="shop/data is busy"):
+            begin(snapshot, kind)
+
+
+def test_a_volume_that_is_yet_to_be_created_is_held_too():
+    """Its placeholder claims no data."""
+    (pin,) = operations.begin(store(), [DATA], VolumeOperation("new", Kind.RESTORE, node_id=N2))
+    assert (pin.project, pin.volume, pin.node_id) == ("shop", "shop_data", N2)
+    assert (pin.is_held, pin.is_removed, pin.is_made) == (True, True, False)
+    assert operations.is_placeholder(pin)
+    assert not operations.is_placeholder(PLAIN)
+
+
+def test_direct_writes_are_refused_while_an_operation_changes_the_volume():
+    """A backup or a failover that waits does not keep a user from giving the volume up."""
+    harmless = (Kind.BACKUP, Kind.VERIFY, Kind.FAILOVER)
+    for pin in (None, POOLED, running(at(Kind.MOVE, "")), *(running(at(k)) for k in harmless)):
+        operations.check_editable(SHOP, pin)
+    held = replace(POOLED, replication=VolumeReplication(is_pooled=True, is_held=True))
+    for pin in (held, *(running(at(kind)) for kind in Kind if kind not in harmless)):
+        with pytest.raises(VolumeBusy, match="shop/data is busy"):
+            operations.check_editable(SHOP, pin)
+
+
+# ---- the next step
+
+
+def decide(operation, **facts):
+    """Return the decision; an abort as its code and its message."""
+    decision = operations.choose_next_step(operation, Facts(**facts))
+    if isinstance(decision, Abort):
+        return f"{decision.error.code.name}: {decision.error}"
+    return decision
+
+
+@pytest.mark.parametrize(("kind", "step"), MAIN_STEPS + CLEANUPS)
+def test_every_step_runs_unless_cancelled_or_obsolete(kind, step):
+    """However long it has taken; a user can cancel all but a cleanup."""
+    assert decide(at(kind, step), elapsed_s=1e6) == Run()
+    name = "move" if kind == Kind.TRANSFER else kind
+    expected = Run() if (kind, step) in CLEANUPS else f"ABORTED: the {name} was cancelled"
+    assert decide(at(kind, step, is_cancelled=True)) == expected
+    assert decide(at(kind, step), obsolete="it is gone") == "FAILED_PRECONDITION: it is gone"
+
+
+@pytest.mark.parametrize(("kind", "step"), [("merge", Step.STOP), (Kind.MOVE, "merging")])
+def test_an_unknown_step_of_a_later_release_is_left_alone(kind, step):
+    """Only a user ends it."""
+    assert "later release" in decide(at(kind, step), obsolete="it is gone").reason
+    assert decide(at(kind, step, is_cancelled=True)).startswith("ABORTED")
+
+
+@pytest.mark.parametrize(
+    ("kind", "step"),
+    [(k, s) for k, s in MAIN_STEPS if at(k, s).is_holding and k != Kind.REVERT and s != Step.STOP],
+)
+def test_a_task_that_starts_after_the_stop_ends_the_operation(kind, step):
+    """What it writes would be lost with the old copy."""
+    assert decide(at(kind, step), user="shop/db", stop_timeout_s=60.0) == (
+        "FAILED_PRECONDITION: shop/db has started on the volume meanwhile"
+    )
+
+
+STOPPING = {"user": "db", "stop_timeout_s": 80.0}
+SILENT = "n1 does not respond"
+
+
+@pytest.mark.parametrize(
+    ("operation", "facts", "expected"),
+    [
+        (at(Kind.MOVE), {"user": "db"}, Run()),
+        (at(Kind.MOVE), {"lost_node": "n1"}, "UNAVAILABLE: n1 is down (see `dray node ls`)"),
+        (at(Kind.MOVE), {"absent_node": "n1", "elapsed_s": 59.9}, Wait(SILENT)),
+        (
+            at(Kind.MOVE),
+            {"absent_node": "n1", "elapsed_s": 60.0},
+            f"UNAVAILABLE: {SILENT} (see `dray node ls`)",
+        ),
+        (at(Kind.FORK), {**STOPPING, "elapsed_s": 79.9}, Wait("db has not stopped")),
+        (at(Kind.FORK), {**STOPPING, "elapsed_s": 80.0}, "DEADLINE_EXCEEDED: db has not stopped"),
+        (at(Kind.MOVE, resumptions=9), {}, Run()),
+        (at(Kind.FORK, resumptions=3), {}, Run()),
+        (at(Kind.FORK, resumptions=4), {}, "UNAVAILABLE: the leader changed 4 times meanwhile"),
+    ],
+)
+def test_waits_for_a_node_or_for_tasks_to_stop_time_out(operation, facts, expected):
+    """It waits for a daemon to restart and for tasks to stop, and then gives up."""
+    assert decide(operation, **facts) == expected
+
+
+@pytest.mark.parametrize(
+    ("step", "facts", "expected"),
+    [
+        (Step.STOP, {}, Run()),
+        (Step.STOP, {"user": "db"}, Wait("db has not stopped")),
+        (Step.ROLL_BACK, {"user": "db"}, GoBack(Step.STOP)),
+        (Step.ROLL_BACK, {"missing": "no volume"}, Wait("no volume")),
+        (Step.ROLL_BACK, {"lost_node": "n1"}, Wait("n1 is down")),
+        (Step.ROLL_BACK, {"absent_node": "n1"}, Wait(SILENT)),
+    ],
+)
+def test_a_revert_never_gives_up(step, facts, expected):
+    """The reverted services must not start on the newer data."""
+    assert decide(at(Kind.REVERT, step, resumptions=9), elapsed_s=1e6, **facts) == expected
+
+
+@pytest.mark.parametrize("kind", [Kind.BACKUP, Kind.VERIFY])
+@pytest.mark.parametrize(
+    ("resumptions", "facts", "expected"),
+    [
+        (1, {"absent_node": "n1", "elapsed_s": 59.9}, Wait(SILENT)),
+        (1, {"absent_node": "n1", "elapsed_s": 60.0}, Run()),
+        (0, {"absent_node": "n1"}, Run()),
+        (1, {"lost_node": "n1"}, Run()),
+    ],
+)
+def test_a_backup_waits_only_for_its_node_to_find_a_new_leader(kind, resumptions, facts, expected):
+    """Otherwise it runs, so that its failure is recorded in its history."""
+    assert decide(at(kind, resumptions=resumptions), **facts) == expected
+
+
+PASSING, LASTING = Unavailable("restarting"), FailedPrecondition("no space")
+
+
+@pytest.mark.parametrize(
+    ("operation", "error", "early_s", "late_s"),
+    [
+        (at(Kind.MOVE), PASSING, 0.3, None),
+        (at(Kind.MOVE), LASTING, None, None),
+        (at(Kind.MOVE, resumptions=1), LASTING, 5.0, None),
+        (at(Kind.RECOVER), PASSING, 0.3, None),
+        (at(Kind.BACKUP), PASSING, None, None),
+        (at(Kind.BACKUP, resumptions=1), PASSING, 5.0, None),
+        (at(Kind.REVERT), PASSING, 0.3, 5.0),
+        (at(Kind.REVERT), LASTING, 5.0, 5.0),
+        (at(Kind.FAILOVER), PASSING, 0.3, 5.0),
+        (at(Kind.FAILOVER), LASTING, 5.0, 5.0),
+    ],
+)
+def test_a_failed_step_is_retried_for_30_seconds(operation, error, early_s, late_s):
+    """A revert and a failover are retried for ever, and a backup by its schedule."""
+    delays_s = [operations.choose_retry_delay_s(operation, error, s) for s in (29.9, 30.0)]
+    assert delays_s == [early_s, late_s]

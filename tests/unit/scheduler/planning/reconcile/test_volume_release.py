@@ -1,0 +1,85 @@
+"""Which volumes the leader releases, and how the removal of a project waits for that."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cluster.node_messages import KeptVolumeReport, NodeVolume
+from dray.model import NodeCondition, ProjectSpec, ServiceKey, VolumeSpec
+from dray.scheduler.planning.reconcile import DeleteProject, NodeObservation, ObservedState
+from dray.scheduler.planning.reconcile.project_removal import VolumeClaims, VolumeReleases
+from dray.scheduler.store.core.records import ProjectRecord
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
+from tests.support.builders import node_id
+from tests.unit.scheduler.planning.reconcile.project_removal import plan_of, removing
+
+DATA = NodeVolume("shop", "data", "shop_data")
+EXTERNAL = NodeVolume("", "", "ext")
+SHARED = NodeVolume("shop", "both", "both")
+UNDECLARED = NodeVolume("blog", "old", "blog_old")
+ALL = KeptVolumeReport((DATA, EXTERNAL, SHARED, UNDECLARED))
+DONE = KeptVolumeReport((SHARED, UNDECLARED), (DATA, EXTERNAL))
+REMOVING = removing(with_volumes=False)
+DEPLOYED = replace(
+    REMOVING, projects={name: ProjectRecord(p.spec) for name, p in REMOVING.projects.items()}
+)
+
+
+def observe(report, condition=NodeCondition.READY, **fields):
+    """Return one node with this report."""
+    node = NodeObservation(condition, 0.0, kept_volumes=report, **fields)
+    return ObservedState({node_id(1): node})
+
+
+def test_volumes_are_released_with_their_last_project() -> None:
+    """Once per report, and they are claimed again when the project returns."""
+    releases, due = VolumeReleases(), {node_id(1): ("ext", "shop_data")}
+    assert releases.update(DEPLOYED, observe(ALL), ()) == {}
+    assert releases.update(REMOVING, observe(ALL), ()) == due
+    assert releases.update(REMOVING, observe(ALL), ()) == {}
+    assert releases.update(REMOVING, observe(replace(ALL)), ()) == due, "a new stream"
+    assert releases.update(REMOVING, observe(DONE), ()) == {}
+    assert releases.update(DEPLOYED, observe(DONE), ()) == {node_id(1): ()}
+
+
+def test_no_volume_is_released_with_assigned_tasks_or_unreadable_records() -> None:
+    """While a task is assigned, or a stored value cannot be read."""
+    assert VolumeReleases().update(REMOVING, observe(ALL), [ServiceKey("shop", "db")]) == {}
+    damaged = replace(REMOVING, damaged={"projects/other": "truncated"})
+    assert VolumeReleases().update(damaged, observe(ALL), ()) == {}
+
+
+def test_a_standalone_service_frees_its_volume() -> None:
+    """Its project outlives it."""
+    spec = ProjectSpec(STANDALONE_SERVICES_PROJECT, volumes=(VolumeSpec("v", "v"),))
+    snapshot = replace(DEPLOYED, projects={spec.name: ProjectRecord(spec)})
+    report = KeptVolumeReport((NodeVolume(spec.name, "v", "v"),))
+    assert VolumeReleases().update(snapshot, observe(report), ()) == {node_id(1): ("v",)}
+
+
+def test_deploying_an_unrelated_project_rechecks_no_volumes(monkeypatch) -> None:
+    """A node's volumes are not examined when a project that it does not have is deployed."""
+    releases = VolumeReleases()
+    releases.update(DEPLOYED, observe(ALL), ())
+    monkeypatch.setattr(VolumeClaims, "covers", lambda *_: pytest.fail("examined"))
+    projects = {**DEPLOYED.projects, "wiki": ProjectRecord(ProjectSpec("wiki"))}
+    assert releases.update(replace(DEPLOYED, projects=projects), observe(ALL), ()) == {}
+
+
+@pytest.mark.parametrize(
+    ("observed", "is_deleted"),
+    [
+        (observe(ALL), False),
+        (observe(KeptVolumeReport((EXTERNAL,))), False),
+        (observe(DONE), True),
+        (observe(None), True),
+        (observe(ALL, NodeCondition.DOWN), True),
+        (observe(ALL, engine_unresponsive_since_unix_s=1.0), True),
+    ],
+)
+def test_the_removal_waits_for_nodes_that_can_release(observed, is_deleted) -> None:
+    """Not for an older node, or one that is away."""
+    verdicts = plan_of(REMOVING, observed).verdicts
+    assert any(isinstance(verdict, DeleteProject) for verdict in verdicts) == is_deleted
