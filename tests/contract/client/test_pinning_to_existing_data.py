@@ -99,11 +99,12 @@ async def three_nodes(*, as_tenant=False):
     async with cluster(2, authority=CA if as_tenant else None) as made:
         await made.register(*map(a_node, (1, 2, 3)))
         made.lead()
-        tls = shown_by(CA, IdentityKind.USER, "eve") if as_tenant else None
         if as_tenant:
             root_tls = shown_by(CA, IdentityKind.USER, "root")
             async with made.client(made.schedulers[1], tls=root_tls) as root:
                 await root.set_user(User("eve", Role.TENANT, ("shop",)))
+        # A certificate that is older than its user is refused.
+        tls = shown_by(CA, IdentityKind.USER, "eve") if as_tenant else None
         async with made.client(made.schedulers[1], tls=tls) as client:
             yield Rig(made, client)
 

@@ -168,6 +168,7 @@ async def test_a_commit_waits_for_a_running_migration(remote, monkeypatch, endin
             await rig.made.assign({1: [task]})
             rig.made.report(running(task))
             rig.made.lead()
+            return []
 
         with monkeypatch.context() as patch:
             patch.setattr(deployer, "prepull_images", start_migration)
