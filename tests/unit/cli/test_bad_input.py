@@ -85,10 +85,15 @@ def test_an_invalid_file_is_refused_offline_with_its_line(
     ("command", "status"), COMMANDS, ids=[" ".join(each[0]) for each in COMMANDS]
 )
 def test_an_invalid_command_is_refused_in_one_line(
-    capsys: pytest.CaptureFixture[str], command: tuple[str, ...], status: ExitCode, check_text
+    capsys: pytest.CaptureFixture[str],
+    command: tuple[str, ...],
+    status: ExitCode,
+    check_text,
+    tmp_path,
 ) -> None:
     """One line says which part is wrong; the status says whose mistake it is."""
-    assert main(command, {}) == status
+    environment = {"XDG_CONFIG_HOME": str(tmp_path)} if command[0] == "login" else {}
+    assert main(command, environment) == status
     shown = capsys.readouterr()
     assert shown.err.startswith("dray: ")
     check_text(shown.err.rstrip())
