@@ -20,11 +20,6 @@ PLACEHOLDER: Final = re.compile(r"NAME|COMMAND|_N$|[*{]")
 TEXT_SUFFIXES: Final = ("", ".md", ".sh", ".toml", ".yaml", ".yml", ".service", ".proto")
 # They name files that they create in a copy of the repository.
 CREATE_FILES: Final = ("test_checks_detect_violations.py", "test_leak_detection.py")
-# They run tests of CI again, with other releases of a program.
-RERUN_TESTS: Final = tuple(
-    tree.TOP / "tests/upstream" / name
-    for name in ("test_caddy.py", "test_conda_python.py", "test_nftables.py")
-)
 
 
 @cache
@@ -110,7 +105,6 @@ def test_no_module_imports_a_test_module() -> None:
         tree.shown(path, line, f"imports {name}; move it to a helper module")
         for path in tree.modules()
         if path.relative_to(tree.TOP).parts[0] in ("tests", "benchmarks")
-        and path not in RERUN_TESTS
         for line, name in list_imports(path)
         if name.startswith("tests.") and ".test_" in name
     ]

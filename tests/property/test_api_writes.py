@@ -40,7 +40,7 @@ Drafting = Callable[[Snapshot, WriteContext], Draft]
 
 
 @dataclass
-class World:
+class DraftStore:
     """A store that takes drafts, and the numbers that were given out."""
 
     data: MemoryData = field(default_factory=lambda: MemoryData(lambda: 0.0))
@@ -153,7 +153,7 @@ SPECS = st.builds(
 @given(st.data())
 def test_any_sequence_of_writes_keeps_the_store_consistent(data: st.DataObject) -> None:
     """Numbers are given once, addresses and ports have one owner, drafts tell what comes."""
-    world = World()
+    world = DraftStore()
     for _ in range(data.draw(st.integers(1, 12))):
         project = data.draw(st.sampled_from(PROJECTS))
         if data.draw(st.integers(0, 5)) == 0:
@@ -198,7 +198,7 @@ def _removing(project: str) -> Drafting:
     )
 
 
-def _drop(world: World, project: str) -> None:
+def _drop(world: DraftStore, project: str) -> None:
     """Let the leader end a project that is being removed, as it does when nothing of it runs."""
     record = world.snapshot().projects.get(project)
     if record is None or not record.is_removing:
@@ -213,7 +213,7 @@ def _drop(world: World, project: str) -> None:
 @given(SPECS)
 def test_reapplying_a_project_changes_nothing(spec: ProjectSpec) -> None:
     """The same project a second time is no change, whatever dray chose for it."""
-    world = World()
+    world = DraftStore()
     if world.carry_out(_applying(spec, removes=True)) is None:
         return
     again = world.carry_out(_applying(spec, removes=True))

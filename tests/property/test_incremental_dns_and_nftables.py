@@ -51,7 +51,7 @@ STEPS = 60
 DNS_ASKERS = (HOST_CLIENT, an_asker("shop", "a"), an_asker("other", "b"))
 
 
-class Cluster:
+class ChangingService:
     """Changes one service at random. Only some seeds have the features that prevent patching."""
 
     def __init__(self, seed, slots):
@@ -194,7 +194,7 @@ def start_balancer(*, has_lists=True):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_incrementally_updated_nftables_state_equals_a_full_rebuild(seed):
     """So does the set of closed connections: exactly those of endpoints that are gone."""
-    cluster = Cluster(seed, slots=(3, 12, SHARED_PLACES_MAX + 8)[seed % 3])
+    cluster = ChangingService(seed, slots=(3, 12, SHARED_PLACES_MAX + 8)[seed % 3])
     has_lists = seed % 12 != 2
     (balancer, firewall), flows, networks = start_balancer(has_lists=has_lists), frozenset(), ()
     sets = ["known", "statics", *map(network_set_name, "ab")]
@@ -221,7 +221,7 @@ def test_incrementally_updated_nftables_state_equals_a_full_rebuild(seed):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_an_incrementally_updated_zone_equals_a_new_one(seed):
     """And each answer that changed has a key among those that the change invalidates."""
-    cluster = Cluster(seed, slots=(1, 3)[seed % 2])
+    cluster = ChangingService(seed, slots=(1, 3)[seed % 2])
     names = ["web", "tasks.web", "1.web", "www", "host-1", "host-2", "shop-web-2", "web.a"]
     names += [f"{name}.shop.dray.internal" for name in ("web", "tasks.web", "host-1")]
     names += [f"{last}.4.192.10.in-addr.arpa" for last in range(1, 6)] + ["1.0.224.10.in-addr.arpa"]

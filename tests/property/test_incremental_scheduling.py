@@ -45,7 +45,7 @@ NODES = 3
 SERVICES = [("shop", "web"), ("shop", "db"), ("blog", "web"), ("blog", "cache")]
 
 
-class World:
+class ChangingCluster:
     """A small cluster that changes: services, nodes, reports, and what plans do to it."""
 
     def __init__(self) -> None:
@@ -136,7 +136,7 @@ EVENTS = st.one_of(
 )
 
 
-def tell(world: World, event: tuple[object, ...]) -> None:
+def tell(world: ChangingCluster, event: tuple[object, ...]) -> None:
     """Let one thing happen."""
     match event:
         case ("ask", (str() as project, str() as service), int() as replicas, int() as revision):
@@ -165,7 +165,7 @@ def test_an_incremental_plan_equals_a_full_plan(
 
     But for slots that wait for room: they are looked at again when something may have made some.
     """
-    world = World()
+    world = ChangingCluster()
     dirty, fleet = DirtyProjects(), ClusterViewBuilder()
     ids = RandomIds(random.Random(1).getrandbits)
     waiting: set[SlotKey] = set()
@@ -221,7 +221,7 @@ def test_size_limited_rounds_reach_the_same_result(
     events: list[tuple[object, ...]], tasks_max: int, steps_max: int, full: list[bool]
 ) -> None:
     """A part at a time, each within its limits, until all is done that can be, and no longer."""
-    world = World()
+    world = ChangingCluster()
     dirty, fleet = DirtyProjects(tasks_max), ClusterViewBuilder()
     ids = RandomIds(random.Random(1).getrandbits)
     for event, is_full in zip(events, full, strict=False):
@@ -267,7 +267,7 @@ def test_size_limited_rounds_reach_the_same_result(
         assert not whole.steps
 
 
-def within(world: World, projects: set[str], tasks_max: int) -> bool:
+def within(world: ChangingCluster, projects: set[str], tasks_max: int) -> bool:
     """Return whether projects have no more tasks together than a round takes."""
     wanted = Counter(
         {key: record.spec.mode.replicas for key, record in world.snapshot.services.items()}
@@ -279,7 +279,7 @@ def within(world: World, projects: set[str], tasks_max: int) -> bool:
 
 def test_a_failed_nodes_project_is_planned_ahead_of_queued_deployments() -> None:
     """Projects that were asked for earlier, and do not fit into this round, come after it."""
-    world = World()
+    world = ChangingCluster()
     dirty, fleet = DirtyProjects(tasks_max=2), ClusterViewBuilder()
     ids = RandomIds(random.Random(1).getrandbits)
 
@@ -313,7 +313,7 @@ def test_a_failed_nodes_project_is_planned_ahead_of_queued_deployments() -> None
 
 def test_a_pending_slot_is_retried_only_when_a_node_changes() -> None:
     """A slot that found no node is not looked at while nothing changes, and is when a node has."""
-    world = World()
+    world = ChangingCluster()
     dirty, fleet = DirtyProjects(), ClusterViewBuilder()
     ids = RandomIds(random.Random(1).getrandbits)
     world.ask("shop", "web", 4 * NODES + 1, 1)  # a node has room for four

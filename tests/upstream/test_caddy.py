@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import shutil
+import subprocess
+import sys
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 
@@ -23,13 +26,7 @@ from tests.integration.node.caddy_routes import (
     forwarded_values,
     one_route,
 )
-from tests.integration.node.test_caddy import *  # noqa: F403 - collects its tests here
-from tests.integration.node.test_caddy_certificates import *  # noqa: F403
-from tests.integration.node.test_caddy_forwarding import *  # noqa: F403
-from tests.integration.node.test_caddy_isolation import *  # noqa: F403
-from tests.integration.node.test_caddy_retries import *  # noqa: F403
-from tests.integration.node.test_caddy_unavailable import *  # noqa: F403
-from tests.lab import upstream
+from tests.lab import releases, upstream
 from tests.lab.ports import free_port
 from tests.support.fakes.dns_upstream import Manner, an_upstream
 from tests.support.servers.caddy import (
@@ -47,6 +44,15 @@ from tests.support.servers.caddy import (
 def caddy_program() -> str:
     """The Caddy of `IMAGE`."""
     return str(upstream.build("caddy-2.11") / "caddy")
+
+
+@pytest.mark.timeout(900)
+def test_the_integration_tests_of_the_proxy_pass_with_the_pinned_caddy(caddy_program: str) -> None:
+    """CI runs them with the distribution's Caddy."""
+    files = sorted(releases.CHECKOUT.glob("tests/integration/node/test_caddy*.py"))
+    assert files
+    environment = {**os.environ, "DRAY_LAB_CADDY": caddy_program}
+    subprocess.run([sys.executable, "-m", "pytest", "-q", *files], env=environment, check=True)
 
 
 def test_the_default_image_has_the_tested_version() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.lab import test_singleton_guard
+from tests.integration.lab.lease_expiry import check_lease_expiry
 from tests.lab import Host, releases, upstream
 
 pytestmark = pytest.mark.timeout(600)
@@ -52,4 +52,4 @@ def test_the_singleton_guard_stops_a_container_when_its_lease_expires(
 ) -> None:
     """The guard process runs on the daemon's interpreter."""
     monkeypatch.setattr(sys, "executable", str(python))
-    test_singleton_guard.test_a_container_stops_when_its_lease_expires(host, tmp_path)
+    check_lease_expiry(host, tmp_path)

@@ -7,7 +7,7 @@ import pytest
 from dray.machine.tools import run_tool
 from dray.node.network.linux import firewall, nft
 from dray.utils.programs import start_program
-from tests.integration.network import test_large_service as large_service
+from tests.integration.network.large_service import check_scaling
 from tests.lab import releases
 
 
@@ -23,4 +23,4 @@ def test_a_large_service_is_balanced(suite, monkeypatch):
     monkeypatch.setattr(
         nft, "start_program", lambda command, **rest: start_program((*prefix, *command), **rest)
     )
-    large_service.test_scaling_keeps_load_even_and_connections_open()
+    check_scaling()

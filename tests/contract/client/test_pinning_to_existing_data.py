@@ -270,7 +270,7 @@ async def test_a_tenant_neither_adopts_nor_detects_foreign_data():
 
 
 @pytest.mark.parametrize("as_tenant", [True, False])
-async def test_a_node_is_told_which_volumes_a_tenant_has_named(as_tenant):
+async def test_an_assignment_lists_the_volumes_that_a_tenant_has_named(as_tenant):
     """It refuses those that are from outside the cluster."""
     async with three_nodes(as_tenant=as_tenant) as rig:
         await rig.deploy()

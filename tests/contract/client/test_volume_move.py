@@ -50,7 +50,7 @@ async def database_cluster(constraint: PlacementConstraint = ON_SSD) -> AsyncIte
         yield made
 
 
-async def test_the_target_is_checked_before_the_user_is_told_to_stop() -> None:
+async def test_a_bad_target_is_refused_before_the_hint_to_stop_the_service() -> None:
     """Otherwise a healthy database is stopped for a move that is refused."""
     async with database_cluster() as made:
         task = a_task(1, a_slot(1, "db"))

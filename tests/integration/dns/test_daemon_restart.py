@@ -44,7 +44,7 @@ from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.service import NodeDns, HandoverPaths
 from dray.node.dns.core.zone import ZoneConfig
 from tests.support.clusters.dns import HOME, RANGES, World, an_asker, node_id
-from tests.integration.dns.test_service import Source
+from tests.integration.dns.view_source import Source
 
 async def main(folder, host, port, client, slot, learns_after_s):
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)

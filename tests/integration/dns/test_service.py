@@ -179,11 +179,19 @@ ORPHAN = """
 import asyncio, sys
 from pathlib import Path
 sys.path.insert(0, sys.argv[1])
-from tests.support.clusters.dns import World
-from tests.integration.dns.test_service import Source, a_service
+import structlog
+from dray.addresses import HostPort
+from dray.clock import SystemClock
+from dray.node.dns.core.config import ServerConfig
+from dray.node.dns.core.zone import ZoneConfig
+from dray.node.dns.service import NodeDns
+from tests.integration.dns.view_source import Source
+from tests.support.clusters.dns import HOME, RANGES, World, node_id
 
 async def main():
-    service = a_service(Source(World()), host="127.0.84.2", conf=Path("/nowhere"))
+    config = ServerConfig(ZoneConfig(node_id(HOME), RANGES), (HostPort("127.0.84.2", 0),))
+    service = NodeDns(config, Source(World()), clock=SystemClock(), log=structlog.get_logger(),
+                      resolv_conf=Path("/nowhere"))
     running = asyncio.create_task(service.run())
     while not service.addresses():
         assert not running.done()

@@ -29,7 +29,7 @@ ADDRESSES = {"holder": "127.0.74.1", "witness": "127.0.74.2"}
 FREEZER_V1 = Path("/sys/fs/cgroup/freezer")
 
 
-class Cluster:
+class FencedNodes:
     """Two nodes on loopback addresses, and containers that are made of namespaces and cgroups."""
 
     def __init__(self, directory: Path) -> None:
@@ -102,9 +102,9 @@ def freeze(cgroup: Path, *, is_frozen: bool) -> None:
 
 
 @pytest.fixture
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FencedNodes]:
     """Return nodes without leases, in a directory that is short enough for a socket's path."""
-    with contextlib.closing(Cluster(tmp_path_factory.mktemp("fence"))) as cluster:
+    with contextlib.closing(FencedNodes(tmp_path_factory.mktemp("fence"))) as cluster:
         yield cluster
 
 
@@ -119,7 +119,7 @@ async def supervise(fence: Fence) -> AsyncIterator[None]:
         await asyncio.wait({task})
 
 
-async def test_writers_stop_before_the_lease_is_revoked(nodes: Cluster) -> None:
+async def test_writers_stop_before_the_lease_is_revoked(nodes: FencedNodes) -> None:
     """They survive a crash of the fence, and are stopped without a daemon, even when frozen."""
     obeying, deaf = [await asyncio.to_thread(nodes.start_container) for _ in range(2)]
     frozen = await asyncio.to_thread(nodes.start_container, is_frozen=True)
@@ -155,7 +155,7 @@ async def test_writers_stop_before_the_lease_is_revoked(nodes: Cluster) -> None:
     assert await holder.find_expiring([nodes.volume]) == nodes.volume
 
 
-async def test_the_process_runs_only_while_there_are_leases(nodes: Cluster) -> None:
+async def test_the_process_runs_only_while_there_are_leases(nodes: FencedNodes) -> None:
     """It reports a busy port, writes only changes, is replaced on an upgrade, and then exits."""
     fence, state_file = nodes.fence("witness"), nodes.directory / "witness" / STATE_FILE_NAME
     assert await fence.assign(LeaseAssignment(1, 4)) == ()

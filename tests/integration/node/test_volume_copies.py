@@ -35,7 +35,7 @@ from tests.support.fakes.runtime import FakeRuntime
 FIRST, SECOND = VolumeTarget("n1", "data", "shop"), VolumeTarget("n2", "data", "shop")
 
 
-class Cluster:
+class NodesWithVolume:
     """A client of two nodes with real directories; the first one has the volume."""
 
     def __init__(self, top: Path) -> None:
@@ -78,9 +78,9 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Cluster:
+def cluster(tmp_path: Path) -> NodesWithVolume:
     """Two nodes."""
-    return Cluster(tmp_path)
+    return NodesWithVolume(tmp_path)
 
 
 @contextlib.contextmanager
@@ -93,15 +93,15 @@ def mounted(directory: Path, *options: str) -> Iterator[None]:
         subprocess.run(["umount", directory], check=True)
 
 
-def _backup(cluster: Cluster, path: Path, *, is_in_use: bool = False) -> str:
+def _backup(cluster: NodesWithVolume, path: Path, *, is_in_use: bool = False) -> str:
     return asyncio.run(local_backups.back_up_volume(cluster, FIRST, path, is_in_use=is_in_use))[1]
 
 
-def _restore(cluster: Cluster, path: Path) -> None:
+def _restore(cluster: NodesWithVolume, path: Path) -> None:
     asyncio.run(local_backups.restore_volume(cluster, FIRST, path))
 
 
-def _move(cluster: Cluster) -> None:
+def _move(cluster: NodesWithVolume) -> None:
     """Copy and compare, as the leader's steps do."""
 
     async def move():
@@ -113,7 +113,7 @@ def _move(cluster: Cluster) -> None:
     asyncio.run(move())
 
 
-def _assert_refused(cluster: Cluster, path: Path, cause: str) -> None:
+def _assert_refused(cluster: NodesWithVolume, path: Path, cause: str) -> None:
     """A restore fails, and leaves the data and nothing beside it."""
     before = describe(cluster.first)
     with pytest.raises(DrayError, match=cause):
@@ -133,7 +133,7 @@ def _tar(path: Path, *entries: tuple[str, bytes, str], size_bytes: int = 0) -> P
 
 
 def test_content_and_metadata_survive_backup_restore_and_move(
-    cluster: Cluster, tmp_path: Path
+    cluster: NodesWithVolume, tmp_path: Path
 ) -> None:
     """Also a file of a terabyte with holes, and a path that no system call takes."""
     fill(cluster.first)
@@ -149,7 +149,7 @@ def test_content_and_metadata_survive_backup_restore_and_move(
     assert describe(cluster.second) == original
 
 
-def test_tar_reads_a_backup_and_makes_one(cluster: Cluster, tmp_path: Path) -> None:
+def test_tar_reads_a_backup_and_makes_one(cluster: NodesWithVolume, tmp_path: Path) -> None:
     """The data never depends on dray. Sockets and linked FIFOs are beyond tar."""
     fill(cluster.first)
     (cluster.first / "socket").unlink()
@@ -182,7 +182,7 @@ def test_a_backup_of_an_earlier_release_is_restored(cluster, tmp_path, tar_forma
     assert cluster.first.stat().st_uid == 999
 
 
-def test_any_damage_to_a_backup_is_detected(cluster: Cluster, tmp_path: Path) -> None:
+def test_any_damage_to_a_backup_is_detected(cluster: NodesWithVolume, tmp_path: Path) -> None:
     """A changed byte or a cut anywhere; by the command, and again by the node."""
     _backup(cluster, tmp_path / "backup")
     data, damaged = (tmp_path / "backup").read_bytes(), tmp_path / "damaged"
@@ -207,7 +207,7 @@ def test_a_truncated_legacy_backup_is_detected(tmp_path: Path) -> None:
 
 
 def test_archive_paths_and_links_that_escape_the_volume_are_refused(
-    cluster: Cluster, tmp_path: Path
+    cluster: NodesWithVolume, tmp_path: Path
 ) -> None:
     """No name and no link leads elsewhere."""
     (cluster.second / "file").write_text("other")
@@ -223,7 +223,7 @@ def test_archive_paths_and_links_that_escape_the_volume_are_refused(
     assert describe(cluster.second) == outside
 
 
-def test_a_full_disk_leaves_the_old_data(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_full_disk_leaves_the_old_data(cluster: NodesWithVolume, tmp_path: Path) -> None:
     """And the space is free again."""
     backup = _tar(tmp_path / "backup", ("large", tarfile.REGTYPE, ""), size_bytes=3_000_000)
     with mounted(cluster.first.parent, "-t", "tmpfs", "-o", "size=1m"):
@@ -232,7 +232,7 @@ def test_a_full_disk_leaves_the_old_data(cluster: Cluster, tmp_path: Path) -> No
         _assert_refused(cluster, backup, "cannot write /large: No space left")
 
 
-def test_an_interruption_leaves_the_old_data(cluster: Cluster, tmp_path: Path) -> None:
+def test_an_interruption_leaves_the_old_data(cluster: NodesWithVolume, tmp_path: Path) -> None:
     """Even after the last byte. What a crash has left goes, and a move leaves no empty volume."""
 
     async def interrupted(archive):
@@ -267,7 +267,7 @@ def test_a_container_starting_during_a_restore_fails_it_and_old_data_is_kept(
     assert (old.parent == cluster.first) == (checks_before == 1)
 
 
-def test_a_swap_in_steps_is_undone_after_a_crash(cluster: Cluster) -> None:
+def test_a_swap_in_steps_is_undone_after_a_crash(cluster: NodesWithVolume) -> None:
     """On a file system that cannot exchange two directories."""
     staging._swap_by_renames(str(cluster.first), str(cluster.second))
     assert (os.listdir(cluster.first), os.listdir(cluster.second)) == ([], ["old"])
@@ -275,7 +275,7 @@ def test_a_swap_in_steps_is_undone_after_a_crash(cluster: Cluster) -> None:
     assert os.listdir(resolve_volume_directory("data", str(cluster.second))) == ["old"]
 
 
-def test_a_move_is_refused_if_the_target_cannot_store_something(cluster: Cluster) -> None:
+def test_a_move_is_refused_if_the_target_cannot_store_something(cluster: NodesWithVolume) -> None:
     """The error names the file and the cause."""
     os.setxattr(cluster.first / "old", "user.note", b"kept")
     with mounted(cluster.second.parent, "-t", "ramfs"):
@@ -301,14 +301,14 @@ def test_crash_cleanup_removes_only_new_volumes_whose_data_never_arrived(
     assert bool(cluster.engines["n2"].volumes) == stays
 
 
-def test_a_move_fails_if_the_copy_differs_from_the_source(cluster: Cluster) -> None:
+def test_a_move_fails_if_the_copy_differs_from_the_source(cluster: NodesWithVolume) -> None:
     """A difference that no archive has seen refuses it."""
     cluster.before_manifest = lambda: [os.utime(path) for path in cluster.second.iterdir()]
     with pytest.raises(FailedPrecondition, match="/old differs in modification time"):
         _move(cluster)
 
 
-def test_a_copy_onto_an_existing_volume_is_refused(cluster: Cluster) -> None:
+def test_a_copy_onto_an_existing_volume_is_refused(cluster: NodesWithVolume) -> None:
     """A client of `CopyVolume` is about to remove the original."""
     _move(cluster)
     options = CopyOptions(TaskTarget(), "/.", volume=dataclasses.replace(SECOND, is_new=True))
@@ -317,7 +317,9 @@ def test_a_copy_onto_an_existing_volume_is_refused(cluster: Cluster) -> None:
     assert os.listdir(cluster.second) == ["old"]
 
 
-def test_an_immutable_file_is_restored_but_not_moved(cluster: Cluster, tmp_path: Path) -> None:
+def test_an_immutable_file_is_restored_but_not_moved(
+    cluster: NodesWithVolume, tmp_path: Path
+) -> None:
     """The engine could remove only a part of the original."""
     try:
         with FileTree(str(cluster.first)) as tree, tree.open("old") as (_, _, descriptor):
@@ -333,7 +335,9 @@ def test_an_immutable_file_is_restored_but_not_moved(cluster: Cluster, tmp_path:
                 write_chattr_flags(file.fileno(), [])
 
 
-def test_a_failed_backup_leaves_no_file_and_replaces_none(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_failed_backup_leaves_no_file_and_replaces_none(
+    cluster: NodesWithVolume, tmp_path: Path
+) -> None:
     """A volume that is in use may change, which is a warning."""
     backups = tmp_path / "backups"
     backups.mkdir()
@@ -350,7 +354,7 @@ def test_a_failed_backup_leaves_no_file_and_replaces_none(cluster: Cluster, tmp_
 
 
 def test_an_older_nodes_volume_can_be_backed_up_but_not_compared(
-    cluster: Cluster, tmp_path: Path
+    cluster: NodesWithVolume, tmp_path: Path
 ) -> None:
     """It answers every request with the engine's archive."""
     data = _tar(tmp_path / "engine", ("a", tarfile.REGTYPE, "")).read_bytes()

@@ -101,7 +101,7 @@ class Manager:
         await asyncio.wait(self.tasks)
 
 
-class World:
+class ClusterStore:
     """A store with a cluster."""
 
     def __init__(self, loop):
@@ -122,7 +122,7 @@ class World:
 
 def in_world(test):
     """Run an asynchronous scenario in virtual time."""
-    run_virtual(lambda loop: test(World(loop)))
+    run_virtual(lambda loop: test(ClusterStore(loop)))
 
 
 async def list_granting(*managers):

@@ -34,7 +34,7 @@ class Node:
     is_insecure: bool = False
 
 
-class Cluster:
+class FakeClient:
     """A cluster that says who it is, and whether it lets the caller drain nodes."""
 
     def __init__(self, cluster_id: str = "ours", refusal: Exception | None = None) -> None:
@@ -55,17 +55,20 @@ class Cluster:
 @pytest.mark.parametrize(
     ("clusters", "tried"),
     [
-        ({OWN: Cluster()}, [OWN]),
-        ({OWN: Cluster(refusal=NotFound("removed by an earlier run"))}, [OWN]),
-        ({OWN: Cluster(refusal=PermissionDenied("a node")), PERSONS: Cluster()}, [OWN, PERSONS]),
-        ({PERSONS: Cluster()}, [OWN, PERSONS]),
-        ({PERSONS: Cluster("theirs")}, [OWN, PERSONS, None]),
+        ({OWN: FakeClient()}, [OWN]),
+        ({OWN: FakeClient(refusal=NotFound("removed by an earlier run"))}, [OWN]),
+        (
+            {OWN: FakeClient(refusal=PermissionDenied("a node")), PERSONS: FakeClient()},
+            [OWN, PERSONS],
+        ),
+        ({PERSONS: FakeClient()}, [OWN, PERSONS]),
+        ({PERSONS: FakeClient("theirs")}, [OWN, PERSONS, None]),
         ({}, [OWN, PERSONS, None]),
     ],
     ids=["daemon's", "removed", "person's", "daemon's is away", "another cluster", "nobody"],
 )
 async def test_a_node_change_tries_the_daemons_credentials_first(
-    clusters: dict[HostPort, Cluster],
+    clusters: dict[HostPort, FakeClient],
     tried: list[HostPort | None],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -73,7 +76,7 @@ async def test_a_node_change_tries_the_daemons_credentials_first(
     seen: list[HostPort | None] = []
 
     @contextlib.asynccontextmanager
-    async def connected(context: Context) -> AsyncIterator[Cluster]:
+    async def connected(context: Context) -> AsyncIterator[FakeClient]:
         (host,) = context.settings.hosts
         assert (context.settings.problem is None) == (host == OWN)
         assert (context.settings.tls_cert is not None) == (host == OWN)

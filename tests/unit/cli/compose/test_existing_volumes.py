@@ -32,7 +32,7 @@ from tests.support.builders import a_container, a_node, a_service
 HERE = Placement((PlacementConstraint("node.hostname", ConstraintOp.EQUAL, "n1"),))
 
 
-class Cluster:
+class FakeClient:
     """Has so many nodes, and the project or not."""
 
     def __init__(self, nodes: int = 2, *, has_project: bool = False, volumes=()) -> None:
@@ -72,7 +72,7 @@ def docker(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
-async def check(cluster: Cluster, service: ServiceSpec, volume: str = "shop_data") -> None:
+async def check(cluster: FakeClient, service: ServiceSpec, volume: str = "shop_data") -> None:
     """Do what `dray up` does first."""
     project = ProjectSpec("shop", (service,), volumes=(VolumeSpec("data", volume),))
     await check_existing_compose_volumes(cluster, project)  # type: ignore[arg-type]
@@ -83,21 +83,21 @@ async def test_starting_empty_elsewhere_is_refused_when_a_local_volume_exists() 
     with pytest.raises(
         FailedPrecondition, match=r"has shop_data .* may run db on another"
     ) as error:
-        await check(Cluster(), with_volume(Placement()))
+        await check(FakeClient(), with_volume(Placement()))
     assert "node.hostname" in error.value.hint
 
 
 async def test_a_local_volume_that_a_node_also_has_does_not_block_deployment() -> None:
     """The scheduler places the service there."""
-    await check(Cluster(volumes=["shop_data"]), with_volume(Placement()))
+    await check(FakeClient(volumes=["shop_data"]), with_volume(Placement()))
 
 
 async def test_deployments_that_abandon_no_local_volume_are_accepted() -> None:
     """One node, a project that the cluster has, a place that is named, and other volumes."""
-    await check(Cluster(1), with_volume(Placement()))
-    await check(Cluster(has_project=True), with_volume(Placement()))
-    await check(Cluster(), with_volume())
+    await check(FakeClient(1), with_volume(Placement()))
+    await check(FakeClient(has_project=True), with_volume(Placement()))
+    await check(FakeClient(), with_volume())
     address = PlacementConstraint("node.ip", ConstraintOp.EQUAL, "192.0.2.1")
-    await check(Cluster(), with_volume(Placement((address,))))
-    await check(Cluster(), with_volume(Placement()), volume="shop_new")
-    await check(Cluster(), a_service("db"))
+    await check(FakeClient(), with_volume(Placement((address,))))
+    await check(FakeClient(), with_volume(Placement()), volume="shop_new")
+    await check(FakeClient(), a_service("db"))

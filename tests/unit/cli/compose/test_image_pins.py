@@ -31,7 +31,7 @@ def web(reference=TAG, pin=None, policy=PullPolicy.MISSING, refresh_s=0.0) -> Se
     return replace(service, task=task, image_pin=pin)
 
 
-class Cluster:
+class MovedTagClient:
     """Two nodes, and a registry whose tag has moved from OLD to NEW."""
 
     def __init__(self, stored: ServiceSpec | None = None) -> None:
@@ -102,7 +102,7 @@ class Cluster:
 
 async def test_a_new_image_is_pinned_to_the_digest_in_its_registry() -> None:
     """Also if nodes have pulled the tag earlier, or one of them fails."""
-    cluster = Cluster()
+    cluster = MovedTagClient()
     assert await cluster.up() == ImagePin(NEW, NOW_S)
     cluster.tagged = {"n1": PULLED_OLD, "n2": PULLED_OLD}
     assert await cluster.up() == ImagePin(NEW, NOW_S)
@@ -113,7 +113,7 @@ async def test_a_new_image_is_pinned_to_the_digest_in_its_registry() -> None:
 
 async def test_a_pin_stays_until_it_is_pulled_again() -> None:
     """A repeated `up` asks no node; `--pull` changes the pin only if the tag has moved."""
-    cluster = Cluster(web(pin=ImagePin(OLD, 5.0)))
+    cluster = MovedTagClient(web(pin=ImagePin(OLD, 5.0)))
     assert await cluster.up() == ImagePin(OLD, 5.0)
     assert not cluster.queries
     assert await cluster.up(pull="always") == ImagePin(NEW, NOW_S)
@@ -134,7 +134,9 @@ async def test_a_pin_stays_until_it_is_pulled_again() -> None:
 async def test_the_pull_policy_says_when_a_tag_is_resolved(policy, refresh_s, pull, digest) -> None:
     """The pin is 100 s old."""
     service = web(policy=policy, refresh_s=refresh_s)
-    pin = await Cluster(replace(service, image_pin=ImagePin(OLD, NOW_S - 100))).up(service, pull)
+    pin = await MovedTagClient(replace(service, image_pin=ImagePin(OLD, NOW_S - 100))).up(
+        service, pull
+    )
     assert (pin and pin.digest) == digest
 
 
@@ -142,13 +144,16 @@ async def test_a_scheduled_job_is_pinned_unless_every_run_pulls() -> None:
     """With `pull_policy: always` a nightly job gets the newest image without a `dray up`."""
     for policy, pin in ((PullPolicy.MISSING, ImagePin(NEW, NOW_S)), (PullPolicy.ALWAYS, None)):
         job = web(policy=policy)
-        assert await Cluster().up(replace(job, dray=replace(job.dray, schedule="@daily"))) == pin
+        assert (
+            await MovedTagClient().up(replace(job, dray=replace(job.dray, schedule="@daily")))
+            == pin
+        )
 
 
 @pytest.mark.parametrize("policy", [PullPolicy.MISSING, PullPolicy.ALWAYS])
 async def test_a_service_of_an_older_release_is_pinned_to_what_it_runs(policy) -> None:
     """Neither to the registry's tag nor to the node's, which have both moved."""
-    cluster = Cluster(web(policy=policy))
+    cluster = MovedTagClient(web(policy=policy))
     cluster.running, cluster.tagged = {"n1": PULLED_OLD}, {"n1": PULLED_NEW}
     pin = await cluster.up(web(policy=policy))
     assert pin == ImagePin(OLD, NOW_S, is_adopted=True)
@@ -158,21 +163,21 @@ async def test_a_service_of_an_older_release_is_pinned_to_what_it_runs(policy) -
 
 async def test_tasks_of_an_older_tag_do_not_decide_the_pin() -> None:
     """After a failed update they still run, and the new tag must not get their digest."""
-    cluster = Cluster(web())
+    cluster = MovedTagClient(web())
     cluster.running, cluster.running_reference = {"n1": PULLED_OLD}, "example.com/app:old"
     assert (await cluster.up()).digest == NEW
 
 
 async def test_a_stopped_service_is_pinned_to_what_its_nodes_have() -> None:
     """A database does not return as a newer version."""
-    cluster = Cluster(web())
+    cluster = MovedTagClient(web())
     cluster.tagged = {"n2": PULLED_OLD}
     assert await cluster.up() == ImagePin(OLD, NOW_S, is_adopted=True)
 
 
 async def test_replicas_with_differing_or_unknown_digests_get_a_warning_and_no_pin() -> None:
     """The warning names the way out, which replaces them."""
-    cluster = Cluster(web())
+    cluster = MovedTagClient(web())
     cluster.running = {"n1": PULLED_OLD, "n2": PULLED_NEW}
     assert await cluster.up() is None
     assert "dray up --pull" in cluster.warnings[0]
@@ -185,7 +190,7 @@ async def test_replicas_with_differing_or_unknown_digests_get_a_warning_and_no_p
 async def test_an_image_that_the_registry_refuses_is_not_pinned() -> None:
     """Not even to a digest on a node, which may be another project's private image."""
     for stored in (None, web()):
-        cluster = Cluster(stored)
+        cluster = MovedTagClient(stored)
         cluster.registry, cluster.tagged = {}, {"n1": PULLED_OLD}
         assert await cluster.up() is None
         assert await cluster.up(web(f"{TAG}@{OLD}")) is None
@@ -197,7 +202,7 @@ async def test_an_image_that_the_registry_refuses_is_not_pinned() -> None:
 async def test_a_failed_check_keeps_the_pin_and_fails_an_explicit_pull() -> None:
     """`--pull` does not report success when nothing was looked up."""
     service = web(policy=PullPolicy.ALWAYS)
-    cluster = Cluster(replace(service, image_pin=ImagePin(OLD)))
+    cluster = MovedTagClient(replace(service, image_pin=ImagePin(OLD)))
     cluster.registry = {}
     assert await cluster.up(service) == ImagePin(OLD)
     assert "cannot check" in cluster.warnings[0]
@@ -207,7 +212,7 @@ async def test_a_failed_check_keeps_the_pin_and_fails_an_explicit_pull() -> None
 
 async def test_an_image_that_exists_only_on_nodes_needs_no_registry() -> None:
     """A warning comes only if nodes differ."""
-    cluster = Cluster()
+    cluster = MovedTagClient()
     cluster.tagged = {"n1": BUILT, "n2": BUILT}
     assert await cluster.up(web("app:1")) is None
     assert not any(query.in_registry for query in cluster.queries)
@@ -220,14 +225,14 @@ async def test_an_image_that_exists_only_on_nodes_needs_no_registry() -> None:
 
 async def test_a_locally_built_image_in_the_containerd_store_is_not_pinned() -> None:
     """It has a digest, which its registry does not know."""
-    cluster, own = Cluster(), "sha256:" + "3" * 64
+    cluster, own = MovedTagClient(), "sha256:" + "3" * 64
     cluster.tagged = dict.fromkeys(("n1", "n2"), ImageInfo(image_id=own, digests=(own,)))
     assert await cluster.up() is None
 
 
 async def test_an_older_cluster_gets_no_pin() -> None:
     """Its schedulers would refuse the field."""
-    cluster = Cluster()
+    cluster = MovedTagClient()
     cluster.errors = dict.fromkeys(("n1", "n2"), Unimplemented("unknown"))
     assert await cluster.up() is None
     assert not cluster.warnings
@@ -237,7 +242,7 @@ async def test_an_older_cluster_gets_no_pin() -> None:
 
 async def test_a_rebuilt_local_image_is_reported() -> None:
     """Compose would replace the container, so "unchanged" alone would mislead."""
-    cluster = Cluster(web("app"))
+    cluster = MovedTagClient(web("app"))
     cluster.running_reference, cluster.running = "app", {"n1": BUILT}
     cluster.tagged = {"n1": BUILT, "n2": BUILT}
     assert await cluster.up(web("app")) is None

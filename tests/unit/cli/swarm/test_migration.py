@@ -40,7 +40,7 @@ services:
 """
 
 
-class World:
+class FakeClusters:
     """A Swarm, and a cluster of dray that runs everything at once, but for what is ill."""
 
     def __init__(
@@ -123,7 +123,7 @@ class World:
 
 
 async def moved(
-    folder: Path, world: World, *paused: str, compose: str = COMPOSE
+    folder: Path, world: FakeClusters, *paused: str, compose: str = COMPOSE
 ) -> DrayError | None:
     """Move the stack; return why that failed."""
     file = folder / "compose.yaml"
@@ -149,7 +149,7 @@ async def moved(
 
 async def test_a_swarm_service_stops_only_after_it_runs_on_dray(tmp_path: Path) -> None:
     """Ports of all machines are taken over once all is well, and given back to the file's rule."""
-    world = World()
+    world = FakeClusters()
     assert await moved(tmp_path, world) is None
     assert world.log == [
         "dray runs db web on 90",
@@ -161,7 +161,7 @@ async def test_a_swarm_service_stops_only_after_it_runs_on_dray(tmp_path: Path) 
 
 async def test_a_single_instance_service_stops_on_swarm_first(tmp_path: Path) -> None:
     """All that bears it is there by then."""
-    world = World()
+    world = FakeClusters()
     assert await moved(tmp_path, world, "db") is None
     assert world.log[:3] == ["dray runs web on 90", "Swarm stops db", "dray runs db web on 90"]
 
@@ -188,14 +188,14 @@ async def test_a_service_that_fails_on_dray_rolls_back_to_swarm(
     tmp_path: Path, ill: str, paused: tuple[str, ...], log: list[str]
 ) -> None:
     """The Swarm only goes on when dray has ended what must not run twice."""
-    world = World(ill=ill)
+    world = FakeClusters(ill=ill)
     assert await moved(tmp_path, world, *paused) is not None
     assert world.log == log
 
 
 async def test_a_stack_that_does_not_fit_is_not_migrated(tmp_path: Path) -> None:
     """Nothing has happened by then."""
-    world = World(has_room=False)
+    world = FakeClusters(has_room=False)
     error = await moved(tmp_path, world, "db")
     assert error is not None
     assert "no node has its labels" in error.message
@@ -207,7 +207,7 @@ async def test_an_interrupted_migration_resumes_the_swarm_services(
     tmp_path: Path, error: BaseException
 ) -> None:
     """A database does not stay stopped on both sides."""
-    world = World(broken_by=error)
+    world = FakeClusters(broken_by=error)
     with pytest.raises(type(error)):
         await moved(tmp_path, world, "db")
     assert world.log[-2:] == ["dray ends shop", "Swarm starts db"]
@@ -220,7 +220,7 @@ async def test_a_stack_whose_file_renames_things_is_not_migrated(
     tmp_path: Path, old: str, new: str
 ) -> None:
     """Nobody would know that both sides have the same data."""
-    world = World()
+    world = FakeClusters()
     error = await moved(tmp_path, world, "db", compose=COMPOSE.replace(old, new))
     assert error is not None
     assert world.log == []

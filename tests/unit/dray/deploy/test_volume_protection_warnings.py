@@ -16,7 +16,7 @@ PROTECTED = ReplicatedVolume("shop", "data", "shop_data", "n1", 2, (Replica("n2"
 BROKEN = replace(PROTECTED, replicas=(), problem="it was not converted: n1 lacks btrfs-progs")
 
 
-class Cluster:
+class ScriptedClient:
     """A client and its clock. It lists each state once, and then repeats the last one."""
 
     def __init__(self, *states):
@@ -51,13 +51,13 @@ class Cluster:
 @pytest.mark.parametrize("options", [{"copies": 1}, {"replicas": 0}])
 async def test_the_cluster_is_not_asked_without_a_replicated_volume_in_use(options) -> None:
     """So most deployments take no longer."""
-    assert await Cluster(AssertionError("asked")).check(**options) == []
+    assert await ScriptedClient(AssertionError("asked")).check(**options) == []
 
 
 @pytest.mark.parametrize("states", [(PROTECTED,), (None, PROTECTED), (BROKEN, PROTECTED)])
 async def test_the_wait_ends_as_soon_as_the_volume_is_protected(states) -> None:
     """A problem that the deployment has fixed is not repeated."""
-    cluster = Cluster(*states)
+    cluster = ScriptedClient(*states)
     assert await cluster.check() == []
     assert cluster.now_s < 1.0
 
@@ -75,7 +75,7 @@ async def test_the_wait_ends_as_soon_as_the_volume_is_protected(states) -> None:
 )
 async def test_the_warning_names_the_cause(state, cause, waited_s) -> None:
     """After a limited wait, or at once for a deployment that does not wait."""
-    cluster = Cluster(state)
+    cluster = ScriptedClient(state)
     (warning,) = await cluster.check(wait=False)
     assert (cause in warning, cluster.now_s) == (True, 0.0)
     assert (await cluster.check(), cluster.now_s) == ([warning], waited_s)

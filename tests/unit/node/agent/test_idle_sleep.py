@@ -66,7 +66,7 @@ class Network(SingleDockerNetwork):
         return self
 
 
-class World:
+class IdleTask:
     """One task that runs, and may sleep."""
 
     def __init__(self) -> None:
@@ -113,7 +113,7 @@ class World:
 
 async def test_an_idle_container_sleeps_and_a_connection_wakes_it() -> None:
     """Packets are dropped until the next attempt runs; then the connection holder takes over."""
-    world = World()
+    world = IdleTask()
     async with world.watching():
         await world.fall_asleep()
         await world.clock.advance(POLL_INTERVAL_S)
@@ -140,7 +140,7 @@ async def test_an_idle_container_sleeps_and_a_connection_wakes_it() -> None:
 
 async def test_a_connection_during_the_idle_stop_wakes_the_container() -> None:
     """Their first packets were dropped, and they try again."""
-    world = World()
+    world = IdleTask()
     async with world.watching():
         await world.clock.advance(FALLS_ASLEEP_S)
         world.network.come = {ADDRESS}
@@ -153,7 +153,7 @@ async def test_a_connection_during_the_idle_stop_wakes_the_container() -> None:
 @pytest.mark.parametrize("is_open", [True, False])
 async def test_a_used_container_does_not_sleep(is_open: bool) -> None:
     """Neither with an open connection, nor while new ones come."""
-    world = World()
+    world = IdleTask()
     async with world.watching():
         world.network.open = int(is_open)
         for _ in range(4):
@@ -164,7 +164,7 @@ async def test_a_used_container_does_not_sleep(is_open: bool) -> None:
 
 async def test_a_service_that_may_not_sleep_any_more_wakes() -> None:
     """Its file asks for one replica at least."""
-    world = World()
+    world = IdleTask()
     async with world.watching():
         await world.fall_asleep()
         world.may_sleep = False

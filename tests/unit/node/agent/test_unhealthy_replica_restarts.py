@@ -31,7 +31,7 @@ DATA = (Mount(MountKind.VOLUME, "data", "/data"),)
 TURN_S = SETTLE_S + 2 * POLL_INTERVAL_S
 
 
-class Cluster:
+class ReplicaNodes:
     """Nodes with replicas of one service, and their gossip, which takes one step to arrive."""
 
     def __init__(self, *slots_by_node, **changes):
@@ -98,7 +98,7 @@ class Cluster:
 @pytest.mark.parametrize("layout", [([1], [2], [3]), ([1, 2, 3],), ([1], [2, 3])])
 async def test_replicas_that_fail_together_restart_one_at_a_time(layout):
     """The next one stops when the last one is healthy; in the end no ticket is left."""
-    cluster = Cluster(*layout)
+    cluster = ReplicaNodes(*layout)
     cluster.report(Health.UNHEALTHY)
     for slot in (1, 2, 3):
         assert await cluster.list_stopped() == [slot]
@@ -112,7 +112,7 @@ async def test_replicas_that_fail_together_restart_one_at_a_time(layout):
 
 async def test_a_waiting_replica_says_why_and_may_recover():
     """When the database is back, those that waited have never been stopped."""
-    cluster = Cluster([1], [2])
+    cluster = ReplicaNodes([1], [2])
     cluster.report(Health.UNHEALTHY)
     assert await cluster.list_stopped() == [1]
     reason = cluster.state(2).reason
@@ -137,14 +137,14 @@ async def test_a_waiting_replica_says_why_and_may_recover():
 )
 async def test_service_settings_limit_how_many_unhealthy_replicas_restart(changes, stopped):
     """By its budget, its data, its restart policy and `on_unhealthy`."""
-    cluster = Cluster([1], [2], [3], **changes)
+    cluster = ReplicaNodes([1], [2], [3], **changes)
     cluster.report(Health.UNHEALTHY)
     assert await cluster.list_stopped() == stopped
 
 
 async def test_the_only_replica_restarts_at_once_every_time():
     """It waits neither for gossip nor for the end of its own turn."""
-    cluster = Cluster([1])
+    cluster = ReplicaNodes([1])
     for _ in range(2):
         cluster.report(Health.UNHEALTHY)
         assert await cluster.list_stopped(0.0) == [1]
@@ -156,7 +156,7 @@ async def test_the_only_replica_restarts_at_once_every_time():
 )
 async def test_a_replica_that_never_recovers_gives_up_its_turn(health, turn_s):
     """It must not block the repair of the others."""
-    cluster = Cluster([1], [2])
+    cluster = ReplicaNodes([1], [2])
     cluster.report(Health.UNHEALTHY)
     assert await cluster.list_stopped() == [1]
     cluster.restart(1, health)
@@ -167,7 +167,7 @@ async def test_a_replica_that_never_recovers_gives_up_its_turn(health, turn_s):
 @pytest.mark.parametrize("is_dead", [True, False], ids=["dead node", "malformed fact"])
 async def test_a_dead_or_unreadable_restart_ticket_is_ignored(is_dead):
     """Its node is dead, or it cannot be read."""
-    cluster = Cluster([1], [2])
+    cluster = ReplicaNodes([1], [2])
     cluster.report(Health.UNHEALTHY)
     assert await cluster.list_stopped() == [1]
     if is_dead:

@@ -30,7 +30,7 @@ from dray.tls import Tls, TlsFiles
 DAY_S = 86_400.0
 
 
-class Cluster:
+class FakeCa:
     """An authority that signs, or does not answer."""
 
     def __init__(self, clock):
@@ -69,7 +69,7 @@ class Node:
 
     def __init__(self, folder):
         self.clock = ManualClock()
-        self.cluster = Cluster(self.clock)
+        self.cluster = FakeCa(self.clock)
         files = TlsFiles(folder / "cert.pem", folder / "key.pem", folder / "ca.pem")
         write_certificate(files, self.cluster.issue())
         self.certificate = CertificateStore(files)
@@ -177,7 +177,7 @@ async def test_a_disconnected_node_diagnoses_expiry_or_clock_skew(node):
 
 def life_now(clock):
     """Return the life of a certificate that is made now."""
-    return read_validity(Cluster(clock).issue().cert)
+    return read_validity(FakeCa(clock).issue().cert)
 
 
 async def test_damaged_certificate_files_are_reported(node):

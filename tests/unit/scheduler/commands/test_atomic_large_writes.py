@@ -59,7 +59,7 @@ class MortalStore(MemoryStore):
 
 
 @dataclass
-class World:
+class WatchedStore:
     """A store, and whatever a reader has seen of the project's services."""
 
     data: MemoryData = field(default_factory=lambda: MemoryData(SystemClock().monotonic_s))
@@ -144,9 +144,9 @@ def _removing(snapshot: Snapshot, call: WriteContext) -> Draft:
     return writes.remove_project(snapshot, "shop", call, remove_volumes=False)
 
 
-async def _made() -> World:
+async def _made() -> WatchedStore:
     """Return a world with a project of many services."""
-    world = World()
+    world = WatchedStore()
     cluster = Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID)))
     await MemoryStore(world.data).commit(Txn((), (cluster,)))
     async with world.mirrored() as mirror:
@@ -168,7 +168,7 @@ async def test_a_writer_killed_at_any_step_leaves_the_old_or_the_new(
     made = (await _made()).data.backup()
     while not is_done:
         lives += 1
-        world = World()
+        world = WatchedStore()
         world.data.restore(made)
         world.calls = lives
         async with world.mirrored() as mirror:

@@ -81,7 +81,7 @@ DEADLINE_S = 20.0
 NODES = 3
 
 
-class World:
+class LeaderRig:
     """One leader over a store in memory, with nodes whose streams are up."""
 
     def __init__(self) -> None:
@@ -154,9 +154,9 @@ def executor() -> Iterator[ThreadPoolExecutor]:
 
 
 @asynccontextmanager
-async def leading(executor: ThreadPoolExecutor, *stored: Operation) -> AsyncIterator[World]:
+async def leading(executor: ThreadPoolExecutor, *stored: Operation) -> AsyncIterator[LeaderRig]:
     """Run a leader's rounds with nodes that are ready."""
-    world = World()
+    world = LeaderRig()
     await world.write(
         Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),
         *(Put(keys.node_key(node_id(n)), encode(a_node(n))) for n in range(1, NODES + 1)),

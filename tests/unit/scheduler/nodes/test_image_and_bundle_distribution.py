@@ -155,7 +155,7 @@ async def test_an_image_requested_by_id_is_not_copied_from_a_name_match():
     assert nodes.asked == [("n1", "n2"), ("n9", "n3"), ("n2", "n3")]
 
 
-async def test_a_node_is_told_to_stage_once_its_copy_has_ended():
+async def test_a_node_gets_its_staging_order_after_its_copy_completes():
     """The leader sends few; an older node gets its order without a copy."""
     order, reads = UpgradeOrder("1", UpgradeStep.STAGE, "0.2.0", "0" * 64, 6), []
     nodes = Nodes({}, {"n0": [Unimplemented("old")]})

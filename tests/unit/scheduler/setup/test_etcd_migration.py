@@ -71,7 +71,7 @@ def a_target(clock):
     return MigrationTarget(here, tls, HostPort("192.0.2.1", 7400), NEW_KEY, authority, "admin")
 
 
-class World:
+class OldCluster:
     """An old cluster with one scheduler, which ends when the cluster's record goes."""
 
     def __init__(self, opener=NO_SEALER, *, obeys=True):
@@ -134,7 +134,7 @@ class World:
 @pytest.mark.parametrize("key", [None, OLD_KEY])
 async def test_migration_copies_all_records_and_encrypts_secrets(key):
     """Also secrets of a change that is carried out bit by bit, and what a newer release stores."""
-    world = World(NO_SEALER if key is None else Sealer(key, secrets.token_bytes))
+    world = OldCluster(NO_SEALER if key is None else Sealer(key, secrets.token_bytes))
     founded = await world.move()
     assert founded.cluster.generation == ClusterRecord("").generation + 1
     found = {item.key: item for item in (await world.new.list(KEY_ROOT)).items}
@@ -153,7 +153,7 @@ async def test_migration_copies_all_records_and_encrypts_secrets(key):
 
 async def test_migrated_assignments_are_newer_than_those_on_nodes():
     """Each is newer than what the node has seen, though the new store's revisions are lower."""
-    world = World()
+    world = OldCluster()
     await world.move()
     moved = decode_as((await world.new.get(assignment_key(node_id(1)))).item, Assignment)
     assert moved.version > ASSIGNMENT.version
@@ -162,7 +162,7 @@ async def test_migrated_assignments_are_newer_than_those_on_nodes():
 
 async def test_nodes_are_notified_before_the_migration_and_admitted_after():
     """The token that they get is of the authority that the cluster has then."""
-    world = World()
+    world = OldCluster()
     founded = await world.move()
     assert world.told.scheduler == "192.0.2.1:7400"
     token = Token.parse(world.told.token)
@@ -173,7 +173,7 @@ async def test_nodes_are_notified_before_the_migration_and_admitted_after():
 async def test_older_schedulers_abort_the_migration_and_leave_the_cluster_intact(monkeypatch):
     """They tell nobody, so the cluster is not closed."""
     monkeypatch.setattr(etcd_migration, "ANNOUNCE_TIMEOUT_S", 3.0)
-    world = World(obeys=False)
+    world = OldCluster(obeys=False)
     with pytest.raises(FailedPrecondition, match="upgrade"):
         await world.move()
     keys = await world.keys(world.old)
@@ -184,7 +184,7 @@ async def test_older_schedulers_abort_the_migration_and_leave_the_cluster_intact
 
 async def test_a_failed_migration_leaves_the_cluster_on_the_old_etcd(monkeypatch):
     """What was written to the new etcd is no cluster, and a second try replaces it."""
-    world = World()
+    world = OldCluster()
     commit, left = world.new.commit, [1]
 
     async def commit_once(txn):

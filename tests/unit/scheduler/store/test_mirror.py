@@ -42,7 +42,7 @@ CLUSTER = Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID)))
 DEADLINE_S = 10.0
 
 
-class World:
+class StoreWriter:
     """A store in memory, and writes to it."""
 
     def __init__(self) -> None:
@@ -80,7 +80,7 @@ class World:
 
 async def test_every_change_is_in_the_next_snapshot() -> None:
     """What was committed at a revision is in the snapshot once the mirror is there; deletes too."""
-    world = World()
+    world = StoreWriter()
     async with world.mirrored() as mirror:
         node, record = a_node(1), a_record()
         await world.write(Put(keys.node_key(node.node_id), encode(node)))
@@ -99,14 +99,14 @@ async def test_every_change_is_in_the_next_snapshot() -> None:
 
 async def test_a_snapshot_without_changes_is_the_same_object() -> None:
     """Taking a snapshot costs nothing while nothing has changed."""
-    world = World()
+    world = StoreWriter()
     async with world.mirrored() as mirror:
         assert mirror.snapshot is mirror.snapshot
 
 
 async def test_assignments_carry_the_revision_of_their_key() -> None:
     """The mod revision of an assignment is what the next write of it compares."""
-    world = World()
+    world = StoreWriter()
     async with world.mirrored() as mirror:
         stored = Assignment(CLUSTER_ID, node_id(1), Epoch(1, 1), StoreRevision(0), (a_task(5),))
         revision = await world.write(Put(keys.assignment_key(node_id(1)), encode(stored)))
@@ -116,7 +116,7 @@ async def test_assignments_carry_the_revision_of_their_key() -> None:
 
 async def test_the_leader_is_seen_to_come_and_go() -> None:
     """The leader's record comes with the create revision of its key, and goes with it."""
-    world = World()
+    world = StoreWriter()
     async with world.mirrored() as mirror:
         record = LeaderRecord(an_id(9), CLUSTER_ID, 1, "127.0.0.1:7400")  # type: ignore[arg-type]
         created = await world.write(Put(keys.LEADER_KEY, encode(record)))
@@ -130,7 +130,7 @@ async def test_the_leader_is_seen_to_come_and_go() -> None:
 
 async def test_keys_of_a_newer_version_are_left_alone() -> None:
     """A key that nobody here knows changes the revision and nothing else."""
-    world = World()
+    world = StoreWriter()
     async with world.mirrored() as mirror:
         revision = await world.write(Put("/dray/v1/wonders/1", b"\xff"))
         await mirror.wait_revision(revision)
@@ -140,18 +140,18 @@ async def test_keys_of_a_newer_version_are_left_alone() -> None:
 async def test_reading_the_mirror_before_its_first_listing_raises_unavailable() -> None:
     """A mirror that has not read anything says so, rather than showing an empty cluster."""
     with pytest.raises(Unavailable, match="not read the store"):
-        _ = World().mirror.snapshot
+        _ = StoreWriter().mirror.snapshot
 
 
 async def test_an_empty_store_says_to_make_a_cluster() -> None:
     """Without a cluster record the loop ends with what to do."""
     with pytest.raises(FailedPrecondition, match="dray init"):
-        await World().mirror.run()
+        await StoreWriter().mirror.run()
 
 
 async def test_schedulers_exit_when_their_cluster_migrates() -> None:
     """The one that follows, at once, and one that starts later; both say where to look."""
-    world = World()
+    world = StoreWriter()
     await world.write(CLUSTER)
     running = asyncio.create_task(world.mirror.run())
     async with asyncio.timeout(DEADLINE_S):
@@ -167,7 +167,7 @@ async def test_schedulers_exit_when_their_cluster_migrates() -> None:
 
 async def test_a_damaged_value_is_set_aside() -> None:
     """It is in no table but that of the damaged; the next readable one mends it."""
-    world = World()
+    world = StoreWriter()
     key = keys.service_key(a_key())
     async with world.mirrored() as mirror:
         await world.write(Put(key, encode(a_record())), Put(keys.service_key(a_key("db")), b"\xff"))
@@ -186,7 +186,7 @@ async def test_a_damaged_value_is_set_aside() -> None:
 
 async def test_a_node_with_a_damaged_entry_does_not_look_removed() -> None:
     """Its name and subnet are known from their own keys, and nothing new is placed there."""
-    world = World()
+    world = StoreWriter()
     node = a_node(1)
     entry = keys.node_key(node.node_id)
     owner = node.node_id.encode()
@@ -203,7 +203,7 @@ async def test_a_node_with_a_damaged_entry_does_not_look_removed() -> None:
 
 async def test_an_unreadable_cluster_record_is_fatal() -> None:
     """The one record that nothing can be done without ends the loop, with its key."""
-    world = World()
+    world = StoreWriter()
     await world.write(Put(keys.CLUSTER_KEY, b"\xff"))
     with pytest.raises(DamagedValue, match=keys.CLUSTER_KEY):
         await world.mirror.run()
@@ -211,7 +211,7 @@ async def test_an_unreadable_cluster_record_is_fatal() -> None:
 
 async def test_an_assignment_of_another_node_is_damaged() -> None:
     """A key that holds what belongs to another key is damage."""
-    world = World()
+    world = StoreWriter()
     key = keys.assignment_key(node_id(1))
     stored = Assignment(CLUSTER_ID, node_id(2), Epoch(1, 1), StoreRevision(0))
     await world.write(Put(key, encode(stored)), Put(keys.assignment_key(node_id(3)), b"junk"))
@@ -223,7 +223,7 @@ async def test_an_assignment_of_another_node_is_damaged() -> None:
 
 async def test_a_compacted_history_is_listed_again() -> None:
     """A mirror that was away while history was forgotten catches up by listing."""
-    world = World()
+    world = StoreWriter()
     async with world.mirrored() as mirror:
         world.store.is_cut_off = True
         for number in range(1, 5):
@@ -237,7 +237,7 @@ async def test_a_compacted_history_is_listed_again() -> None:
 
 async def test_the_mirror_reloads_after_the_store_is_restored() -> None:
     """A reply with a lower revision throws the copy away; what the older store holds comes back."""
-    world = World()
+    world = StoreWriter()
     async with world.mirrored() as mirror:
         backup = world.data.backup()
         node = a_node(1)
@@ -257,7 +257,7 @@ async def test_the_mirror_reloads_after_the_store_is_restored() -> None:
 
 async def test_an_overtaken_response_is_not_taken_for_a_rollback() -> None:
     """The watch may show what was written during a call before the call's own reply is there."""
-    world = World()
+    world = StoreWriter()
     async with world.mirrored() as mirror:
         before = mirror.revision
         replied = await world.write(Put(keys.node_key(node_id(1)), encode(a_node(1))))
@@ -269,7 +269,7 @@ async def test_an_overtaken_response_is_not_taken_for_a_rollback() -> None:
 
 async def test_a_value_announced_by_its_writer_is_reused() -> None:
     """The writer's own value comes back with the revision of its key; another one is read."""
-    world = World()
+    world = StoreWriter()
     async with world.mirrored() as mirror:
         stored = Assignment(CLUSTER_ID, node_id(1), Epoch(1, 1), StoreRevision(0), (a_task(5),))
         key = keys.assignment_key(node_id(1))
@@ -287,7 +287,7 @@ async def test_a_value_announced_by_its_writer_is_reused() -> None:
 
 async def test_autoscaled_replicas_apply_only_to_their_service_revision() -> None:
     """Until the decision goes, or a newer revision comes with a number of its own."""
-    world, scaled = World(), ServiceExtensions(autoscale=Autoscale(1, 9, 50))
+    world, scaled = StoreWriter(), ServiceExtensions(autoscale=Autoscale(1, 9, 50))
     key, found = keys.scaling_key(a_key()), []
     first, second = (
         a_record(a_service(replicas=number, dray=scaled), revision=number) for number in (2, 3)
@@ -310,7 +310,7 @@ async def test_autoscaled_replicas_apply_only_to_their_service_revision() -> Non
 
 async def test_a_waiter_wakes_on_a_store_change_or_timeout() -> None:
     """A change after a quiet time is looked at at once, and many changes at most so often."""
-    world = World()
+    world = StoreWriter()
     async with world.mirrored() as mirror:
         clock, seen = ManualClock(), mirror.revision
         resting = asyncio.create_task(mirror.sleep_until_next_poll(seen, clock, 1.0, 10.0))

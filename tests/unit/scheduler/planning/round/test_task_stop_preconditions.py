@@ -47,7 +47,7 @@ from tests.unit.scheduler.planning.round.leader import ROOM, Leader, asking, sto
 ROUNDS = 20
 
 
-class Cluster(Leader):
+class FaultyRounds(Leader):
     """Rounds that also store rollouts, with tasks and images that a test can break."""
 
     def __init__(self, spec, nodes=2, project=None):
@@ -123,28 +123,28 @@ BUDGET = ServiceExtensions(unavailable_max=1)
 
 def update():
     """Return a cluster whose only task gets a new image."""
-    cluster = Cluster(a_service())
+    cluster = FaultyRounds(a_service())
     cluster.update(a_service(image="web:2"))
     return cluster
 
 
 def update_singleton():
     """Return a cluster whose singleton gets a new image."""
-    cluster = Cluster(a_service(dray=SINGLETON))
+    cluster = FaultyRounds(a_service(dray=SINGLETON))
     cluster.update(a_service(image="web:2", dray=SINGLETON))
     return cluster
 
 
 def drain_singleton():
     """Return a cluster whose singleton must move."""
-    cluster = Cluster(a_service(dray=SINGLETON))
+    cluster = FaultyRounds(a_service(dray=SINGLETON))
     cluster.drain()
     return cluster
 
 
 def preempt():
     """Return a cluster whose only task is in the way of a more important one."""
-    cluster = Cluster(asking("web", 1, 3.0, priority=-5).spec, nodes=1)
+    cluster = FaultyRounds(asking("web", 1, 3.0, priority=-5).spec, nodes=1)
     cluster.ask(asking("api", 1, 3.0, priority=5, preempt=True))
     return cluster
 
@@ -170,7 +170,7 @@ def test_a_task_runs_until_its_successors_image_is_there(make, is_reported):
 
 def test_an_unchanged_image_is_not_waited_for():
     """Its node runs it already."""
-    cluster = Cluster(a_service())
+    cluster = FaultyRounds(a_service())
     spec = a_service()
     container = replace(spec.task.container, hostname="other")
     cluster.update(replace(spec, task=replace(spec.task, container=container)))
@@ -191,9 +191,9 @@ def test_an_image_that_does_not_exist_rolls_the_update_back():
 
 def test_a_task_stays_while_no_node_can_take_its_successor():
     """That holds for a drain as for an update."""
-    drained = Cluster(a_service(dray=SINGLETON), nodes=1)
+    drained = FaultyRounds(a_service(dray=SINGLETON), nodes=1)
     drained.drain()
-    updated = Cluster(a_service())
+    updated = FaultyRounds(a_service())
     updated.update(a_service(image="web:2", reservations=reserving(cpus=64)))
     for cluster in (drained, updated):
         assert (cluster.run().pending_slots, cluster.kept()) == ((a_slot(),), [1])
@@ -211,7 +211,7 @@ def test_a_users_stop_waits_for_nothing():
 @pytest.mark.parametrize("end", ["a successor serves", "the task breaks", "the user stops it"])
 def test_an_old_task_is_kept_while_it_is_needed_and_its_successor_is_silent(end):
     """The successor fails after the stop was ordered, and before the node has begun it."""
-    cluster = Cluster(a_service())
+    cluster = FaultyRounds(a_service())
     cluster.is_doubting = True
     cluster.drain()
     cluster.run(2)
@@ -231,7 +231,7 @@ def test_an_old_task_is_kept_while_it_is_needed_and_its_successor_is_silent(end)
 
 def test_broken_tasks_wait_only_for_the_image():
     """An unhealthy database may still work; the budget never blocks a repair."""
-    cluster = Cluster(a_service(replicas=2, dray=BUDGET))
+    cluster = FaultyRounds(a_service(replicas=2, dray=BUDGET))
     cluster.broken = set(cluster.first.values())
     cluster.update(a_service(replicas=2, image="web:2", dray=BUDGET))
     cluster.run()
@@ -244,7 +244,7 @@ def test_broken_tasks_wait_only_for_the_image():
 @pytest.mark.parametrize("replicas", [1, 2])
 def test_monitoring_ends_only_when_the_node_responds(replicas):
     """A stalled node reports no exit: the update neither completes nor stops another task."""
-    cluster = Cluster(a_service(replicas=replicas))
+    cluster = FaultyRounds(a_service(replicas=replicas))
     cluster.health, cluster.is_stalled = Health.NONE, True
     cluster.update(a_service(replicas=replicas, image="web:2"))
     cluster.confirm_images(2)
@@ -261,7 +261,7 @@ def test_monitoring_ends_only_when_the_node_responds(replicas):
 
 def test_an_update_waits_while_another_replicas_state_is_unknown():
     """Its state is unknown, so it counts as down; the update continues when it is back."""
-    cluster = Cluster(a_service(replicas=3, dray=BUDGET))
+    cluster = FaultyRounds(a_service(replicas=3, dray=BUDGET))
     cluster.unreported = {cluster.first[3]}
     cluster.update(a_service(replicas=3, image="web:2", dray=BUDGET))
     cluster.confirm_images(2)
@@ -277,7 +277,7 @@ def test_an_update_waits_while_another_replicas_state_is_unknown():
 def test_a_broken_replica_is_updated_first(rounds_before, delay_s):
     """Also if it breaks after another one's turn has come; never are two down."""
     policy = UpdatePolicy(delay_s=delay_s)
-    cluster = Cluster(a_service(replicas=3, dray=BUDGET))
+    cluster = FaultyRounds(a_service(replicas=3, dray=BUDGET))
     cluster.update(a_service(replicas=3, image="web:2", dray=BUDGET, update=policy))
     if rounds_before:
         cluster.run(rounds_before)
@@ -292,7 +292,7 @@ def test_a_broken_replica_is_updated_first(rounds_before, delay_s):
 
 def test_the_budget_limits_a_parallel_update():
     """The stops of one round count against each other."""
-    cluster = Cluster(a_service(replicas=3, dray=BUDGET))
+    cluster = FaultyRounds(a_service(replicas=3, dray=BUDGET))
     cluster.update(a_service(replicas=3, image="web:2", dray=BUDGET, update=UpdatePolicy(0)))
     cluster.confirm_images(2)
     cluster.run(1)
@@ -303,7 +303,7 @@ def test_the_budget_limits_a_parallel_update():
 @pytest.mark.parametrize("is_reported", [True, False], ids=["exited", "new leader"])
 def test_an_update_waits_while_its_first_new_task_no_longer_serves(replicas, is_reported):
     """Until the engine confirms an exit, a node reports the task's health as starting."""
-    cluster = Cluster(a_service(replicas=replicas))
+    cluster = FaultyRounds(a_service(replicas=replicas))
     cluster.health = Health.NONE
     cluster.update(a_service(replicas=replicas, image="web:2"))
     cluster.confirm_images(2)
@@ -326,7 +326,7 @@ def test_an_update_waits_while_its_first_new_task_no_longer_serves(replicas, is_
 
 def test_without_a_health_check_only_the_first_task_must_outlive_the_monitor():
     """The others follow without a pause."""
-    cluster = Cluster(a_service(replicas=3))
+    cluster = FaultyRounds(a_service(replicas=3))
     cluster.health = Health.NONE
     cluster.update(a_service(replicas=3, image="web:2"))
     cluster.confirm_images(2)
@@ -339,7 +339,7 @@ def test_without_a_health_check_only_the_first_task_must_outlive_the_monitor():
 
 def test_an_unobtainable_image_follows_the_policy_once_a_task_was_replaced():
     """A rollback would downgrade that task."""
-    cluster = Cluster(a_service(replicas=2))
+    cluster = FaultyRounds(a_service(replicas=2))
     cluster.update(a_service(replicas=2, image="web:2"))
     cluster.confirm_images(2)
     while not any(task.service_revision == 2 for task in cluster.tasks()):
@@ -361,7 +361,7 @@ def test_an_unobtainable_image_follows_the_policy_once_a_task_was_replaced():
 )
 def test_a_failed_release_without_data_is_rolled_back(prefers_rollback, mounts, state):
     """The old release may not understand what the new one has written."""
-    cluster = Cluster(a_service())
+    cluster = FaultyRounds(a_service())
     container = replace(a_container(), mounts=mounts, hostname="new")
     policy = UpdatePolicy(prefers_rollback=prefers_rollback)
     cluster.update(a_service(container=container, update=policy))
@@ -398,7 +398,7 @@ def test_the_budget_limits_moves_of_members_volumes(kind, name, is_one_down, kep
     mounts = (Mount(MountKind.VOLUME, "data", "/data"),)
     container = replace(a_container(), mounts=mounts, placeholders=True)
     spec = a_service(replicas=3, container=container, dray=BUDGET)
-    cluster = Cluster(
+    cluster = FaultyRounds(
         spec, nodes=1, project=ProjectSpec("shop", volumes=(VolumeSpec("data", name),))
     )
     cluster.unreported = {cluster.first[3]} if is_one_down else set()
