@@ -22,14 +22,20 @@ from dray.access.authority import (
     read_issuer_id,
 )
 from dray.access.ca_rotation import CaBundle
-from dray.access.identity import Identity, IdentityKind
+from dray.access.identity import REMOVED_NODE_ERROR_KEY, Identity, IdentityKind
 from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.client import Client
 from dray.client.joining import JoinResult, join_with_token
 from dray.cluster.mesh import is_mesh_address
 from dray.cluster.ports import API_PORT
-from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
+from dray.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidRequest,
+    PermissionDenied,
+    Unavailable,
+)
 from dray.host.checks import PreflightFinding, check_ranges, choose_ranges, report
 from dray.host.core.preflight import EncryptionNeed
 from dray.host.core.reachability import IPV6_NEEDS_ENCRYPTION
@@ -357,16 +363,20 @@ class HostSetup:
         return address
 
     async def _renew_certificate(self, admitted: JoinResult, *, has_scheduler: bool) -> JoinedNode:
-        """Restart the node daemon with its new certificate."""
+        """Restart the node daemon with its new certificate; a removed one becomes a new node."""
         steps = self._steps
-        if has_scheduler and await asyncio.to_thread(steps.was_node_removed):
+        was_removed = await asyncio.to_thread(steps.was_node_removed)
+        if has_scheduler and was_removed:
             steps.report_progress(
                 "warning: this manager was removed, and only its node daemon rejoins; to add its "
                 "etcd again, join with --manager and a token from `dray token --manager`"
             )
         await asyncio.to_thread(steps.write_node_certificate, admitted.tls)
         await steps.service_manager.restart("node")
-        return JoinedNode(admitted.reply.name, is_certificate_renewal=True)
+        if was_removed:
+            await steps.wait_until_joined()
+            await steps.service_manager.restart_if_running("docker-api")  # it has read the old id
+        return JoinedNode(admitted.reply.name, is_certificate_renewal=not was_removed)
 
     def _find_cluster(self, token: Token, former: LegacyNode | None) -> tuple[bool, str]:
         """Return whether this host is in a cluster, and its id unless the token's CA shows it."""
@@ -401,6 +411,24 @@ class HostSetup:
 
         `cluster_id` is the host's cluster, if any; `obstacles` keep the host from encrypting.
         """
+        try:
+            return await self._request_certificate(host, token_text, options, cluster_id, obstacles)
+        except PermissionDenied as error:
+            if (
+                REMOVED_NODE_ERROR_KEY not in error.context
+                or not await self._steps.retire_node_id()
+            ):
+                raise
+        return await self._request_certificate(host, token_text, options, cluster_id, obstacles)
+
+    async def _request_certificate(
+        self,
+        host: HostPort,
+        token_text: str,
+        options: HostOptions,
+        cluster_id: str,
+        obstacles: Sequence[PreflightFinding],
+    ) -> JoinResult:
         node_id = await asyncio.to_thread(self._steps.ensure_node_id)
         key = await asyncio.to_thread(self._steps.ensure_join_key)
         previous = await asyncio.to_thread(self._steps.read_node_certificate)

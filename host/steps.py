@@ -60,6 +60,7 @@ from dray.views import TokenKind
 SECRETS_KEY_BYTES: Final = 32
 POLL_INTERVAL_S: Final = 0.2
 DAEMON_DOWN_TIMEOUT_S: Final = 15.0  # a daemon that is down for so long will not come up by itself
+RETIREMENT_TIMEOUT_S: Final = 60.0  # a start of the daemon, and two refusals by the leader
 READY_TIMEOUT_S: Final = 300.0  # generous, for slow disks and emulated CPUs
 ADMISSION_PATIENCE_S: Final = 15.0  # then the managers are probed
 _CONNECT_TIMEOUT_S: Final = 3.0
@@ -381,6 +382,20 @@ class SetupSteps:
             raise Unavailable(problem)
 
         await self.wait_for_daemon("node", check_admission)
+
+    async def retire_node_id(self) -> bool:
+        """Let a removed node's daemon stop its tasks and take a new id; return whether it has.
+
+        It does so when the leader refuses it, which needs a certificate that is still valid.
+        """
+        if not await asyncio.to_thread(self.layout.node_settings_file.exists):
+            return False
+        self.report_progress("this node was removed: its old tasks stop, and it joins as a new one")
+        await self.service_manager.start("node")
+        async for _ in poll(self.clock, POLL_INTERVAL_S, RETIREMENT_TIMEOUT_S):
+            if await asyncio.to_thread(self.was_node_removed):
+                return True
+        return False
 
     def was_node_removed(self) -> bool:
         """Return whether this host's node was removed, and has not been admitted again."""

@@ -63,12 +63,12 @@ from dray.scheduler.nodes.loop_throttle import LoopThrottle
 from dray.scheduler.nodes.message_encoder import MessageEncoder
 from dray.scheduler.nodes.migration_notice import announce_migration
 from dray.scheduler.nodes.relays import RELAY_OPEN_TIMEOUT_S, NodeRelayBroker
+from dray.scheduler.nodes.removals import was_node_removed
 from dray.scheduler.nodes.roles import sync_node_roles
 from dray.scheduler.nodes.streams import NodeConnection, NodeStreams
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.state.core.interfaces import Leadership
 from dray.scheduler.state.transfers import Transfers
-from dray.scheduler.store.core.keys import removed_node_key
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Conflict, Store, Txn
@@ -498,8 +498,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         snapshot, node_id = self._get_snapshot(), hello.node.node_id
         if node_id in snapshot.nodes or not 0 < hello.generation < snapshot.cluster.generation:
             return False
-        item = (await self._store.get(removed_node_key(node_id))).item
-        return item is not None and item.value == node_id.encode()
+        return await was_node_removed(self._store, node_id)
 
     async def _register(self, txn: Txn) -> bool:
         """Write an entry, and wait for the mirror; return False after a conflict."""

@@ -13,7 +13,7 @@ from dray.access.authority import (
     generate_private_key,
     private_key_to_pem,
 )
-from dray.access.identity import Identity, IdentityKind
+from dray.access.identity import REMOVED_NODE_ERROR_KEY, Identity, IdentityKind
 from dray.access.token import Token
 from dray.client import Write
 from dray.client.joining import join_with_token
@@ -25,7 +25,7 @@ from dray.scheduler.nodes.core.admission import find_or_register
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import AuthorityRecord
-from dray.scheduler.store.interface import Put
+from dray.scheduler.store.interface import Delete, Put
 from dray.tls import Tls
 from dray.views import Role, TokenKind, User
 from tests.contract.client.credentials import NOW_S, shown_by, token_for, user
@@ -68,6 +68,22 @@ async def test_a_token_does_not_give_the_certificate_of_a_known_node():
         await root.remove_node("n2", force=True)
         with pytest.raises(PermissionDenied, match="dray leave"):
             await join(made, token, 2)
+
+
+@pytest.mark.parametrize("evidence", ["record", "certificate"])
+async def test_the_id_of_a_removed_node_is_not_registered_again(evidence):
+    """Other nodes would ignore it. Earlier releases left no record, but it has a certificate."""
+    async with serve_two_nodes() as (made, root):
+        token = await token_for(root, CA, TokenKind.WORKER, uses_max=1)
+        await root.remove_node("n2", force=True)
+        previous = None
+        if evidence == "certificate":
+            await made.write(Delete(keys.removed_node_key(node_id(2))))
+            previous = issue_node_certificate(2)
+        with pytest.raises(PermissionDenied) as refusal:
+            await join(made, token, 2, previous=previous)
+        assert REMOVED_NODE_ERROR_KEY in refusal.value.context
+        await join(made, token, 3)
 
 
 async def test_a_node_rejoins_with_its_own_key_only():

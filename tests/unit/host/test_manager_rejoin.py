@@ -12,6 +12,7 @@ import pytest
 
 from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
 from dray.access.ca_rotation import CaBundle
+from dray.access.identity import REMOVED_NODE_ERROR_KEY
 from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.cli.base.context import Context
@@ -19,7 +20,7 @@ from dray.cli.base.settings import CliSettings
 from dray.cli.commands.join import prepare_host_setup
 from dray.client.joining import JoinResult
 from dray.clock import SystemClock
-from dray.errors import FailedPrecondition
+from dray.errors import FailedPrecondition, PermissionDenied
 from dray.host import setup, steps
 from dray.host.layout import HostLayout
 from dray.host.setup import HostOptions, HostSetup
@@ -198,6 +199,53 @@ def reset_node_id(layout: HostLayout) -> DataDirectory:
     return disk
 
 
+class RemovedDaemon(Daemons):
+    """The daemon of a removed node: it takes a new id, and is admitted after a restart."""
+
+    def __init__(self, layout: HostLayout) -> None:
+        super().__init__()
+        self.layout = layout
+
+    async def start(self, name: str) -> None:
+        """Learn of the removal."""
+        await asyncio.to_thread(reset_node_id, self.layout)
+
+    async def restart(self, name: str) -> None:
+        """Be admitted."""
+        config = NodeConfig(ClusterRecord(CLUSTER_ID), a_node(2))
+        await asyncio.to_thread(DataDirectory(self.layout.node_data_directory).write_config, config)
+
+    restart_if_running = restart
+
+
+@pytest.mark.parametrize("reaches_leader", [True, False])
+async def test_a_node_that_missed_its_removal_joins_with_a_new_id_or_is_refused(
+    member: HostLayout, monkeypatch: pytest.MonkeyPatch, reaches_leader: bool
+) -> None:
+    """Its daemon was stopped, so it still has the id that gossip never readmits."""
+    ids = []
+
+    async def join(*_, node_id, **__):
+        ids.append(node_id)
+        if node_id == a_node(1).node_id:
+            raise PermissionDenied("removed", context={REMOVED_NODE_ERROR_KEY: node_id})
+        return admitted(is_manager=False)
+
+    monkeypatch.setattr(setup, "join_with_token", join)
+    monkeypatch.setattr(steps, "RETIREMENT_TIMEOUT_S", -1)
+    daemons = RemovedDaemon(member) if reaches_leader else Daemons()
+    token = Token.new(generate_private_key().public_key()).text
+    joining = HostSetup(member, daemons, lambda _: None).join_cluster(
+        HostPort("192.0.2.1", 7400), token, PLACE, is_manager=False
+    )
+    if reaches_leader:
+        assert not (await joining).is_certificate_renewal
+        assert ids == [a_node(1).node_id, a_node(2).node_id]
+    else:
+        with pytest.raises(PermissionDenied):
+            await joining
+
+
 async def test_a_removed_node_restarts_although_its_settings_are_the_same(
     member: HostLayout,
 ) -> None:
@@ -240,7 +288,7 @@ async def test_a_removed_manager_that_joins_as_a_worker_is_warned(
     monkeypatch.setattr(setup, "join_with_token", Entered().enter)
     token = Token.new(generate_private_key().public_key()).text
     messages: list[str] = []
-    await HostSetup(member, Daemons(), messages.append).join_cluster(
+    await HostSetup(member, RemovedDaemon(member), messages.append).join_cluster(
         HostPort("192.0.2.1", 7400), token, PLACE, is_manager=False
     )
     assert any("--manager" in message for message in messages)

@@ -220,9 +220,8 @@ def remove_node(
         Delete(unchanged.key),
         Delete(drain_key(record.node_id)),
         Put(node_verdict_key(record.node_id), encode(verdict)),
+        Put(removed_node_key(record.node_id), record.node_id.encode()),
     ]
-    if snapshot.cluster.generation > 1:  # the node may have missed the recovery or restore
-        operations.append(Put(removed_node_key(record.node_id), record.node_id.encode()))
     if snapshot.node_names.get(record.name) == record.node_id:
         operations.append(Delete(node_name_key(record.name)))
     operations += [

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from dray.access.identity import REMOVED_NODE_ERROR_KEY
 from dray.cluster.node_messages import Refused
 from dray.errors import FailedPrecondition, PermissionDenied
 from dray.names import NodeId
@@ -27,6 +28,7 @@ class NodeClaim:
         key_sha256: The key of the new certificate.
         previous_key_sha256: An earlier key; empty: none.
         is_certified: A trusted CA has certified the earlier key for this id.
+        was_removed: The removal of this id is on record.
     """
 
     node_id: NodeId
@@ -34,6 +36,7 @@ class NodeClaim:
     key_sha256: str
     previous_key_sha256: str = ""
     is_certified: bool = False
+    was_removed: bool = False
 
 
 def admit_node(draft: Draft, token: JoinToken, claim: NodeClaim, call: WriteContext) -> Draft:
@@ -80,15 +83,16 @@ def _check_claim(snapshot: Snapshot, token: JoinToken, claim: NodeClaim) -> None
         raise PermissionDenied(
             "this token is for another node", hint="`dray token` creates one for new nodes"
         )
-    if claim.is_certified:
-        return
     record = snapshot.nodes.get(claim.node_id)
     if record is None:
-        if token.node_id is not None or _has_tasks_or_volumes(snapshot, claim.node_id):
+        if _is_id_retired(snapshot, token, claim):
             raise PermissionDenied(
                 "the node with this host's id was removed from the cluster",
                 hint="run `dray leave`, then join as a new node",
+                context={REMOVED_NODE_ERROR_KEY: claim.node_id},
             )
+        return
+    if claim.is_certified:
         return
     if record.key_sha256:
         is_proven = record.key_sha256 in (claim.key_sha256, claim.previous_key_sha256)
@@ -100,6 +104,15 @@ def _check_claim(snapshot: Snapshot, token: JoinToken, claim: NodeClaim) -> None
             f"node {record.name} has already joined, and this host does not have its key",
             hint=f"an admin can create a token for it: `dray token --node {record.name}{flag}`",
         )
+
+
+def _is_id_retired(snapshot: Snapshot, token: JoinToken, claim: NodeClaim) -> bool:
+    """Return whether an unregistered id is that of a removed node, which gossip never readmits."""
+    if claim.was_removed:
+        return True
+    if claim.is_certified:  # a restored backup may only lack it; earlier releases kept no record
+        return snapshot.cluster.generation == 1
+    return token.node_id is not None or _has_tasks_or_volumes(snapshot, claim.node_id)
 
 
 def _has_tasks_or_volumes(snapshot: Snapshot, node_id: NodeId) -> bool:

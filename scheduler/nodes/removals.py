@@ -1,0 +1,13 @@
+"""Reads the record of removed nodes, which no snapshot contains."""
+
+from __future__ import annotations
+
+from dray.names import NodeId
+from dray.scheduler.store.core.keys import removed_node_key
+from dray.scheduler.store.interface import Store
+
+
+async def was_node_removed(store: Store, node_id: NodeId) -> bool:
+    """Return whether a node's removal is on record."""
+    item = (await store.get(removed_node_key(node_id))).item
+    return item is not None and item.value == node_id.encode()
