@@ -93,6 +93,13 @@ def add_actions(parser: argparse.ArgumentParser, *, required: bool = True) -> An
     )
 
 
+def add_show_values_flag(parser: argparse.ArgumentParser) -> None:
+    """Add `--show-values` to a command that prints differences."""
+    parser.add_argument(
+        "--show-values", action="store_true", help="also print values that look like passwords"
+    )
+
+
 def add_format_flag(
     parser: argparse.ArgumentParser, *formats: OutputFormat, default: str | None = None
 ) -> None:

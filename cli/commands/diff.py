@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.base.arguments import add_format_flag, parse_revision
+from dray.cli.base.arguments import add_format_flag, add_show_values_flag, parse_revision
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_project_flags, parse_target
@@ -28,6 +28,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "to_revision", nargs="?", type=parse_revision, metavar="TO", help="default: the newest"
     )
+    add_show_values_flag(parser)
     add_project_flags(parser)
     add_format_flag(parser)
 
@@ -42,5 +43,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             name.project, name.service, args.from_revision, args.to_revision
         )
     )
-    context.print_result(DiffView(reply.from_revision, reply.to_revision, reply.changes))
+    context.print_result(
+        DiffView(reply.from_revision, reply.to_revision, reply.changes, args.show_values)
+    )
     return ExitCode.CONVERGED

@@ -16,6 +16,7 @@ from dray.cli.base.arguments import (
     WAIT_TIMEOUT_S_MAX,
     add_compose_flags,
     add_format_flag,
+    add_show_values_flag,
     add_stop_flags,
     parse_duration_s,
     parse_scale_argument,
@@ -117,6 +118,7 @@ def _add_reporting_flags(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--quiet-pull", action="store_true", help="no effect: this is the default")
     parser.add_argument("--no-color", action="store_true", help="no colours, as with $NO_COLOR")
+    add_show_values_flag(parser)
     add_format_flag(parser)
 
 
@@ -263,13 +265,15 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         from dray.cli.views.changes import ChangesView, change_lines
         from dray.cli.workflows.wait.converged import report_changes_and_wait
 
+        show_values = getattr(args, "show_values", False)
         if args.dry_run:
-            return _print_dry_run_plan(context, project, reply)
+            return _print_dry_run_plan(context, project, reply, show_values=show_values)
         proxies = await auto_enable.start_proxies(client, context) if needs_proxies else None
         await deployment.note_exited_containers(client, reply.services)
         if foreground:
             context.err.writelines(
-                f"{line}\n" for line in change_lines(project.name, reply.services)
+                f"{line}\n"
+                for line in change_lines(project.name, reply.services, show_values=show_values)
             )
             _print_urls(context, project)
             return await foreground.follow(reply.services)
@@ -330,7 +334,7 @@ async def _wait_for_orphans(
 
 
 def _print_dry_run_plan(
-    context: Context, spec: ProjectSpec, reply: ApplyProjectResponse
+    context: Context, spec: ProjectSpec, reply: ApplyProjectResponse, *, show_values: bool = False
 ) -> ExitCode:
     from dray.cli.views.changes import (
         PlanView,
@@ -352,7 +356,7 @@ def _print_dry_run_plan(
     view = PlanView(actions, unplaced)
     if context.is_table:
         lines = [
-            *change_lines(project, reply.services),
+            *change_lines(project, reply.services, show_values=show_values),
             *update_batch_lines(spec, reply.services),
             *pending_reason_lines(unplaced),
         ]

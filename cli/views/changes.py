@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import enum_name, pluralize
-from dray.views.text import change_lines
+from dray.views.text import change_lines, mask_change
 
 if TYPE_CHECKING:
     from dray.model import ProjectSpec
@@ -30,13 +30,17 @@ __all__ = [
 _UPDATE_REASONS: Final = ("new revision", "rolled back")  # as the scheduler words them
 
 
-def change_summary_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
+def change_summary_lines(
+    project: str, changes: Sequence[ServiceChange], *, show_values: bool = False
+) -> list[str]:
     """Return a line that counts the changes by kind, then the services with differences."""
     counts = Counter(enum_name(change.kind) for change in changes)
     summary = ", ".join(f"{count} {kind}" for kind, count in counts.items())
     return [
         f"{project}: {summary}",
-        *change_lines(project, [change for change in changes if change.changes]),
+        *change_lines(
+            project, [change for change in changes if change.changes], show_values=show_values
+        ),
     ]
 
 
@@ -208,6 +212,7 @@ class DiffView:
     from_revision: int
     to_revision: int
     changes: Sequence[SpecChange]
+    show_values: bool = False  # also those that look like secrets
 
     def table(self) -> Table:
         """Return one row per difference."""
@@ -216,8 +221,7 @@ class DiffView:
             tuple(
                 (
                     change.path,
-                    change.before,
-                    change.after,
+                    *((change.before, change.after) if self.show_values else mask_change(change)),
                     "replaced" if change.replaces_tasks else "kept",
                 )
                 for change in self.changes

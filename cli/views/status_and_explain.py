@@ -24,6 +24,7 @@ from dray.cli.views.text import (
 from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
 from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS, describe_interruption
 from dray.model import ONLY_BY_HAND, AttemptReport, PublishMode
+from dray.utils.secret_text import hide_secrets
 from dray.views import Problem, SlotState
 from dray.views.text import pluralize
 
@@ -352,7 +353,10 @@ def _restart_lines(restarting: RestartExplanation) -> list[str]:
     lines += [f"    {_format_attempt(attempt)}" for attempt in restarting.attempts]
     if restarting.log_lines:
         lines.append("    its last output:")
-        lines += [f"      {entry.line.decode(errors='replace')}" for entry in restarting.log_lines]
+        lines += [
+            f"      {hide_secrets(entry.line.decode(errors='replace'))}"
+            for entry in restarting.log_lines
+        ]
     return lines
 
 

@@ -31,6 +31,7 @@ from dray.deploy.notes import (
     list_lifecycle_notes,
     list_replication_notes,
 )
+from dray.deploy.open_ports import list_open_database_warnings
 from dray.deploy.options import DeployOptions
 from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
 from dray.deploy.recreation import (
@@ -151,6 +152,8 @@ class Deployment:
         for warning in await asyncio.to_thread(
             list_container_warnings, self.loaded, deployed, self._environment
         ):
+            self._output.warn(f"warning: {warning}")
+        for warning in list_open_database_warnings(self._deployed, self.loaded.project):
             self._output.warn(f"warning: {warning}")
         return describe_source_change(name, old_source, self._source)
 

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from dray.compose.changes.diff import diff_backups, diff_replication
+from dray.compose.changes.diff import Change, diff_backups, diff_replication
 from dray.compose.checks.backups import find_source_problem, merge_backups, normalize_volume
 from dray.compose.checks.databases import find_database_mounts
 from dray.model import (
@@ -21,13 +21,13 @@ from dray.model import (
     RestartCondition,
     ServiceSpec,
 )
+from dray.utils.secret_text import HIDDEN
 from dray.views import ServiceChange, SpecChange
 from dray.views.text import join_truncated
 
 # A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
 _VISIBLE_PATHS: Final = ("image", "deploy.replicas", "deploy.resources", "secrets", "configs")
 _NAMES_SHOWN_MAX: Final = 5
-_HIDDEN: Final = "(hidden)"
 
 
 def list_backup_notes(
@@ -51,7 +51,7 @@ def list_backup_notes(
     changes = diff_backups(old.backups, backups)
     if is_confidential:
         changes = [
-            replace(change, before=change.before and _HIDDEN, after=change.after and _HIDDEN)
+            Change(change.path, change.before and HIDDEN, change.after and HIDDEN)
             for change in changes
         ]
     names = dict.fromkeys(_find_unprotected_databases(old, project, backups))
@@ -179,4 +179,6 @@ def hide_values(change: ServiceChange) -> ServiceChange:
 def _hide_value(change: SpecChange) -> SpecChange:
     if change.path.startswith(_VISIBLE_PATHS):
         return change
-    return replace(change, before=change.before and _HIDDEN, after=change.after and _HIDDEN)
+    return SpecChange(
+        change.path, change.before and HIDDEN, change.after and HIDDEN, change.replaces_tasks
+    )

@@ -11,6 +11,7 @@ from dray.deploy.options import DEFAULT_TIMEOUT_S
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.errors import DrayError, Unavailable
 from dray.model import PORT_TIMEOUT_S
+from dray.utils.secret_text import hide_secrets
 from dray.views import ChangeKind, ServiceChange, WatchKind
 
 if TYPE_CHECKING:
@@ -180,4 +181,7 @@ async def _fetch_service_tail(client: Client, project: str, service: str) -> lis
 def _format_tail(explanation: RestartExplanation) -> list[str]:
     slot = f"{explanation.slot.service}.{explanation.slot.slot}"
     texts = [entry.line.decode(errors="replace").rstrip("\r") for entry in explanation.log_lines]
-    return [f"last output of {slot} on {explanation.node}:", *(f"    {text}" for text in texts)]
+    return [
+        f"last output of {slot} on {explanation.node}:",
+        *(f"    {hide_secrets(text)}" for text in texts),
+    ]

@@ -69,16 +69,21 @@ class SpecChange:
     Attributes:
         path: Path of the field in the words of the Compose file: "deploy.replicas",
             "environment.TOKEN".
-        before: Its value before, as YAML, at most 1,024 characters; empty: it was not set. Secrets
-            are never shown.
+        before: Its value before, as YAML, at most 1,024 characters; empty: it was not set. It may
+            be a password in `environment`, but never the content of a Compose secret.
         after: Its value after.
         replaces_tasks: It replaces running tasks.
+        masked_before: `before` for people, with what looks like a secret hidden; empty: neither
+            value has any.
+        masked_after: The same for `after`.
     """
 
     path: str
     before: str = ""
     after: str = ""
     replaces_tasks: bool = False
+    masked_before: str = ""
+    masked_after: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import re
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -20,10 +21,14 @@ __all__ = [
     "format_ports",
     "format_slot_counts",
     "join_truncated",
+    "mask_change",
     "pluralize",
     "truncate_value",
 ]
 
+_NAMED_VALUE_PATH: Final = re.compile(
+    r"\b(?:environment|labels|annotations|options|driver_opts)\.(.+)"
+)
 CRASH_LOOP_LABEL: Final = "crash-loop"
 VALUE_CHARS_SHOWN_MAX: Final = 60  # characters of one value in a line for people
 
@@ -106,20 +111,40 @@ def _format_port_range(first: int, last: int) -> str:
     return str(first) if first == last else f"{first}-{last}"
 
 
-def change_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
-    """Return a line per changed service, followed by a line for each of its differences."""
+def change_lines(
+    project: str, changes: Sequence[ServiceChange], *, show_values: bool = False
+) -> list[str]:
+    """Return a line per changed service, followed by a line for each of its differences.
+
+    Values that look like secrets are hidden, unless `show_values` is set.
+    """
     lines: list[str] = []
     for change in changes:
         revision = f" (revision {change.revision})" if change.revision else ""
         lines.append(f"{project}/{change.service} {enum_name(change.kind)}{revision}")
-        lines += [f"    {_format_difference(difference)}" for difference in change.changes]
+        lines += [
+            f"    {_format_difference(difference, show_values)}" for difference in change.changes
+        ]
     return lines
 
 
-def _format_difference(change: SpecChange) -> str:
-    after = truncate_value(change.after) if change.after else "(not set)"
-    before = f"{truncate_value(change.before)} → " if change.before else ""
+def _format_difference(change: SpecChange, show_values: bool) -> str:
+    old, new = (change.before, change.after) if show_values else mask_change(change)
+    after = truncate_value(new) if new else "(not set)"
+    before = f"{truncate_value(old)} → " if old else ""
     return f"{change.path}: {before}{after}"
+
+
+def mask_change(change: SpecChange) -> tuple[str, str]:
+    """Return the values before and after a change, with what looks like a secret hidden."""
+    from dray.utils.secret_text import hide_value  # compiling its patterns would slow every start
+
+    if change.masked_before or change.masked_after:
+        return change.masked_before, change.masked_after
+    # A scheduler of an earlier release masks nothing.
+    named = _NAMED_VALUE_PATH.search(change.path)
+    name = named[1] if named else ""
+    return hide_value(name, change.before), hide_value(name, change.after)
 
 
 def truncate_value(text: str) -> str:

@@ -16,6 +16,7 @@ from dray.cli.workflows.run.progress import wait_for_end, wait_for_state
 from dray.deploy.rollout.exits import STOPPED_EXIT_CODE
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import JOB_KINDS, AttemptState, Hook
+from dray.utils.secret_text import hide_command
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import ExecStart, RunOptions, RunServiceResponse, Task, TaskTarget
 
@@ -179,7 +180,7 @@ class _RunSession:
         if not self._run.is_from_files or spec.mode.kind in JOB_KINDS:  # a node runs those of a job
             return
         for hook in spec.task.container.post_start:
-            name = f"post_start `{' '.join(hook.command)}`"
+            name = f"post_start `{hide_command(hook.command)}`"
             try:
                 status = await self._run_hook(hook)
                 failure = f"exit code {status}"

@@ -54,7 +54,8 @@ async def report_changes_and_wait(
         # On a terminal a block follows with every service.
         is_shown = context.out.isatty() and can_redraw(context.err) and not args.detach
         lines = change_summary_lines if is_shown else change_lines
-        context.out.writelines(f"{line}\n" for line in lines(project, view.changes))
+        texts = lines(project, view.changes, show_values=getattr(args, "show_values", False))
+        context.out.writelines(f"{line}\n" for line in texts)
         context.out.flush()
     wanted = select_awaited_revisions(view.changes)
     if args.detach or not wanted:

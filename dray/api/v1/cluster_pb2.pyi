@@ -1622,16 +1622,22 @@ class SpecChange(_message.Message):
     BEFORE_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
     REPLACES_TASKS_FIELD_NUMBER: _builtins.int
+    MASKED_BEFORE_FIELD_NUMBER: _builtins.int
+    MASKED_AFTER_FIELD_NUMBER: _builtins.int
     path: _builtins.str
     """Path of the field in the words of the Compose file: "deploy.replicas", "environment.TOKEN"."""
     before: _builtins.str
-    """Its value before, as YAML, at most 1,024 characters; empty: it was not set. Secrets are never
-    shown.
+    """Its value before, as YAML, at most 1,024 characters; empty: it was not set. It may be a password
+    in `environment`, but never the content of a Compose secret.
     """
     after: _builtins.str
     """Its value after."""
     replaces_tasks: _builtins.bool
     """It replaces running tasks."""
+    masked_before: _builtins.str
+    """`before` for people, with what looks like a secret hidden; empty: neither value has any."""
+    masked_after: _builtins.str
+    """The same for `after`."""
     def __init__(
         self,
         *,
@@ -1639,10 +1645,12 @@ class SpecChange(_message.Message):
         before: _builtins.str = ...,
         after: _builtins.str = ...,
         replaces_tasks: _builtins.bool = ...,
+        masked_before: _builtins.str = ...,
+        masked_after: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before", "path", b"path", "replaces_tasks", b"replaces_tasks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before", "masked_after", b"masked_after", "masked_before", b"masked_before", "path", b"path", "replaces_tasks", b"replaces_tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

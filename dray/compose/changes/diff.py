@@ -34,9 +34,11 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.units import format_bytes, format_cpus, format_duration
+from dray.utils.secret_text import HIDDEN, hide_command, hide_secrets, hide_value
 
 RESTART_PATH: Final = "x-dray restart"  # the same file, with new tasks
 _DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change
+_SECRETS_PER_VALUE_MAX: Final = 32  # a value with more is hidden as a whole
 _DIFF_CONTEXT_CHARACTERS: Final = 20  # characters before the first difference of long values
 
 
@@ -57,17 +59,21 @@ class Change:
 
     Attributes:
         path: Which key, in Compose's words: "services.web.deploy.replicas".
-        before: Its previous value, for display; empty: it was not set. Never a secret.
+        before: Its previous value, for display; empty: it was not set.
         after: Its value after.
+        masked: Both with what looks like a secret hidden; empty: neither has any. Values are
+            truncated, so a reader could not find all secrets in them.
     """
 
     path: str
     before: str
     after: str
+    masked: tuple[str, str] = dataclasses.field(default=("", ""), compare=False)
 
     def __str__(self) -> str:
-        """Return the change as one line."""
-        return f"{self.path}: {self.before or 'not set'} → {self.after or 'not set'}"
+        """Return the change as one line for people."""
+        before, after = self.masked if any(self.masked) else (self.before, self.after)
+        return f"{self.path}: {before or 'not set'} → {after or 'not set'}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -365,7 +371,7 @@ def _diff_section(
 
 def _hide_content(change: Change) -> Change:
     """Return a change with its content hidden: it may be a secret."""
-    return dataclasses.replace(change, before="old content", after="new content")
+    return dataclasses.replace(change, before="old content", after="new content", masked=("", ""))
 
 
 def compose_path_of(field: str) -> str:
@@ -399,26 +405,25 @@ def _diff_values(
     path = words(field)
     pairs_old, pairs_new = _index_by_name(old), _index_by_name(new)
     if pairs_old is None or pairs_new is None:
-        yield field, _truncated_change(path, _format_field(field, old), _format_field(field, new))
+        yield field, _build_change(path, old, new, field=field)
         return
     if pairs_old == pairs_new:
-        yield (
-            field,
-            _truncated_change(path, " ".join(pairs_old), f"{' '.join(pairs_new)} (another order)"),
-        )
+        orders = " ".join(pairs_old), f"{' '.join(pairs_new)} (another order)"
+        yield field, Change(path, *_truncate_pair(*orders))
     for key in sorted({*pairs_old, *pairs_new}):
         items = pairs_old.get(key), pairs_new.get(key)
-        for inner, change in _diff_item(*items, f"{path}.{key}"):
+        for inner, change in _diff_item(*items, path, key):
             yield f"{field}.{inner}".rstrip("."), change
 
 
-def _diff_item(old: Any, new: Any, path: str) -> Iterator[tuple[str, Change]]:
+def _diff_item(old: Any, new: Any, parent: str, key: str) -> Iterator[tuple[str, Change]]:
     """Yield the changes of an item of a list or map, each with the item's field, if it has any."""
     if old == new:
         return
+    path = f"{parent}.{key}"
     is_pair = isinstance(old, EnvVar) and isinstance(new, EnvVar)
     if is_pair or not dataclasses.is_dataclass(old) or type(old) is not type(new):
-        yield "", _truncated_change(path, _format_value(old), _format_value(new))
+        yield "", _build_change(path, old, new, name=key)
         return
     for name, change in _diff_values(old, new, ""):
         word = _COMPOSE_KEYS_BY_ITEM_FIELD.get(name, change.path)
@@ -518,17 +523,56 @@ def _format_port(port: PublishedPort) -> str:
     return ":".join(step for step in steps if step) + protocol + mode
 
 
-def _truncated_change(path: str, before: str, after: str) -> Change:
-    """Return a change whose values are truncated around their first difference."""
+def _build_change(path: str, old: Any, new: Any, *, field: str = "", name: str = "") -> Change:
+    """Return the change of a model's field, or of a named item."""
+    before, after = _format_field(field, old), _format_field(field, new)
+    masked = _mask_value(name, old, before), _mask_value(name, new, after)
+    shown = ("", "") if masked == (before, after) else _truncate_pair(*masked)
+    return Change(path, *_truncate_pair(before, after), shown)
+
+
+def _mask_value(name: str, value: Any, text: str) -> str:
+    """Return a value's text without secrets, also where the text has lost their names."""
+    parts = dict(_find_secrets(value))
+    if len(parts) > _SECRETS_PER_VALUE_MAX:
+        return HIDDEN
+    for plain in sorted(parts, key=len, reverse=True):
+        text = text.replace(plain, parts[plain])
+    return hide_value(name, text) if isinstance(value, str) else hide_secrets(text)
+
+
+def _find_secrets(value: Any) -> Iterator[tuple[str, str]]:
+    """Yield the parts of a value's text that have secrets, each with its replacement."""
+    plain = masked = ""
+    match value:
+        case EnvVar(name=name, value=str(plain)):
+            masked = hide_value(name, plain)
+        case (str(), *_) if all(isinstance(word, str) for word in value):
+            plain, masked = " ".join(value), hide_command(value)
+        case tuple():
+            for item in value:
+                is_entry = isinstance(item, tuple) and [*map(type, item)] == [str, str]
+                yield from _find_secrets(EnvVar(*item) if is_entry else item)
+        case _ if dataclasses.is_dataclass(value):
+            for model_field in dataclasses.fields(value):
+                yield from _find_secrets(getattr(value, model_field.name))
+    if plain != masked:
+        yield plain, masked
+
+
+def _truncate_pair(before: str, after: str) -> tuple[str, str]:
+    """Truncate two values around their first difference, which may be hidden."""
     pairs = zip(before, after, strict=False)
     common_length = sum(1 for _ in itertools.takewhile(lambda pair: pair[0] == pair[1], pairs))
+    if before == after:
+        common_length = before.find(HIDDEN)
     is_long = max(len(before), len(after)) > _DISPLAYED_VALUE_LENGTH_MAX
     start = (
         common_length - _DIFF_CONTEXT_CHARACTERS
         if is_long and common_length > _DISPLAYED_VALUE_LENGTH_MAX // 2
         else 0
     )
-    return Change(path, _truncate(before, start), _truncate(after, start))
+    return _truncate(before, start), _truncate(after, start)
 
 
 def _truncate(text: str, start: int) -> str:

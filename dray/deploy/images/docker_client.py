@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import itertools
 import json
 import re
 import shutil
-from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
+import tempfile
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from dray.deploy.images.build_command import BuildCommand
 from dray.errors import DrayError, FailedPrecondition
 from dray.images import DOCKER_HUB
-from dray.utils.programs import PIPE, STDOUT, run_program
+from dray.utils.programs import PIPE, STDOUT, run_program, start_program
+from dray.utils.secret_text import HIDDEN, hide_value
 
 if TYPE_CHECKING:
     from dray.machine.engine_client import EngineSession
@@ -28,6 +31,7 @@ ENGINE_TIMEOUT_S: Final = 30.0
 ARCHIVE_CHUNK_BYTES: Final = 1_048_576
 REMOTE_BUILD_HINT: Final = "build on a node: `DOCKER_HOST=ssh://USER@NODE dray up --build`"
 _PLATFORM_KEYS: Final = ("os", "architecture", "variant")
+_SECRET_LENGTH_MIN: Final = 4  # shorter values would match ordinary output
 _ERROR_CHARACTERS_MAX: Final = 2_000
 # buildx timestamps its default attestations, which would give every build a new image id.
 _BUILD_ENVIRONMENT: Final = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
@@ -171,9 +175,64 @@ def build_image(command: BuildCommand, err: TextIO, environment: Mapping[str, st
     """
     print(f"building {command.image} for {command.service}", file=err, flush=True)
     what = f"building {command.image}"
-    _run_docker_command(
-        command.command, what, err, command.stdin, _BUILD_ENVIRONMENT | dict(environment)
-    )
+    variables = _BUILD_ENVIRONMENT | dict(environment)
+    if secrets := _find_secret_arguments(command.command, variables):
+        _run_hiding_secrets(command, what, err, variables, secrets)
+    else:
+        _run_docker_command(command.command, what, err, command.stdin, variables)
+
+
+def _find_secret_arguments(words: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the values of build arguments that look like secrets, each with its replacement."""
+    masked = {}
+    for flag, argument in itertools.pairwise(words):
+        if flag == "--build-arg":
+            name, equals, value = argument.partition("=")
+            value = value if equals else environment.get(name, "")
+            if (text := hide_value(name, value)) != value:
+                masked |= (
+                    {value: text} if "\n" not in value else dict.fromkeys(value.split(), HIDDEN)
+                )
+    return {value: text for value, text in masked.items() if len(value) >= _SECRET_LENGTH_MIN}
+
+
+def _run_hiding_secrets(
+    command: BuildCommand,
+    action: str,
+    err: TextIO,
+    environment: Mapping[str, str],
+    secrets: Mapping[str, str],
+) -> None:
+    """Build with filtered output: BuildKit prints each step with its arguments filled in."""
+    _require_docker()
+    pattern = re.compile("|".join(map(re.escape, sorted(secrets, key=len, reverse=True))))
+    tail = ""
+    with tempfile.TemporaryFile() as source:
+        source.write(command.stdin.encode(errors="replace"))
+        source.seek(0)
+        with start_program(
+            command.command, stdin=source, stdout=PIPE, stderr=STDOUT, env=environment
+        ) as process:
+            assert process.stdout is not None
+            try:
+                for data in process.stdout:
+                    line = re.sub(r"\r\n?", "\n", data.decode(errors="replace"))
+                    line = pattern.sub(lambda match: secrets[match[0]], line)
+                    print(line, end="", file=err, flush=True)
+                    tail = (tail + line)[-_ERROR_CHARACTERS_MAX:]
+                status = process.wait()
+            finally:
+                process.kill()
+    if status:
+        detail = f":\n{tail.strip()}" if tail and _get_descriptor(err) == PIPE else ""
+        raise FailedPrecondition(f"{action} failed with status {status}{detail}")
+
+
+def _get_descriptor(stream: TextIO) -> int:
+    try:
+        return stream.fileno()
+    except (OSError, AttributeError):  # a stream in memory
+        return PIPE
 
 
 def push_image(reference: str, err: TextIO) -> None:
@@ -194,10 +253,7 @@ def _run_docker_command(
     environment: Mapping[str, str] | None = None,
 ) -> None:
     _require_docker()
-    try:
-        target = err.fileno()
-    except (OSError, AttributeError):  # a stream in memory
-        target = PIPE
+    target = _get_descriptor(err)
     source = stdin.encode(errors="replace")
     result = run_program(
         command, timeout_s=None, stdin=source, stdout=target, stderr=STDOUT, env=environment

@@ -12,6 +12,7 @@ from dray.model import ContainerSpec, Hook
 from dray.node.agent.core.stop_gate import Stop, StopCause
 from dray.node.runtime.core.exits import format_output_tail
 from dray.node.runtime.interface import ExecRequest, Runtime
+from dray.utils.secret_text import hide_command
 
 HOOK_COMMAND_LENGTH_MAX: Final = 100  # characters; leaves space in a reason for the output
 HOOK_OUTPUT_BYTES_MAX: Final = 300  # the end of a failed hook's output that its reason shows
@@ -54,7 +55,7 @@ async def _run_pre_stop_hooks(
         results.append(f"could not run: {error}")
     for hook, result in zip(hooks, results, strict=False):
         if result:
-            command = " ".join(hook.command)[:HOOK_COMMAND_LENGTH_MAX]
+            command = hide_command(hook.command)[:HOOK_COMMAND_LENGTH_MAX]
             return f"{PRE_STOP_REASON_PREFIX}`{command}` {result}"
     return ""
 

@@ -90,6 +90,7 @@ from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.keeping import VolumeKeeping
 from dray.templates.swarm import expand_file_content
 from dray.utils.polling import poll
+from dray.utils.secret_text import hide_command
 
 LAST_REQUESTS_TIMEOUT_S: Final = 2.0
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
@@ -568,7 +569,7 @@ class TaskStepExecutor:
         for hook in work.spec_entry.template.container.post_start:
             failure = await run_hook(self._runtime, state.container_id, hook)
             if failure:
-                return HookFailed(f"post_start `{' '.join(hook.command)}` {failure}")
+                return HookFailed(f"post_start `{hide_command(hook.command)}` {failure}")
         container = await self._runtime.inspect(state.container_id)
         if container is None:
             return ContainerGone()

@@ -7,6 +7,7 @@ import re
 from typing import Final
 
 from dray.errors import InvalidRequest
+from dray.utils.secret_text import hide_secrets
 
 SIGNAL_EXIT_CODE_BASE: Final = 128  # plus the number of the signal that ended it
 
@@ -48,7 +49,7 @@ def signal_number(name: str) -> int:
 def format_output_tail(output: str | bytes) -> str:
     """Return the end of a program's output, or the exception of a Python traceback that ends it."""
     text = output.decode(errors="replace") if isinstance(output, bytes) else output
-    line = _to_plain_line(_find_exception(text) or text)
+    line = hide_secrets(_to_plain_line(_find_exception(text) or text))
     return line if len(line) <= OUTPUT_LENGTH_MAX else "…" + line[1 - OUTPUT_LENGTH_MAX :]
 
 

@@ -35,7 +35,13 @@ def service_changes(
 def _spec_changes(changes: Iterable[Change], effect: ServiceEffect) -> tuple[SpecChange, ...]:
     is_replaced = effect is ServiceEffect.REPLACED
     return tuple(
-        SpecChange(_path_within_service(change.path), change.before, change.after, is_replaced)
+        SpecChange(
+            _path_within_service(change.path),
+            change.before,
+            change.after,
+            is_replaced,
+            *change.masked,
+        )
         for change in islice(changes, _CHANGES_PER_SERVICE_MAX)
     )
 

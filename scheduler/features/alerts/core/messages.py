@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.units import format_duration
+from dray.utils.secret_text import hide_secrets
 from dray.views import Problem
 
 PROBLEMS_IN_TEXT_MAX: Final = 10
@@ -106,6 +107,7 @@ def _to_json(problem: Problem, log_lines: Sequence[str], url: str) -> dict[str, 
     names = ("kind", "subject", "project", "service", "node", "message", "next_step")
     return {
         **{name: getattr(problem, name) for name in names},
+        "message": hide_secrets(problem.message),
         "since": _format_timestamp(problem.since_unix_s),
         "ended": _format_timestamp(problem.ended_unix_s) if problem.ended_unix_s else None,
         "log_lines": list(log_lines),
@@ -123,4 +125,4 @@ def _decode_line(line: bytes) -> str:
 
 
 def _clean(line: str) -> str:
-    return "".join(character if character.isprintable() else " " for character in line)
+    return hide_secrets("".join(char if char.isprintable() else " " for char in line))

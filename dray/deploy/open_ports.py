@@ -1,0 +1,44 @@
+"""Warns when a deployment publishes a database on all addresses. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from dray.compose.checks.databases import is_known_server
+from dray.model import ProjectSpec, PublishedPort, PublishMode, ServiceSpec
+
+# PostgreSQL, MySQL, SQL Server, Oracle, MongoDB, Redis, Memcached, Elasticsearch, Cassandra,
+# CockroachDB, CouchDB, Neo4j and etcd.
+_DATABASE_PORTS: Final = frozenset(
+    {5432, 3306, 1433, 1521, 27017, 6379, 11211, 9200, 9042, 26257, 5984, 7687, 2379}
+)
+_ALL_ADDRESSES: Final = ("", "0.0.0.0", "::")  # noqa: S104 - compared, not bound
+
+
+def list_open_database_warnings(deployed: ProjectSpec | None, project: ProjectSpec) -> list[str]:
+    """Return a warning for each database with such a port that `deployed` does not have yet."""
+    known = {
+        (service.name, port.published, port.target)
+        for service in (deployed.services if deployed else ())
+        for port in _find_open_ports(service)
+    }
+    warnings = []
+    for service in project.services:
+        for port in _find_open_ports(service):
+            if (service.name, port.published, port.target) not in known:
+                where = "its node" if port.mode is PublishMode.HOST else "every node"
+                number = port.published or port.target
+                warnings.append(
+                    f"{service.name} publishes a database's port {number} on all addresses of "
+                    f"{where}, and ufw does not close it; services reach it without `ports`, and "
+                    f'"127.0.0.1:{number}:{port.target}" keeps other hosts out'
+                )
+                break
+    return warnings
+
+
+def _find_open_ports(service: ServiceSpec) -> Iterator[PublishedPort]:
+    ports = [port for port in service.ports if port.host_ip in _ALL_ADDRESSES]
+    is_server = bool(ports) and is_known_server(service.task.container)
+    return (port for port in ports if is_server or port.target in _DATABASE_PORTS)

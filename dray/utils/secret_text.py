@@ -1,0 +1,142 @@
+"""Hides values that look like secrets in output for people, which ends up in CI logs and chats.
+
+A value is hidden if its name suggests a secret. Any other text keeps all but the passwords in its
+URLs, assignments, headers and command-line options. The functions are pure, and take linear time.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Sequence
+from typing import Final
+
+HIDDEN: Final = "(hidden)"
+
+_NAME_WORD: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
+_SECRET_WORD: Final = re.compile(
+    r".*(?:passw|passphrase|passcode|secret|credential|apikey|authorization).*"
+    r"|.*(?:token|pwd|salt)s?|(?!bypass|compass).*pass|pw|psk|pepper|creds|basicauth|digestauth"
+)
+# These also occur in harmless names, such as AUTH_URL and KEY_PREFIX.
+_SECRET_LAST_WORD: Final = re.compile(r".*(?:keys?|auth)|cookie|jwt|pat|sig|signature|webhook")
+# The name of a setting about a secret, such as DB_PASSWORD_FILE.
+_HARMLESS_LAST_WORD: Final = re.compile(
+    r"file|path|dir|name|ttl|timeout|lifetime|expiry|expiration|length|enabled|stdin|method|type"
+    r"|rule|port|middlewares|entrypoints"
+)
+_SWITCHES: Final = frozenset({"", "true", "false", "yes", "no", "on", "off", "none"})
+
+_VALUE: Final = r"""(?:"[^"\n]*+"?|'[^'\n]*+'?|[^\s"'`][^\s`]*+)"""
+_VALUE_PATTERN: Final = re.compile(rf"(?:(?i:bearer|basic|token) ++)?{_VALUE}")
+_QUERY_VALUE_PATTERN: Final = re.compile(r"""[^\s&"'`]+""")
+# A name, and what separates it from a value: NAME=, "name": , Name: , --name .
+_NAME_PATTERN: Final = re.compile(r"""(?<![\w.-])([\w.-]++)(["']? ?= ?|["']: *+|: ++| ++)""")
+_WORD_PATTERN: Final = re.compile(r"\S+")
+# Each has the text to keep as its first group.
+_PATTERNS: Final = tuple(
+    re.compile(pattern)
+    for pattern in (
+        r"(?s)(-----BEGIN [A-Z ]{0,30}PRIVATE KEY-----).*",
+        r"(\bBearer )[\w.~+/=-]{8,}",
+        r"""((?i:\bidentified by|\bpassword) )'[^'\n]*+'""",
+        rf"((?<!\S)(?:requirepass|masterauth) ++){_VALUE}",
+        r"(//hooks\.slack\.com/|/api/webhooks/|//api\.telegram\.org/bot)\S+",
+    )
+)
+# Options that take a password only in these programs.
+_OPTIONS_BY_PROGRAM: Final = tuple(
+    (re.compile(rf"\b(?:{programs})\b"), re.compile(rf"((?<!\S)(?:{option})){_VALUE}"))
+    for programs, option in (
+        (r"mysql\w{0,9}|mariadb", "-p"),
+        (r"mongo\w{0,9}|sshpass|mosquitto_[ps]ub|login", "-p ?"),
+        (r"(?:redis|valkey|keydb)-cli", "-a "),
+        (r"sqlcmd", "-P ?"),
+        (r"ldap\w{0,9}", "-w "),
+        (r"curl|wget|etcdctl", r"""(?:-u ?|--user[ =])["']?[^\s:]{0,200}+:"""),
+    )
+)
+
+
+def is_secret_name(name: str) -> bool:
+    """Return whether the name of a variable, label or option suggests a secret."""
+    words = [word.lower() for word in _NAME_WORD.findall(name[-256:])]
+    if not words or _HARMLESS_LAST_WORD.fullmatch(words[-1]) or words[0] in ("max", "min"):
+        return False
+    return (
+        any(map(_SECRET_WORD.fullmatch, words))
+        or _SECRET_LAST_WORD.fullmatch(words[-1]) is not None
+        or words[-2:] in (["webhook", "url"], ["key", "base"])
+    )
+
+
+def hide_value(name: str, value: str) -> str:
+    """Return a named value, hidden as a whole or without the secrets inside it."""
+    if value.lower() not in _SWITCHES and is_secret_name(name):
+        return HIDDEN
+    return hide_secrets(value)
+
+
+def hide_command(words: Sequence[str]) -> str:
+    """Return a command as one line; unlike in a text, a password with spaces is one argument."""
+    shown = []
+    for previous, word in itertools.pairwise(("", *words)):
+        option, equals, value = word.partition("=")
+        if previous.startswith("-") and "=" not in previous and is_secret_name(previous):
+            shown.append(word if word.startswith("--") else hide_value(previous, word))
+        elif equals and option.startswith("-"):
+            shown.append(f"{option}={hide_value(option, value)}")
+        else:
+            shown.append(word)
+    return hide_secrets(" ".join(shown))
+
+
+def hide_secrets(text: str) -> str:
+    """Return a text without the secrets in its URLs, assignments, headers and options."""
+    if "@" in text:
+        text = _WORD_PATTERN.sub(lambda word: _hide_login(word[0]), text)
+    for pattern in _PATTERNS:
+        text = pattern.sub(rf"\1{HIDDEN}", text)
+    for programs, option in _OPTIONS_BY_PROGRAM:
+        if program := programs.search(text):
+            text = text[: program.end()] + option.sub(rf"\1{HIDDEN}", text[program.end() :])
+    return _hide_named_values(text)
+
+
+def _hide_login(word: str) -> str:
+    """Hide the password before the last "@"; people do not escape what it contains."""
+    head, at, host = word.rpartition("@")
+    scheme, slashes, login = head.partition("://")
+    if not slashes:  # also user:password@tcp(host), but not an image's tag and digest
+        scheme, login = "", head
+    user, colon, password = login.partition(":")
+    if not at or host.startswith("sha256:") or "/" in user or re.match(r"\d{1,5}/", password):
+        return word
+    if colon and password and not user.endswith(("mailto", "sftp")):
+        return f"{scheme}{slashes}{user}:{HIDDEN}@{host}"
+    # Over HTTP, a user without a password is a token.
+    return f"{scheme}://{HIDDEN}@{host}" if scheme.endswith(("http", "https")) else word
+
+
+def _hide_named_values(text: str) -> str:
+    parts, done = [], 0
+    for match in _NAME_PATTERN.finditer(text):
+        name, separator = match.groups()
+        if match.start() < done or not _is_assignment(name, separator) or not is_secret_name(name):
+            continue
+        is_query = text[match.start() - 1 : match.start()] in ("?", "&")
+        if not separator.strip() and text.startswith("-", match.end()):
+            continue  # the next option
+        value = (_QUERY_VALUE_PATTERN if is_query else _VALUE_PATTERN).match(text, match.end())
+        if value and value[0].strip("\"',;").lower() not in _SWITCHES:
+            parts += [text[done : match.end()], HIDDEN]
+            done = value.end()
+    return "".join(parts) + text[done:]
+
+
+def _is_assignment(name: str, separator: str) -> bool:
+    """Tell an assignment from prose, such as "invalid token: expired"."""
+    if not separator.strip():
+        return name.startswith("-")
+    is_word = name.isalpha() and name.islower() and name != "password"
+    return not (separator.startswith(":") and is_word)

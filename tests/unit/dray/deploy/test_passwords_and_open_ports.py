@@ -1,0 +1,93 @@
+"""A deployment prints no password, and warns when it opens a database to everybody."""
+
+from __future__ import annotations
+
+import io
+from dataclasses import replace
+
+import pytest
+
+from dray.cli.views.changes import DiffView
+from dray.deploy.images import docker_client
+from dray.deploy.images.build_command import BuildCommand
+from dray.deploy.notes import hide_values
+from dray.deploy.open_ports import list_open_database_warnings
+from dray.errors import FailedPrecondition
+from dray.scheduler.state.core.changes import service_changes
+from dray.views import ChangeKind, ServiceChange, SpecChange
+from dray.views.text import change_lines
+from tests.unit.dray.compose.loading import load_project
+
+
+def load_service(keys: str):
+    """Return a project whose only service has these keys."""
+    return load_project(f"services: {{web: {{{keys}}}}}")
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        "environment: {DB_PASSWORD: VALUE}",
+        f"environment: {{URL: 'postgres://{'user' * 10}:{'abcd' * 10}VALUE@db/{'name' * 10}'}}",
+        "command: [serve, --with-some-long-option, --password, 'a rather long phrase and VALUE']",
+        "labels: {app.api-key: VALUE}",
+        "deploy: {labels: {app.token: VALUE}}",
+        "healthcheck: {test: 'mysqladmin ping -pVALUE'}",
+        "logging: {driver: splunk, options: {splunk-token: VALUE}}",
+        "post_start: [{command: [setup], environment: {DB_PASSWORD: VALUE}}]",
+    ],
+)  # fmt: skip
+def test_differences_hide_passwords_unless_asked(keys: str) -> None:
+    """Also where truncation has cut off the name or the scheme."""
+    old, new = (load_service(f"image: web, {keys}".replace("VALUE", f"{n}hunter")) for n in "12")
+    kind, changes = service_changes(old, new)["web"]
+    change, view = ServiceChange("web", kind, changes=changes), DiffView(1, 2, changes)
+    for text in (
+        change_lines("a", [change]),
+        change_lines("a", [hide_values(change)]),
+        view.table(),
+    ):
+        assert "hunter" not in str(text)
+        assert "(hidden)" in str(text)
+    asked = change_lines("a", [change], show_values=True), replace(view, show_values=True).table()
+    assert all("2hunter" in str(text) for text in (*asked, view.to_json()))
+
+
+def test_differences_of_an_earlier_scheduler_are_hidden_too() -> None:
+    """It sends only the plain values."""
+    changes = SpecChange("environment.DB_PASS", "", "b"), SpecChange("environment.MODE", "a", "b")
+    lines = change_lines("a", [ServiceChange("web", ChangeKind.REPLACED, changes=changes)])
+    assert lines[1:] == ["    environment.DB_PASS: (hidden)", "    environment.MODE: a → b"]
+
+
+def test_build_output_hides_secret_arguments(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whether the file or the environment has the value."""
+    monkeypatch.setattr(docker_client, "has_docker_command", lambda: True)
+    arguments = ("NPM_TOKEN=hunter", "DB_PASSWORD", "VERSION=1.2.3")
+    words = [word for argument in arguments for word in ("--build-arg", argument)]
+    script = "read step; echo $step hunter $DB_PASSWORD 1.2.3; exit 1"
+    command, err = (
+        BuildCommand("web", "web", ("/bin/sh", "-c", script, *words), "RUN"),
+        io.StringIO(),
+    )
+    with pytest.raises(FailedPrecondition, match=r"status 1:\nRUN \(hidden\) \(hidden\) 1.2.3"):
+        docker_client.build_image(command, err, {"DB_PASSWORD": "hunter2"})
+    assert "hunter" not in err.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("keys", "count"),
+    [
+        ("image: postgres, ports: ['5432:5432']", 1),
+        ("image: own, ports: ['[::]:13306:3306']", 1),
+        ("image: redis, command: --port 7000, ports: ['7000']", 1),
+        ("image: postgres, ports: ['127.0.0.1:5432:5432']", 0),
+        ("image: nginx, ports: ['80:80']", 0),
+    ],
+)
+def test_a_newly_published_database_gets_a_warning(keys: str, count: int) -> None:
+    """Also when a deployed service gains the port, but not at every deployment."""
+    project = load_service(keys)
+    assert len(list_open_database_warnings(None, project)) == count
+    assert len(list_open_database_warnings(load_service("image: postgres"), project)) == count
+    assert list_open_database_warnings(project, project) == []

@@ -1,0 +1,81 @@
+"""One rule hides what looks like a secret, and leaves other text as it is."""
+
+from __future__ import annotations
+
+import pytest
+
+from dray.utils.secret_text import hide_command, hide_secrets, hide_value
+
+SECRET_NAMES = """DB_PASSWORD PGPASSWORD MYSQL_PWD SMTP_PASS ADMIN_PW APP_KEY SECRET_KEY_BASE apiKey
+    GITHUB_TOKEN AWS_SECRET_ACCESS_KEY NEO4J_AUTH AUTH_SALT SLACK_WEBHOOK_URL splunk-token
+    RABBITMQ_ERLANG_COOKIE traefik.http.middlewares.a.basicauth.users"""
+PLAIN_NAMES = """LOG_LEVEL DB_PASSWORD_FILE AUTH_URL KEYCLOAK_HOST TOKEN_TTL MAX_TOKENS CACHE_BYPASS
+    AUTHOR traefik.http.routers.auth.rule"""
+
+
+def test_names_decide_for_whole_values() -> None:
+    """Settings about a secret, and switches, stay readable."""
+    assert [name for name in SECRET_NAMES.split() if hide_value(name, "a b") != "(hidden)"] == []
+    assert [name for name in PLAIN_NAMES.split() if hide_value(name, "a b") != "a b"] == []
+    assert hide_value("ALLOW_EMPTY_PASSWORD", "yes") == "yes"
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "postgres://app:{}@db:5432/shop",
+        "redis://:{}@cache",
+        "https://{}@sentry.test/1",
+        "app:{}@tcp(db:3306)/shop",
+        "jdbc:mysql://db/shop?user=app&password={}&ssl=true",
+        "Server=db;Password={}",
+        "redis-server --requirepass {} --save 60",
+        "java -Ddb.password={} -jar a.jar",
+        "PGPASSWORD={} psql -h db",
+        "mysqladmin ping -uroot -p{}",
+        "redis-cli -a {} ping",
+        "curl -u admin:{} localhost",
+        "X-Api-Key: {}",
+        '{{"user": "a", "password": {} }}',
+        "https://hooks.slack.com/{}",
+    ],
+)
+def test_secrets_inside_a_text_are_hidden(template: str) -> None:
+    """The rest stays, and a second pass changes nothing."""
+    hidden = template.format("(hidden)")
+    assert hide_secrets(template.format("hunter2")) == hidden
+    assert hide_secrets(hidden) == hidden
+
+
+def test_awkward_passwords_are_hidden_whole() -> None:
+    """They have spaces, or what a URL would have to escape."""
+    texts = [
+        hide_secrets("amqp://app:hunter@hunter/hunter#hunter@queue"),
+        hide_secrets("run --password 'hunter hunter' now"),
+        hide_secrets("curl -H 'Authorization: Basic hunter'"),
+        hide_command(["run", "--password", "hunter hunter", "--token=hunter hunter"]),
+    ]
+    assert [text for text in texts if "hunter" in text] == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "registry.test:5000/web:1@sha256:abc",
+        "ssh://git@host/a.git",
+        "https://host:8080/@alice",
+        "invalid token: expired",
+        "mkdir -p /data && serve --password-file /run/secrets/a --no-auth --port 80",
+    ],
+)
+def test_other_text_is_kept(text: str) -> None:
+    """It only resembles a login or an assignment."""
+    assert hide_secrets(text) == text
+
+
+@pytest.mark.parametrize(
+    "unit", ["a", "a:", "@", "a=", "://", "-p ", " ", "curl -u", "pass='", "A"]
+)
+def test_long_texts_take_linear_time(unit: str) -> None:
+    """A quadratic pattern would run into the test's timeout."""
+    assert hide_secrets(unit * 100_000 + "@")
