@@ -29,6 +29,7 @@ __all__ = [
     "registry_of",
     "repository_of",
     "sent_reference",
+    "spare_image_name",
 ]
 
 DOCKER_HUB: Final = "docker.io"  # the registry of references that name none
@@ -155,3 +156,12 @@ def reference_for_copied_image(reference: str) -> str:
     if not digest:
         return reference
     return f"{repository_of(reference)}:dray-copy-{digest.partition(':')[2][:16]}"
+
+
+def spare_image_name(project: str, reference: str) -> str:
+    """Return the name under which a node keeps a project's unpinned image for a failover.
+
+    The image's own tag belongs to the node's users. This one records that the project has run it.
+    """
+    tag = sha256(f"{project} {full_name(reference)}".encode()).hexdigest()[:16]
+    return f"{repository_of(reference)}:dray-copy-{tag}"

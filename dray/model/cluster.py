@@ -6,7 +6,7 @@ import enum
 from dataclasses import dataclass
 from typing import Final
 
-from dray.images import project_image_name, reference_for_copied_image
+from dray.images import is_sent, project_image_name, reference_for_copied_image, spare_image_name
 from dray.model.encryption import NetworkEncryption
 from dray.model.extensions import SessionAffinity
 from dray.model.service import GLOBAL_KINDS, JOB_KINDS, ServiceSpec
@@ -203,7 +203,15 @@ class ServiceRecord:
         names = dict.fromkeys((reference, reference_for_copied_image(reference)))
         if self.has_project_image:
             return tuple(project_image_name(self.project, name) for name in names)
-        return tuple(names)
+        return (*names, spare) if (spare := self.spare_image_name) else tuple(names)
+
+    @property
+    def spare_image_name(self) -> str:
+        """The name of its image's copies, if nothing else ties them to it; otherwise empty."""
+        reference = self.spec.task.container.image.reference
+        if self.spec.image_pin is not None or self.has_project_image or is_sent(reference):
+            return ""
+        return spare_image_name(self.project, reference)
 
     @property
     def spec_entry(self) -> TaskSpecEntry:

@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Mapping, Set
-from dataclasses import replace
 from typing import Final, assert_never
 
-from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
+from dray.cluster.node_messages import OpenRelay
 from dray.cluster.port_reports import PortQuery
 from dray.errors import (
     DrayError,
@@ -16,12 +15,10 @@ from dray.errors import (
     NotFound,
     PermissionDenied,
     ResourceExhausted,
-    Unavailable,
 )
-from dray.images import DISK_FULL_KEY, abbreviate_digests, is_sent, reference_for_copied_image
+from dray.images import DISK_FULL_KEY, abbreviate_digests
 from dray.model import (
     NetworkMode,
-    NodeCondition,
     PublishedPort,
     PublishMode,
     PullPolicy,
@@ -31,9 +28,7 @@ from dray.model import (
 from dray.names import NodeId
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.leader.member_roles import query_role
-from dray.scheduler.nodes.copies import create_copier
-from dray.scheduler.nodes.core.image_sources import list_image_sources
-from dray.scheduler.nodes.images import ImagePuller, copy_service_image
+from dray.scheduler.nodes.images import ImagePuller
 from dray.scheduler.planning.reconcile.node_checks import (
     ImageCheck,
     ImageNeed,
@@ -44,11 +39,10 @@ from dray.scheduler.planning.reconcile.node_checks import (
     RoleCheck,
     RoleNeed,
 )
-from dray.scheduler.planning.replication.groups import ServiceImage
 from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import ImageIdentity, ImageLayers, ImageLookup
+from dray.views import ImageLookup
 
 CHECK_TTL_S: Final = 15.0  # an image may be pruned, and a registry may come back
 RESPONSE_RETRY_S: Final = 1.0
@@ -74,8 +68,7 @@ class NodeChecks:
         self.checks: Mapping[NodeNeed, NodeCheck] = {}
         self._environment = environment
         logins = ProjectContentStore(environment).read_credentials
-        self._puller = ImagePuller(environment.relays, logins)
-        self._copier = create_copier(environment)
+        self._puller = ImagePuller(environment, logins)
         self._needs: dict[NodeNeed, None] = {}  # oldest first
         self._running: dict[NodeNeed, asyncio.Task[None]] = {}
         self._pulling: set[NodeNeed] = set()
@@ -182,7 +175,7 @@ class NodeChecks:
             if not info.image_id:
                 if is_local_only:
                     raise NotFound("it is not on the node", context={"image": name})
-                await self._fetch(need.node_id, record)
+                await self._puller.fetch(need.node_id, record)
                 lookups = list_start_lookups(record, is_fresh=True)
                 info = await self._puller.find_image(need.node_id, lookups)
         except DrayError as error:
@@ -198,73 +191,6 @@ class NodeChecks:
         if info.problem:
             return ImageCheck(f"cannot run it: {abbreviate_digests(info.problem)}", is_final=True)
         return ImageCheck()
-
-    async def _fetch(self, node_id: NodeId, record: ServiceRecord) -> None:
-        """Bring an image to a node, from its registry or else from another node.
-
-        Raises:
-            DrayError: Neither can provide it.
-        """
-        image, project = record.spec.pinned_image, record.project
-        failure: DrayError = NotFound(
-            "no ready node has this built image; deploy it again with `dray up --build`",
-            context={"image": image.reference},
-        )
-        if not is_sent(image.reference):
-            wanted = ServiceImage(
-                project, image.reference, image.platform, record.has_project_image
-            )
-            try:
-                await self._puller.pull_one(node_id, wanted)
-            except ResourceExhausted:
-                raise
-            except DrayError as error:
-                failure = error
-            else:
-                return
-        if not (sources := await self._find_sources(node_id, record)):
-            raise failure
-        name = reference_for_copied_image(image.reference)
-        identity = ImageIdentity(name, sources[0][1].image_id, ImageLayers())
-        request = (
-            OpenRelay(project_images=ProjectImageRequest(project, load=identity))
-            if record.has_project_image
-            else OpenRelay(load_image=identity)
-        )
-        await copy_service_image(self._copier, (node_id, request), sources)
-
-    async def _find_sources(
-        self, node_id: NodeId, record: ServiceRecord
-    ) -> list[tuple[NodeId, ImageLookup]]:
-        """Return a node that has an image, with its id there, and then those not yet asked.
-
-        Raises:
-            Unavailable: None was found, but some could not be asked.
-        """
-        state = self._environment.leadership.leader_state()
-        snapshot, nodes = self._environment.mirror.snapshot, state.observed.nodes if state else {}
-        platforms = {
-            peer: node.info.platform
-            for peer, node in nodes.items()
-            if node.condition is NodeCondition.READY and node.info is not None
-        }
-        if state is None or node_id not in platforms:
-            raise Unavailable("the node is not ready")
-        is_complete = all(
-            peer in nodes and nodes[peer].condition is not NodeCondition.UNKNOWN
-            for peer in snapshot.nodes
-        )
-        attempts = state.observed.attempts
-        sources = list_image_sources(snapshot, attempts, platforms, node_id, record)
-        for index, (peer, lookup) in enumerate(sources):
-            try:
-                if image_id := await self._puller.find_image_id(peer, [lookup]):
-                    return [(peer, replace(lookup, image_id=image_id)), *sources[index:]]
-            except DrayError as error:
-                is_complete &= error.code is ErrorCode.UNIMPLEMENTED
-        if not is_complete:
-            raise Unavailable("a node that may have it does not respond")
-        return []
 
 
 def list_start_lookups(record: ServiceRecord, *, is_fresh: bool = False) -> list[ImageLookup]:

@@ -20,6 +20,7 @@ from dray.images import (
     has_same_content,
     is_sent,
     reference_for_copied_image,
+    spare_image_name,
 )
 from dray.model import ImageOptions, PullPolicy
 from dray.names import TaskId
@@ -105,7 +106,9 @@ class TaskImageProvider:
         )
         if isinstance(credentials, Refused):
             return credentials
-        if self._fetch_peer_image is not None and can_use_local_image(image):
+        # A service that should pull anew rather runs its last image than stays down.
+        may_copy = can_use_local_image(image) or not work.spec_entry.is_job
+        if self._fetch_peer_image is not None and may_copy:
             pulled = await self._pull_or_copy(work, credentials, self._fetch_peer_image, progress)
         else:
             pulled = await self._get_store(work).pull(
@@ -125,23 +128,24 @@ class TaskImageProvider:
         self, work: AttemptSpec, request: ContainerRequest
     ) -> CreateResult | Refused:
         """Create a container, from the copy of its image if that was not pulled."""
-        created, image = await self._get_store(work).create(request), request.spec.image
-        is_missing = isinstance(created, Refused) and created.kind is RefusalKind.IMAGE_NOT_FOUND
-        if not is_missing or "@" not in image.reference:
-            return created
-        copy = replace(image, reference=reference_for_copied_image(image.reference))
-        return await self._get_store(work).create(
-            replace(request, spec=replace(request.spec, image=copy))
-        )
+        created = await self._get_store(work).create(request)
+        for name in _list_copy_names(work, request.spec.image):
+            if not isinstance(created, Refused) or created.kind is not RefusalKind.IMAGE_NOT_FOUND:
+                break
+            spec = replace(request.spec, image=replace(request.spec.image, reference=name))
+            from_copy = await self._get_store(work).create(replace(request, spec=spec))
+            if not isinstance(from_copy, Refused) or from_copy.kind is not created.kind:
+                return from_copy
+        return created
 
     async def list_declared_volumes(self, work: AttemptSpec) -> tuple[str, ...] | Refused:
         """Return the `VOLUME` paths of an image that was pulled or copied."""
         image = work.spec_entry.template.container.image
         paths = await self._get_store(work).list_image_volumes(image.reference)
-        if isinstance(paths, Refused) and "@" in image.reference:
-            return await self._get_store(work).list_image_volumes(
-                reference_for_copied_image(image.reference)
-            )
+        for name in _list_copy_names(work, image) if isinstance(paths, Refused) else ():
+            of_copy = await self._get_store(work).list_image_volumes(name)
+            if not isinstance(of_copy, Refused):
+                return of_copy
         return paths
 
     def _get_store(self, work: AttemptSpec) -> ImageStore:
@@ -155,12 +159,11 @@ class TaskImageProvider:
         image = work.spec_entry.template.container.image
         never = replace(image, pull_policy=PullPolicy.NEVER)
         local = await self._get_store(work).pull(never)
-        if isinstance(local, PullResult) or "@" not in image.reference:
-            return local
-        copy = await self._get_store(work).pull(
-            replace(never, reference=reference_for_copied_image(image.reference))
-        )
-        return copy if isinstance(copy, PullResult) else local
+        for name in _list_copy_names(work, image) if isinstance(local, Refused) else ():
+            copy = await self._get_store(work).pull(replace(never, reference=name))
+            if isinstance(copy, PullResult):
+                return copy
+        return local
 
     async def _pull_or_copy(
         self,
@@ -259,6 +262,14 @@ class TaskImageProvider:
             if isinstance(local := await self._find_local_image(work), Refused):
                 raise NotFound(local.message)
             return local
+
+
+def _list_copy_names(work: AttemptSpec, image: ImageOptions) -> list[str]:
+    """Return the other names that an image may have here; see `ServiceRecord.local_image_names`."""
+    names = [reference_for_copied_image(image.reference)] if "@" in image.reference else []
+    if not (work.spec_entry.has_project_image or is_sent(image.reference)):
+        names.append(spare_image_name(work.task.slot.project, image.reference))
+    return names
 
 
 async def _stream_with_progress(

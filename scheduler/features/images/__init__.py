@@ -1,1 +1,1 @@
-"""Brings images to nodes, keeps a second copy of built ones, and removes unused ones."""
+"""Brings images to nodes, keeps copies for failovers, and removes unused ones."""

@@ -13,7 +13,7 @@ from dray.images import IMAGES_PER_QUERY_MAX, registry_of, repository_of
 from dray.model import NodeCondition
 from dray.names import NodeId
 from dray.scheduler.commands.contents import ProjectContentStore
-from dray.scheduler.features.images.core import (
+from dray.scheduler.features.images.core.removal import (
     is_needed,
     list_needed_names,
     list_registry_references,

@@ -30,7 +30,7 @@ from dray.scheduler.application.relayed import RelayHandlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.features.images.cleanup import ImageCleanup
-from dray.scheduler.features.images.redundancy import ImageRedundancy
+from dray.scheduler.features.images.redundancy import create_redundancy
 from dray.scheduler.nodes.copies import CopyOrder, create_copier
 from dray.scheduler.state.core.lookup import find_node, services_of
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -174,7 +174,7 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
     environment = daemon.app.environment
     return {
         "image clean-up": ImageCleanup(environment, daemon.settings.image_cleanup_percent).run,
-        "image redundancy": ImageRedundancy(environment).run,
+        "image redundancy": daemon.app.get(create_redundancy).run,
     }
 
 

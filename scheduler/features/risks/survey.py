@@ -16,6 +16,7 @@ from dray.images import IMAGES_PER_QUERY_MAX
 from dray.model import GLOBAL_KINDS, PullPolicy, ServiceKey, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.application.feature import Application
+from dray.scheduler.features.images.redundancy import create_redundancy
 from dray.scheduler.features.risks.core.facts import (
     Facts,
     ImageCopies,
@@ -59,6 +60,7 @@ async def gather_facts(
         },
         {key: volume.failover_obstacle for key, volume in volumes.items()},
         is_preview,
+        {} if is_preview else app.get(create_redundancy).list_missing_copies(),
     )
 
 
@@ -81,6 +83,7 @@ class _ImageSurvey:
     def __init__(self, relays: RelayBroker, base: Baseline, keys: Sequence[ServiceKey]) -> None:
         self._relays, self._base = relays, base
         self._holders: defaultdict[str, set[NodeId]] = defaultdict(set)
+        self._spares: defaultdict[str, set[NodeId]] = defaultdict(set)
         self._unknown = set(filter(base.is_ready, base.snapshot.nodes))
         self._open: defaultdict[str, list[ServiceRecord]] = defaultdict(list)
         for record in filter(may_lack_registry, map(base.get_target, keys)):
@@ -100,24 +103,37 @@ class _ImageSurvey:
                 for _ in range(_CONCURRENT_QUERIES_MAX):
                     group.create_task(self._ask_nodes(queue))
         unknown = frozenset(self._unknown)
-        return {name: ImageCopies(frozenset(self._holders[name]), unknown) for name in self._open}
+        return {
+            name: ImageCopies(
+                frozenset(self._holders[name]), unknown, frozenset(self._spares[name])
+            )
+            for name in self._open
+        }
 
     async def _ask_nodes(self, queue: Iterator[NodeId]) -> None:
         for node_id in queue:
-            names = list(self._open)
+            names = [
+                (name, local_name)
+                for name, records in self._open.items()
+                for local_name in dict.fromkeys(n for r in records for n in r.local_image_names)
+            ]
             with contextlib.suppress(DrayError):  # the node stays unknown
                 for start in range(0, len(names), IMAGES_PER_QUERY_MAX):
                     await self._ask_node(node_id, names[start : start + IMAGES_PER_QUERY_MAX])
                 self._unknown.remove(node_id)
 
-    async def _ask_node(self, node_id: NodeId, names: Sequence[str]) -> None:
-        request = OpenRelay(inspect_images=ImageQuery(tuple(map(ImageLookup, names))))
+    async def _ask_node(self, node_id: NodeId, names: Sequence[tuple[str, str]]) -> None:
+        """Ask for images, each given by its first name and one of its names on the nodes."""
+        lookups = tuple(ImageLookup(local_name) for _, local_name in names)
+        request = OpenRelay(inspect_images=ImageQuery(lookups))
         async with self._relays.open(node_id, request) as relay:
             async for info in relay.output():
                 if isinstance(info, ImageInfo) and info.image_id and 0 <= info.index < len(names):
-                    name = names[info.index]
+                    name, local_name = names[info.index]
                     self._holders[name].add(node_id)
-                    if all(
+                    if any(r.spare_image_name == local_name for r in self._open.get(name, ())):
+                        self._spares[name].add(node_id)
+                    elif all(
                         self._is_safe(record, self._holders[name])
                         if is_never_pulled(record)
                         else info.digests  # it came from a registry

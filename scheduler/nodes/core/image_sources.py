@@ -2,7 +2,8 @@
 
 A copy must not give a project an image that it could not pull. So a project gets only an image that
 its own tasks run, the pinned digest that the registry confirmed to it, or an image that evidently
-belongs to it. A tenant can send any pin, so it gets only what its project has on other nodes.
+belongs to it, such as the copy that the leader has made of the first kind. A tenant can send any
+pin, so it gets only what its project has on other nodes.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def image_sources(
     assignment = snapshot.assignments.get(node_id)
     tasks = assignment.tasks if assignment is not None else ()
     task = next((task for task in tasks if task.task_id == task_id), None)
-    record = None if task is None else _find_effective_record(snapshot, task)
+    record = None if task is None else find_effective_record(snapshot, task)
     if task is None or record is None or node_id not in connected:
         node = snapshot.nodes.get(node_id)
         raise PermissionDenied(f"node {node.name if node else node_id} has no task {task_id}")
@@ -86,18 +87,19 @@ def list_image_sources(
                 report = attempts.get(other.task_id)
                 if other.slot.project != record.project or not (report and report.image_digest):
                     continue
-                peer_record = _find_effective_record(snapshot, other)
+                peer_record = find_effective_record(snapshot, other)
                 if peer_record and peer_record.local_image_names == record.local_image_names:
                     yield peer, ImageLookup(image.reference, report.image_digest, platform)
                     break
 
     sources = list(islice(holders(), KNOWN_SOURCES_MAX))
     if record.has_project_image:
-        for name in record.local_image_names:
-            by_name = ImageLookup(name, platform=platform)
-            sources += [(peer, by_name) for peer in peers[:POSSIBLE_SOURCES_MAX]]
-    elif can_copy_by_name(snapshot, record):
-        by_name = ImageLookup(image.reference, platform=platform)
+        names = record.local_image_names
+    else:
+        own = image.reference if can_copy_by_name(snapshot, record) else ""
+        names = (record.spare_image_name, own)
+    for name in filter(None, names):
+        by_name = ImageLookup(name, platform=platform)
         sources += [(peer, by_name) for peer in peers[:POSSIBLE_SOURCES_MAX]]
     return sources
 
@@ -127,7 +129,7 @@ def _belongs_to_project(snapshot: Snapshot, project: str, reference: str) -> boo
     return repository_of(reference) not in map(repository_of, others)
 
 
-def _find_effective_record(snapshot: Snapshot, task: TaskAssignment) -> ServiceRecord | None:
+def find_effective_record(snapshot: Snapshot, task: TaskAssignment) -> ServiceRecord | None:
     """Return a task's service as its node has it: the newest revision, if that keeps the task."""
     key = task.slot.service_key
     record = snapshot.service_revision(key, task.service_revision)

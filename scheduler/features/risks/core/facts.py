@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from dray.addresses import is_ip, is_loopback
 from dray.images import is_sent
-from dray.model import PullPolicy, ServiceRecord
+from dray.model import PullPolicy, ServiceKey, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -40,10 +40,15 @@ class Managers:
 
 @dataclass(frozen=True, slots=True)
 class ImageCopies:
-    """The nodes that have an image which no registry provides, and those that did not respond."""
+    """The nodes that have an image which no registry provides, and those that did not respond.
+
+    Attributes:
+        spares: The holders of a copy that the leader has made, which other nodes may copy.
+    """
 
     holders: frozenset[NodeId] = frozenset()
     unknown: frozenset[NodeId] = frozenset()
+    spares: frozenset[NodeId] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +61,7 @@ class Facts:
         replica_ages_s: Of each replicated volume, by holder.
         failover_obstacles: Why a replicated volume would not fail over now.
         is_preview: The state follows from a dry run, so new replicas are assumed to work.
+        missing_copies: The holders of each image that needs another copy, and what prevents it.
     """
 
     managers: Managers = field(default_factory=Managers)
@@ -64,6 +70,7 @@ class Facts:
     replica_ages_s: Mapping[VolumeKey, Mapping[NodeId, float]] = field(default_factory=dict)
     failover_obstacles: Mapping[VolumeKey, str] = field(default_factory=dict)
     is_preview: bool = False
+    missing_copies: Mapping[ServiceKey, tuple[Set[NodeId], str]] = field(default_factory=dict)
 
 
 def map_nodes_by_address(observed: ObservedState) -> dict[str, NodeId]:

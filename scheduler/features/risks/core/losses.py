@@ -395,6 +395,6 @@ def _can_get_image(
         return True
     if record.spec.pinned_image.pull_policy is PullPolicy.NEVER:
         return False
-    if not base.image_users[key.project, name] <= lost:
+    if not base.image_users[key.project, name] | copies.spares <= lost:
         return True
     return not copies.holders <= lost and can_copy_by_name(base.snapshot, record)

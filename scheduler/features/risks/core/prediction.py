@@ -17,6 +17,7 @@ from dray.scheduler.features.risks.core.effects import (
     describe_loss,
 )
 from dray.scheduler.features.risks.core.facts import list_host_names, map_nodes_by_address
+from dray.scheduler.features.risks.core.image_copies import describe_missing_copies
 from dray.scheduler.features.risks.core.losses import Baseline, plan_loss
 from dray.scheduler.features.risks.core.rehearsal import Steps
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -44,6 +45,7 @@ def predict_risks(base: Baseline) -> Steps[list[Risk]]:
         yield
     for name, nodes in base.domains.items():
         loss = yield from plan_loss(base, name, nodes)
+        risks += describe_missing_copies(base, loss)
         for effect in describe_loss(base, loss):
             risks += [effect] if effect else []
             yield

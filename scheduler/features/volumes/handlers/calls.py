@@ -60,7 +60,7 @@ class OperationCalls:
     def begin_term(self, fence: Compare, epoch: Epoch) -> Loops:
         """Return the leader's loops; `fence` holds while this scheduler leads."""
         environment = self.environment
-        images = ImagePuller(environment.relays, ProjectContentStore(environment).read_credentials)
+        images = ImagePuller(environment, ProjectContentStore(environment).read_credentials)
         term = Term(environment, fence, epoch, images)
         self.last_leader = VolumeLeader(term, self.backups, self.cluster_backups)
         return self.last_leader.loops

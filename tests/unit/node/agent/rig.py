@@ -41,7 +41,7 @@ def running(rig: FakeRig) -> list[str]:
 PINNED = "example.com/app:latest@sha256:" + "1" * 64
 
 
-def a_work(policy: PullPolicy = PullPolicy.MISSING) -> AttemptSpec:
-    """Return an attempt with the pinned image."""
-    entry = an_entry(image=ImageOptions(PINNED, pull_policy=policy))
+def a_work(policy: PullPolicy = PullPolicy.MISSING, image: str = PINNED) -> AttemptSpec:
+    """Return an attempt, by default with the pinned image."""
+    entry = an_entry(image=ImageOptions(image, pull_policy=policy))
     return AttemptSpec(CLUSTER, "n1", a_task(), entry, ProjectParts("shop"), 1)

@@ -12,6 +12,7 @@ import pytest
 
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition, NotFound, Unavailable
+from dray.images import spare_image_name
 from dray.model import (
     AttemptState,
     Confinement,
@@ -246,3 +247,23 @@ async def test_the_nodes_own_login_is_tried_after_the_projects() -> None:
     assert await retry_with_node_login(request, PINNED, valid, pytest.fail) == "image"
     refused = await retry_with_node_login(request, PINNED, expired, broken)
     assert refused.message == "unauthorized; the node's login: no helper for example.com"
+
+
+@pytest.mark.parametrize("policy", [PullPolicy.MISSING, PullPolicy.NEVER, PullPolicy.ALWAYS])
+@pytest.mark.parametrize("owner", ["shop", "other"])
+async def test_a_task_runs_from_its_own_projects_spare_copy(tmp_path: Path, policy, owner) -> None:
+    """No registry has the image, and the node that built it is lost."""
+
+    async def no_peer(*_):
+        raise NotFound("no other node has the image")
+
+    runtime = a_runtime(spare_image_name(owner, "app"))
+    images = TaskImageProvider(runtime, ContentFileStore(Contents(), tmp_path, tmp_path), no_peer)
+    work = a_work(policy, "app")
+    request = build_container_request(work, ContainerNetwork("none"), mounts=(), shared={})
+    results = (
+        await images.ensure_image(work, lambda _: None),
+        await images.list_declared_volumes(work),
+        await images.create_container(work, request),
+    )
+    assert {isinstance(result, Refused) for result in results} == {owner == "other"}

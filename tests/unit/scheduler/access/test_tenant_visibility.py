@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.access.identity import Identity, IdentityKind
+from dray.images import spare_image_name
 from dray.model import (
     Confinement,
     EventKind,
@@ -74,7 +75,7 @@ def test_services_of_other_projects_are_hidden_in_diagnostics():
 
 def test_a_tenant_sees_only_the_images_of_its_services():
     """If nodes keep an image under the project's name, its public name is somebody else's."""
-    assert TenantScope(TENANT, STORE).images == {"shop:latest"}
+    assert TenantScope(TENANT, STORE).images == {"shop:latest", spare_image_name("shop", "shop")}
     record, digest = build_record("shop"), f"sha256:{'a' * 64}"
     record = replace(record, spec=replace(record.spec, image_pin=ImagePin(digest)))
     assert TenantScope(TENANT, a_snapshot([record])).images >= {"shop:latest", f"shop@{digest}"}

@@ -9,6 +9,7 @@ import pytest
 
 from dray.clock import ManualClock, SystemClock
 from dray.errors import NotFound, PermissionDenied, ResourceExhausted, Unavailable
+from dray.images import spare_image_name
 from dray.model import ImagePin
 from dray.scheduler.leader.node_checks import CHECK_TTL_S, NodeChecks
 from dray.scheduler.planning.reconcile import ObservedState
@@ -43,6 +44,9 @@ async def check(image, own, peer, transfer, fetched=HAS):
             yield FakeRelay([] if is_accepted else transfer, request)
         else:
             lookup = (fetched if transfers else own) if node == node_id(1) else peer
+            names = request.inspect_images.images if request.inspect_images else ()
+            if [name.reference for name in names] == [spare_image_name("shop", image)]:
+                lookup = LACKS
             yield FakeRelay([b"archive"] if request.save_image else lookup, request)
 
     service = a_service(image=image)

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.errors import PermissionDenied
+from dray.images import spare_image_name
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -24,6 +25,11 @@ from tests.support.builders import a_record, a_service, a_slot, a_snapshot, a_ta
 
 TAG, DIGEST = "example.com/app:1", "sha256:" + "1" * 64
 NODES = {node_id(1): Platform(), node_id(2): Platform(), node_id(3): Platform("linux", "arm64")}
+
+
+def spare(project: str):
+    """Return the source that only the leader's copy for this project can be."""
+    return node_id(2), ImageLookup(spare_image_name(project, TAG), "", "linux/amd64")
 
 
 def sources(project: str, pin: ImagePin | None = None, node: int = 1, engines_away=frozenset()):
@@ -44,12 +50,12 @@ def sources(project: str, pin: ImagePin | None = None, node: int = 1, engines_aw
 
 def test_a_project_gets_the_image_of_its_own_tasks() -> None:
     """From nodes of the same architecture."""
-    assert sources("shop") == [(node_id(2), ImageLookup(TAG, "id2", "linux/amd64"))]
+    assert sources("shop") == [(node_id(2), ImageLookup(TAG, "id2", "linux/amd64")), spare("shop")]
 
 
 def test_another_project_gets_an_image_only_by_pinned_digest() -> None:
     """Only by a pin, which the registry has confirmed to it."""
-    assert sources("other") == []
+    assert sources("other") == [spare("other")] != [spare("shop")]
     by_digest = ImageLookup(f"{TAG}@{DIGEST}", platform="linux/amd64")
     assert sources("other", ImagePin(DIGEST)) == [(node_id(2), by_digest)]
 
@@ -60,12 +66,12 @@ def test_a_registry_login_allows_copying_an_image_no_other_project_uses(is_share
     other = a_service(image="example.com/app:2" if is_shared else "example.com/api:1")
     records = [a_record(a_service(image=TAG)), a_record(other, project="other")]
     snapshot = a_snapshot(records, {1: [a_task(1, a_slot(1))]})
-    assert image_sources(snapshot, {}, NODES, node_id(1), task_id(1)) == []
+    assert image_sources(snapshot, {}, NODES, node_id(1), task_id(1)) == [spare("shop")]
     login = ContentRef(ContentKind.REGISTRY_AUTH, "example.com")
     shop = ProjectRecord(ProjectSpec("shop", ()), contents=(login,))
     snapshot = replace(snapshot, projects={"shop": shop})
     found = image_sources(snapshot, {}, NODES, node_id(1), task_id(1))
-    assert found == ([] if is_shared else [(node_id(2), ImageLookup(TAG, "", "linux/amd64"))])
+    assert found[1:] == ([] if is_shared else [(node_id(2), ImageLookup(TAG, "", "linux/amd64"))])
 
 
 def test_a_tenants_pin_gives_it_only_its_own_images() -> None:

@@ -22,6 +22,7 @@ from dray.scheduler.features.risks.core.rehearsal import run_steps
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
 from tests.support.builders import (
+    a_key,
     node_id,
     reserving,
 )
@@ -82,6 +83,20 @@ def test_an_image_missing_on_other_nodes_is_a_risk(holders, unknown, expected):
     """A node that did not respond may lack the image."""
     images = {"web:1": ImageCopies(frozenset(holders), frozenset(unknown))}
     assert set(Cluster().run("web", 1).predict(images=images)) == {f"n1 {expected}"}
+
+
+def test_the_leaders_copy_of_a_local_image_serves_every_node():
+    """A tag that a user has loaded serves only its own node."""
+    images = {"web:1": ImageCopies(frozenset({N1, N3}), spares=frozenset({N3}))}
+    assert set(Cluster().run("web", 1).predict(images=images)) == {"n1 interruption replicas"}
+
+
+def test_a_pulled_image_without_a_copy_relies_on_its_registry():
+    """The reason for the missing copy is shown."""
+    risks = Cluster().run("web", 1).predict(missing_copies={a_key(): ({N1}, "n2: it is full")})
+    assert [fix for key, fix in risks.items() if "image" in key] == [
+        "a copy failed on n2: it is full"
+    ]
 
 
 def test_services_that_only_share_an_image_are_not_judged_as_a_set():

@@ -1,0 +1,1 @@
+"""Decides which nodes keep which images. Pure."""
