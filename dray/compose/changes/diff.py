@@ -244,8 +244,8 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
         if change.path == "x-dray.volume_loss":  # one key for two fields
             shown = Change(shown.path, _format_volume_loss(old.dray), _format_volume_loss(new.dray))
         elif field == "dray.skips_port_check":
-            waits = (_format_value(not spec.dray.skips_port_check) for spec in (old, new))
-            shown = Change(shown.path, *waits)
+            before, after = (_format_value(not spec.dray.skips_port_check) for spec in (old, new))
+            shown = Change(shown.path, before, after)
         (replacing if _replaces_tasks(f"services.{field}") else updating).append(shown)
     updating += _diff_explicit_defaults(old, new, prefix)
     if replacing:

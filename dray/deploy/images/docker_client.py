@@ -184,7 +184,7 @@ def build_image(command: BuildCommand, err: TextIO, environment: Mapping[str, st
 
 def _find_secret_arguments(words: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
     """Return the values of build arguments that look like secrets, each with its replacement."""
-    masked = {}
+    masked: dict[str, str] = {}
     for flag, argument in itertools.pairwise(words):
         if flag == "--build-arg":
             name, equals, value = argument.partition("=")
