@@ -1,4 +1,7 @@
-"""List secrets, or rotate the key that encrypts them in etcd.
+"""Set and list secrets, or rotate the key that encrypts them in etcd.
+
+A value that is set stays in the cluster: `dray up` keeps it wherever the secret's file or variable
+is absent. No command prints it.
 
 To rotate the key, run `dray secrets rotate`. When `dray secrets show` reports that nothing needs
 the old key, run `dray secrets rotate --finish`.
@@ -11,10 +14,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.arguments import add_actions, add_format_flag
+from dray.cli.base.arguments import add_actions, add_format_flag, add_wait_flags
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.cli.base.targets import add_project_flags, project_from_flags
+from dray.cli.base.targets import add_project_flags, project_from_flags, resolve_project
 from dray.errors import NotFound
 
 if TYPE_CHECKING:
@@ -23,6 +26,8 @@ if TYPE_CHECKING:
 
 
 EXAMPLES = {
+    "dray secrets set shop/db_password": "type a new value, and update the services that use it",
+    "dray secrets set shop/tls_key --from-file key.pem": "take the value from a file",
     "dray secrets ls -p shop": "see which services use each secret, and its age",
     "dray secrets show": "check the progress of a rotation",
     "dray secrets rotate": "re-encrypt all secrets with a new key",
@@ -35,6 +40,17 @@ CONCURRENT_REQUESTS_MAX: Final = 8
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
     actions = add_actions(parser)
+    setting = actions.add_parser(
+        "set", help="store a secret's value, from a prompt or standard input, and deploy it"
+    )
+    setting.add_argument("secret", metavar="[PROJECT/]SECRET", help="its key under `secrets:`")
+    setting.add_argument("--from-file", metavar="PATH", help="read the value from a file, as it is")
+    add_project_flags(setting)
+    add_wait_flags(setting)
+    add_format_flag(setting)
+    removal = actions.add_parser("rm", help="remove a secret that no service uses")
+    removal.add_argument("secret", metavar="[PROJECT/]SECRET", help="its key under `secrets:`")
+    add_project_flags(removal)
     listing = actions.add_parser(
         "ls", help="list secrets, their ages and the services that use them; never their values"
     )
@@ -54,6 +70,52 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
     return _HANDLERS_BY_ACTION[args.action](args, context)
+
+
+def _set_secret(args: argparse.Namespace, context: Context) -> ExitCode:
+    import asyncio
+
+    from dray.cli.base.connection import open_client
+    from dray.cli.views.changes import ChangesView
+    from dray.cli.workflows.access.secret_input import read_secret_value
+    from dray.cli.workflows.wait.converged import report_changes_and_wait
+
+    project, key = _parse_secret(args, context)
+    content = read_secret_value(args.from_file)
+
+    async def set_and_wait() -> ExitCode:
+        async with open_client(context) as client:
+            reply = await client.set_secret(project, key, content)
+            context.warn(f"{project}/{key} is stored")
+            if not reply.services and context.is_table:
+                return ExitCode.CONVERGED
+            view = ChangesView(project, reply.revision, reply.services)
+            return await report_changes_and_wait(client, context, args, project, view)
+
+    return asyncio.run(set_and_wait())
+
+
+def _remove_secret(args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.model import ProjectSpec
+
+    project, key = _parse_secret(args, context)
+
+    async def remove(client: Client) -> None:
+        spec = (await client.get_project(project, with_environment=False)).spec
+        if spec is None or all(secret.key != key for secret in spec.secrets):
+            raise NotFound(f"project {project} has no secret {key}", hint="see `dray secrets ls`")
+        await client.apply_project(
+            ProjectSpec(project), is_partial=True, removed=[f"secrets.{key}"]
+        )
+
+    context.call(remove)
+    context.warn(f"{project}/{key} is removed")
+    return ExitCode.CONVERGED
+
+
+def _parse_secret(args: argparse.Namespace, context: Context) -> tuple[str, str]:
+    project, _, key = args.secret.rpartition("/")
+    return project or resolve_project(args, context), key
 
 
 def _list_secrets(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -108,6 +170,8 @@ def _rotate_encryption_key(args: argparse.Namespace, context: Context) -> ExitCo
 
 
 _HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
+    "set": _set_secret,
+    "rm": _remove_secret,
     "ls": _list_secrets,
     "show": _show_encryption_keys,
     "rotate": _rotate_encryption_key,

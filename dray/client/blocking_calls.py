@@ -102,6 +102,7 @@ class BlockingCalls(BlockingCore):
     set_alert_target = wrap_call(Client.set_alert_target)
     set_backup_target = wrap_stream(Client.set_backup_target)
     set_network_encryption = wrap_call(Client.set_network_encryption)
+    set_secret = wrap_call(Client.set_secret)
     set_silence = wrap_call(Client.set_silence)
     set_sync = wrap_call(Client.set_sync)
     set_user = wrap_call(Client.set_user)

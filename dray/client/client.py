@@ -554,6 +554,13 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, WebCalls, ChunkedProjectCall
         )
         return await self._call_write(request, write, views.RestartServicesResponse)
 
+    async def set_secret(
+        self, project: str, key: str, content: bytes, write: Write = DEFAULT_WRITE
+    ) -> views.SetSecretResponse:
+        """Store the value of a project's secret, and update the services that use it."""
+        request = cluster_pb2.SetSecretRequest(project=project, key=key, content=content)
+        return await self._call_write(request, write, views.SetSecretResponse)
+
     async def run_service(
         self,
         project: str,

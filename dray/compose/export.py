@@ -223,7 +223,7 @@ def _export_network(network: NetworkSpec) -> _Config:
 
 
 def _export_configs_or_secrets(entries: Iterable[ConfigSpec | SecretSpec]) -> _Config:
-    return {entry.key: _export_resource(entry, "content") for entry in entries}
+    return {entry.key: _export_resource(entry, "content", "stored_key") for entry in entries}
 
 
 # --- services ---

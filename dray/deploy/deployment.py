@@ -15,6 +15,7 @@ from dray.access.secret_sources import SecretSources
 from dray.client import Client, Write
 from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
+from dray.compose.stored_secrets import list_other_refusals, use_stored_secrets
 from dray.compose.variables import is_enabled
 from dray.deploy.container_notes import list_container_warnings
 from dray.deploy.files import FileSelection, build_load_request
@@ -91,7 +92,7 @@ class Deployment:
             raise _build_compose_error(loaded.problems)
         for problem in loaded.warnings:
             output.warn(f"warning: {problem}")
-        if loaded.refusals:
+        if list_other_refusals(loaded):
             raise _build_compose_error(loaded.refusals)
         for problem in loaded.ignored:
             if not problem.path.endswith((".attach", ".develop")):  # some flags read them
@@ -132,6 +133,7 @@ class Deployment:
             self._deployed = response.spec
             if response.project is not None and not response.project.is_removing:
                 old_source = response.project.source
+        self._use_stored_secrets()
         loaded = await resolve_local_mounts(
             client,
             self._output,
@@ -156,6 +158,14 @@ class Deployment:
         for warning in list_open_database_warnings(self._deployed, self.loaded.project):
             self._output.warn(f"warning: {warning}")
         return describe_source_change(name, old_source, self._source)
+
+    def _use_stored_secrets(self) -> None:
+        services = self.select_services().project.services
+        self.loaded, notes = use_stored_secrets(self.loaded, self._deployed, services)
+        if self.loaded.refusals:
+            raise _build_compose_error(self.loaded.refusals)
+        for note in notes:
+            self._output.warn(f"note: {note}")
 
     def select_services(self) -> Loaded:
         """Return the project with the selected services and their builds; needs no cluster."""

@@ -189,6 +189,8 @@ class SecretSpec:
         driver_opts: Options of the driver.
         template_driver: "golang" to fill in placeholders; empty: none.
         shared_with: Patterns of the other projects that may use it.
+        stored_key: In a request: the key of the project's stored secret whose value it takes,
+            instead of `content`. Never stored.
     """
 
     key: str
@@ -200,6 +202,7 @@ class SecretSpec:
     driver_opts: StringMap = ()
     template_driver: str = ""
     shared_with: tuple[str, ...] = ()
+    stored_key: str = ""
 
     def __repr__(self) -> str:
         """Return the secret's name and size, never its content."""

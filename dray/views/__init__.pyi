@@ -134,6 +134,7 @@ from .projects import SecretTime as SecretTime
 from .projects import Service as Service
 from .projects import ServiceChange as ServiceChange
 from .projects import ServiceSelection as ServiceSelection
+from .projects import SetSecretResponse as SetSecretResponse
 from .projects import SpecChange as SpecChange
 from .projects import TearDownProjectResponse as TearDownProjectResponse
 from .replicas import CancelVolumeOperationResponse as CancelVolumeOperationResponse

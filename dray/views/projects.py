@@ -40,6 +40,7 @@ __all__ = [
     "Service",
     "ServiceChange",
     "ServiceSelection",
+    "SetSecretResponse",
     "SpecChange",
     "TearDownProjectResponse",
 ]
@@ -523,6 +524,23 @@ class RestartServicesResponse:
         header: The response header.
         revision: The project's revision afterwards.
         services: One entry a service.
+        is_repeated: The same `request_id` had been carried out before.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    revision: int = 0
+    services: tuple[ServiceChange, ...] = ()
+    is_repeated: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class SetSecretResponse:
+    """The services that a secret's new value replaces.
+
+    Attributes:
+        header: The response header.
+        revision: The project's revision afterwards.
+        services: One entry for each service that uses the secret.
         is_repeated: The same `request_id` had been carried out before.
     """
 

@@ -1,4 +1,4 @@
-"""Reads passphrases and tokens, so that they need not be on the publicly visible command line."""
+"""Reads passphrases, tokens and secrets, so that they need not be on the public command line."""
 
 from __future__ import annotations
 
@@ -73,3 +73,31 @@ def read_token(given: str | None, environment: Mapping[str, str]) -> str:
     if not text.strip():
         raise UsageError("no token was given", hint=f"--token TOKEN, --token - or {TOKEN_VARIABLE}")
     return text
+
+
+def read_secret_value(path: str | None) -> bytes:
+    """Return a file as it is, or a value from a prompt or standard input.
+
+    The line break after a single line of standard input is dropped, as `echo` adds one.
+
+    Raises:
+        UsageError: The value is empty, too large or unreadable.
+    """
+    from dray.compose.canonical.contents import strip_line_break
+    from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
+
+    if path is not None:
+        try:
+            with Path(path).open("rb") as file:
+                value = file.read(CONFIG_OR_SECRET_BYTES_MAX + 1)
+        except OSError as error:
+            raise UsageError(f"--from-file: cannot read {path}: {error.strerror}") from error
+    elif sys.stdin.isatty():
+        value = getpass.getpass("Value: ").encode()
+    else:
+        value = strip_line_break(sys.stdin.buffer.read(CONFIG_OR_SECRET_BYTES_MAX + 3))
+    if not value:
+        raise UsageError("the value is empty", hint="type it, pipe it in, or use --from-file PATH")
+    if len(value) > CONFIG_OR_SECRET_BYTES_MAX:
+        raise UsageError(f"a secret has at most {CONFIG_OR_SECRET_BYTES_MAX:,} bytes")
+    return value

@@ -180,6 +180,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestartServicesRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestartServicesResponse.FromString,
                 _registered_method=True)
+        self.SetSecret = channel.unary_unary(
+                '/dray.api.v1.ClusterService/SetSecret',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretResponse.FromString,
+                _registered_method=True)
         self.RunService = channel.unary_unary(
                 '/dray.api.v1.ClusterService/RunService',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RunServiceRequest.SerializeToString,
@@ -834,6 +839,13 @@ class ClusterServiceServicer(object):
     def RestartServices(self, request, context):
         """Replaces all tasks of services of one project by new ones of the same spec, by their update
         policy.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetSecret(self, request, context):
+        """Stores the value of a project's secret, and updates the services that use it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1615,6 +1627,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RestartServices,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestartServicesRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestartServicesResponse.SerializeToString,
+            ),
+            'SetSecret': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetSecret,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretResponse.SerializeToString,
             ),
             'RunService': grpc.unary_unary_rpc_method_handler(
                     servicer.RunService,
@@ -2846,6 +2863,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/RestartServices',
             dray_dot_api_dot_v1_dot_cluster__pb2.RestartServicesRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RestartServicesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetSecret(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/SetSecret',
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -117,6 +117,8 @@ class ClusterServiceStub:
     """Replaces all tasks of services of one project by new ones of the same spec, by their update
     policy.
     """
+    SetSecret: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetSecretRequest, _cluster_pb2.SetSecretResponse]
+    """Stores the value of a project's secret, and updates the services that use it."""
     RunService: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RunServiceRequest, _cluster_pb2.RunServiceResponse]
     """Runs a job now, or a command in a container like those of a service."""
     StopRun: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.StopRunRequest, _cluster_pb2.StopRunResponse]
@@ -381,6 +383,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Replaces all tasks of services of one project by new ones of the same spec, by their update
     policy.
     """
+    SetSecret: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetSecretRequest, _cluster_pb2.SetSecretResponse]  # type: ignore[assignment]
+    """Stores the value of a project's secret, and updates the services that use it."""
     RunService: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RunServiceRequest, _cluster_pb2.RunServiceResponse]  # type: ignore[assignment]
     """Runs a job now, or a command in a container like those of a service."""
     StopRun: _aio.UnaryUnaryMultiCallable[_cluster_pb2.StopRunRequest, _cluster_pb2.StopRunResponse]  # type: ignore[assignment]
@@ -816,6 +820,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Replaces all tasks of services of one project by new ones of the same spec, by their update
         policy.
         """
+
+    @_abc_1.abstractmethod
+    def SetSecret(
+        self,
+        request: _cluster_pb2.SetSecretRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.SetSecretResponse, _abc.Awaitable[_cluster_pb2.SetSecretResponse]]:
+        """Stores the value of a project's secret, and updates the services that use it."""
 
     @_abc_1.abstractmethod
     def RunService(

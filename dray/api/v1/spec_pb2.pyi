@@ -3399,6 +3399,7 @@ class SecretSpec(_message.Message):
     DRIVER_OPTS_FIELD_NUMBER: _builtins.int
     TEMPLATE_DRIVER_FIELD_NUMBER: _builtins.int
     SHARED_WITH_FIELD_NUMBER: _builtins.int
+    STORED_KEY_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The key under `secrets:`."""
     name: _builtins.str
@@ -3411,6 +3412,10 @@ class SecretSpec(_message.Message):
     """External secret driver; empty: dray's own."""
     template_driver: _builtins.str
     """"golang" to fill in placeholders; empty: none."""
+    stored_key: _builtins.str
+    """In a request: the key of the project's stored secret whose value it takes, instead of
+    `content`. Never stored. From `wire_minor` 17 on.
+    """
     @_builtins.property
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Labels of the secret."""
@@ -3435,10 +3440,11 @@ class SecretSpec(_message.Message):
         driver_opts: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         template_driver: _builtins.str = ...,
         shared_with: _abc.Iterable[_builtins.str] | None = ...,
+        stored_key: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name", "shared_with", b"shared_with", "template_driver", b"template_driver"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name", "shared_with", b"shared_with", "stored_key", b"stored_key", "template_driver", b"template_driver"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

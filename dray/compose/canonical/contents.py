@@ -127,11 +127,15 @@ def _run_command(session: LoadSession, argv: list[str], directory: str) -> bytes
             "x-dray.command runs only on a client, never in the cluster",
             hint="deploy with `dray up`, or take the secret from a file",
         )
-    output = session.resolver.run_command(argv, directory, CONFIG_OR_SECRET_BYTES_MAX)
-    # The line break after a password is not part of it. A PEM file or a binary key needs its own.
-    line = _SINGLE_LINE_PATTERN.fullmatch(output)
-    if line and line[1].decode(errors="surrogateescape").isprintable():
-        output = line[1]
+    output = strip_line_break(
+        session.resolver.run_command(argv, directory, CONFIG_OR_SECRET_BYTES_MAX)
+    )
     if not output:
         raise FailedPrecondition(f"{argv[0]} printed nothing", hint="it must print the secret")
     return output
+
+
+def strip_line_break(output: bytes) -> bytes:
+    """Drop the line break after a password. A PEM file or a binary key needs its own."""
+    line = _SINGLE_LINE_PATTERN.fullmatch(output)
+    return line[1] if line and line[1].decode(errors="surrogateescape").isprintable() else output

@@ -164,6 +164,7 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "secrets.name": _RENAME_REPLACES_TASKS,
     "secrets.external": _REPLACES_TASKS,
     "secrets.content": _REPLACES_TASKS,
+    "secrets.stored_key": _METADATA_ONLY,  # replaced by the content before any comparison
     "secrets.shared_with": _APPLIES_TO_OTHER_PROJECTS,
     "secrets.labels": _METADATA_ONLY,
     "secrets.driver": _REPLACES_TASKS,

@@ -93,7 +93,17 @@ def convert_secret(key: str, cursor: ConfigCursor, project: str) -> SecretSpec:
         driver=cursor.child("driver").as_str(),
         driver_opts=cursor.child("driver_opts").as_string_map(),
         template_driver=_parse_template_driver(cursor.child("template_driver")),
+        stored_key=key if _is_source_absent(cursor) else "",
     )
+
+
+def _is_source_absent(cursor: ConfigCursor) -> bool:
+    """Return whether a secret's file or variable does not exist; an unreadable file does."""
+    canonical = cursor.state.canonical
+    has_source = cursor.child("file").is_set or cursor.child("environment").is_set
+    is_read = not (is_external(cursor) or cursor.child("driver").is_set)
+    has_result = cursor.path in canonical.contents or cursor.path in canonical.read_failures
+    return has_source and is_read and not has_result
 
 
 def _load_content(kind: str, cursor: ConfigCursor) -> bytes:

@@ -78,6 +78,8 @@ from dray.views import (
 )
 
 _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
+# Marks a secret that was set before a file declared it. Applies keep it, since it cannot be read.
+UNDECLARED_SECRET_LABEL: Final = ("dray.undeclared", "true")
 _PROJECT_SECTIONS: Final = frozenset({"services", "networks", "volumes", "configs", "secrets"})
 _CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
 _ABANDONED_ROLLOUT_STATES: Final = frozenset(
@@ -488,7 +490,7 @@ def _merge_record_spec(
     """Return the record's spec after an apply; `kept` are the services that it leaves alone."""
     has_kept = bool(kept) and not wanted.is_partial  # a partial apply is merged already
     return with_merged_backups(
-        _merge_project_spec(record, spec, others, has_kept=has_kept),
+        _merge_project_spec(record, spec, others, has_kept=has_kept, is_partial=wanted.is_partial),
         record.spec.backups if record else (),
         spec,
         kept,
@@ -503,6 +505,7 @@ def _merge_project_spec(
     others: Iterable[ServiceSpec],
     *,
     has_kept: bool,
+    is_partial: bool,
 ) -> ProjectSpec:
     """Return the project-level spec, keeping old networks, configs and secrets that are in use.
 
@@ -515,6 +518,8 @@ def _merge_project_spec(
     networks = {attachment.network for task in tasks for attachment in task.networks}
     configs = {mount.source for task in tasks for mount in task.container.configs}
     secrets = {mount.source for task in tasks for mount in task.container.secrets}
+    if not is_partial:  # which has them already, unless it removes one
+        secrets |= {item.key for item in old.secrets if UNDECLARED_SECRET_LABEL in item.labels}
     return dataclasses.replace(
         new,
         networks=_merge_by_key(tuple(n for n in old.networks if n.key in networks), new.networks),
@@ -690,17 +695,25 @@ def restart_services(
 
 def _restart_edit(snapshot: Snapshot, record: ProjectRecord, newest: ServiceRecord) -> ServiceEdit:
     """Return the edit that restarts a service; after a rollback, not with the failed revision."""
-    force = newest.spec.task.force + 1
+    running, spec = find_running_spec(snapshot, record, newest)
+    spec = _with_force_counter(spec, newest.spec.task.force + 1)
+    if running == newest.revision:
+        return ServiceEdit(ChangeKind.REPLACED, spec, is_restart=True)
+    return ServiceEdit(ChangeKind.REPLACED, spec, reverted_from=running)
+
+
+def find_running_spec(
+    snapshot: Snapshot, record: ProjectRecord, newest: ServiceRecord
+) -> tuple[int, ServiceSpec]:
+    """Return the revision that a service runs, and its spec; after a rollback an older one."""
     rollout = snapshot.rollouts.get(ServiceKey(newest.project, newest.spec.name))
     running = target_revision(newest, rollout)
     if running == newest.revision:
-        spec = _with_force_counter(newest.spec, force)
-        return ServiceEdit(ChangeKind.REPLACED, spec, is_restart=True)
+        return running, newest.spec
     older = find_revision(snapshot, newest, running).spec
     if older.mode.kind is newest.spec.mode.kind:  # a rollback keeps the number of replicas
         older = older.scaled(newest.spec.mode.replicas)
-    spec = _with_force_counter(_prepare_older_spec(snapshot, record, older, newest.spec), force)
-    return ServiceEdit(ChangeKind.REPLACED, spec, reverted_from=running)
+    return running, _prepare_older_spec(snapshot, record, older, newest.spec)
 
 
 def revert_service(

@@ -13,6 +13,7 @@ from dray.scheduler.features.projects.explain import ExplainHandler
 from dray.scheduler.features.projects.jobs import JobHandlers
 from dray.scheduler.features.projects.large_projects import LargeProjectHandlers
 from dray.scheduler.features.projects.reads import ProjectReadHandlers
+from dray.scheduler.features.projects.secrets import SecretHandlers
 from dray.scheduler.features.projects.writes import ProjectWriteHandlers
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Checks
@@ -34,6 +35,7 @@ PROJECTS: Final = Feature(
         LargeProjectHandlers,
         ComposeDeployer,
         JobHandlers,
+        SecretHandlers,
         ExplainHandler,
     ),
     checks=_list_checks,

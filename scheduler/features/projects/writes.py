@@ -23,7 +23,11 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.releases import promote_service, revert_project
 from dray.scheduler.commands.core.rules.autoscaled_replicas import manual_scale_warnings
 from dray.scheduler.commands.core.rules.checks import check_project, list_ipv6_warnings
-from dray.scheduler.commands.core.rules.contents import plan_contents, with_relabeled_entries
+from dray.scheduler.commands.core.rules.contents import (
+    plan_contents,
+    with_relabeled_entries,
+    with_stored_secrets,
+)
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
@@ -127,6 +131,9 @@ class ProjectWriteHandlers(Handlers):
         """Store the contents that are new, then the project that refers to them."""
         before = _content_refs_of(self._environment.mirror.snapshot, spec.name)
         known = await self._contents.read_stored(spec, parse_user_name(request.header.caller))
+        spec = with_stored_secrets(
+            spec, self._environment.mirror.snapshot.projects.get(spec.name), known
+        )
         if request.relabeled_configs or request.relabeled_secrets:
             record = find_project(self._environment.mirror.snapshot, spec.name)
             spec = with_relabeled_entries(spec, _parse_relabeled(request), record.spec, known)

@@ -53,7 +53,7 @@ TABLE = {
         f"{WRITERS} admin-task deployer-task"
     ),
     "ApplyCompose RestartServices RevertProject PromoteService RunService StopRun PauseSync "
-    "TearDownProject "
+    "TearDownProject SetSecret "
     "RunSync RemoveSync Exec ForwardPort CopyToTask CopyFromTask LoadImage FetchImage "
     "InspectImages MoveVolume RecoverVolume CopyVolume ListBackups BackUpVolume RestoreVolume "
     "VerifyBackup": WRITERS,

@@ -34,6 +34,7 @@ _NOT_IN_FILES: Final = (
     "services.task.force",
     "services.placement.platforms",
     "services.ports.takes_over",
+    "secrets.stored_key",
 )
 _OF_FILE: Final = ("include", "jobs", "models", "name", "version")
 _OF_PROJECT: Final = {"name": "name"}

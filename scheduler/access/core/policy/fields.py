@@ -141,7 +141,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
         "key name external content template_driver shared_with", labels=_LABELS
     ),
     model.SecretSpec: _classify(
-        "key name external content template_driver shared_with",
+        "key name external content template_driver shared_with stored_key",
         labels=_LABELS,
         driver=_forbid("driver"),
         driver_opts=_forbid("driver_opts"),

@@ -18,7 +18,7 @@ from dray.errors import InvalidRequest, NotFound, ResourceExhausted
 from dray.model import ConfigSpec, ContentKind, ContentRef, ProjectSpec, SecretSpec
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import content_key
-from dray.scheduler.store.core.records import ContentRecord
+from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
 from dray.scheduler.store.interface import Put
 
 AUTH_BYTES_MAX: Final = 65_536
@@ -49,6 +49,35 @@ def without_services_and_contents(spec: ProjectSpec) -> ProjectSpec:
         configs=tuple(dataclasses.replace(config, content=b"") for config in spec.configs),
         secrets=tuple(dataclasses.replace(secret, content=b"") for secret in spec.secrets),
     )
+
+
+def with_stored_secrets(
+    spec: ProjectSpec, project: ProjectRecord | None, known: StoredContents
+) -> ProjectSpec:
+    """Give each secret with a `stored_key` the value that its project has under that key.
+
+    An external secret does not count: its owner could not withdraw a copy.
+
+    Raises:
+        NotFound: The project has none.
+    """
+    own = {secret.key for secret in project.spec.secrets if not secret.external} if project else ()
+    secrets = []
+    for secret in spec.secrets:
+        if not secret.stored_key:
+            secrets.append(secret)
+        elif secret.stored_key in own and (
+            record := known.get((ContentKind.SECRET, secret.stored_key))
+        ):
+            secrets.append(dataclasses.replace(secret, content=record.content, stored_key=""))
+        else:
+            key = secret.stored_key[:100]
+            raise NotFound(
+                f"project {spec.name} has no value for the secret {key}",
+                hint=f"store one with `dray secrets set {spec.name}/{key}`",
+                context={"field": f"secrets.{secret.key}"},
+            )
+    return dataclasses.replace(spec, secrets=tuple(secrets))
 
 
 def with_relabeled_entries(

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from dray.compose import Loaded, Position, Problem, Rejected, SecretResolver, load
 from dray.compose.parse.tree import mark_at
+from dray.compose.stored_secrets import list_other_refusals, use_stored_secrets
 from dray.compose.types import KeyPath
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.source import build_source
@@ -66,7 +67,7 @@ def convert_bundle(
     loaded = load(request, files, resolver)
     if isinstance(loaded, Rejected):
         raise _build_error(loaded.problems)
-    if refusals := (*loaded.refusals, *_find_client_only_settings(loaded)):
+    if refusals := (*list_other_refusals(loaded), *_find_client_only_settings(loaded)):
         raise _build_error(refusals)
     if loaded.project.name == posixpath.basename(ROOT) and not request.project_name:
         raise InvalidRequest(
@@ -75,6 +76,9 @@ def convert_bundle(
             context={"field": "project"},
         )
     deployed = get_deployed(loaded.project.name)
+    loaded, notes = use_stored_secrets(loaded, deployed, loaded.project.services)
+    if loaded.refusals:
+        raise _build_error(loaded.refusals)
     loaded = resolve_bundle_mounts(
         loaded, files, directory, deployed, is_recreated=bundle.force_replace
     )
@@ -88,7 +92,7 @@ def convert_bundle(
     return LoadedBundle(
         _keep_built_images(loaded, deployed, bundle.pull),
         build_source(request, files),
-        (*map(_format_problem, loaded.warnings), *ignored),
+        (*map(_format_problem, (*loaded.warnings, *notes)), *ignored),
         dict(_list_positions(loaded.config, ())),
         bundle.pull,
         loaded.list_orphans(deployed),

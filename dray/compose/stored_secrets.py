@@ -1,0 +1,58 @@
+"""Lets a deployment keep the stored values of secrets whose file or variable is absent."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from dray.compose.types import Loaded, Problem, format_key_path
+from dray.model import ProjectSpec, ServiceSpec
+
+
+def find_absent_secrets(loaded: Loaded) -> dict[str, Problem]:
+    """Return the refusals that a value in the cluster resolves, by the secret's key."""
+    keys = {
+        format_key_path(("secrets", secret.key, source)): secret.key
+        for secret in loaded.project.secrets
+        if secret.stored_key
+        for source in ("file", "environment")
+    }
+    return {keys[problem.path]: problem for problem in loaded.refusals if problem.path in keys}
+
+
+def list_other_refusals(loaded: Loaded) -> tuple[Problem, ...]:
+    """Return the refusals that hold whatever the cluster has."""
+    absent = set(find_absent_secrets(loaded).values())
+    return tuple(problem for problem in loaded.refusals if problem not in absent)
+
+
+def use_stored_secrets(
+    loaded: Loaded, deployed: ProjectSpec | None, services: Iterable[ServiceSpec]
+) -> tuple[Loaded, tuple[Problem, ...]]:
+    """Return the project, refused for each needed secret without a value, and notes on the rest.
+
+    Args:
+        services: Those that are deployed. A secret that only others use may have no value.
+    """
+    absent, project = find_absent_secrets(loaded), loaded.project
+    stored = {secret.key for secret in deployed.secrets if not secret.external} if deployed else ()
+    needed = list_used_secrets(services)
+    refusals, notes = list(list_other_refusals(loaded)), []
+    for key, problem in absent.items():
+        if key in needed and key in stored:
+            notes.append(replace(problem, hint="the value in the cluster is kept"))
+        elif key in needed:
+            hint = f"{problem.hint}; or store it with `dray secrets set {project.name}/{key}`"
+            refusals.append(replace(problem, hint=hint))
+    secrets = tuple(s for s in project.secrets if s.key not in absent or s.key in stored)
+    project = replace(project, secrets=secrets)
+    return replace(loaded, project=project, refusals=tuple(refusals)), tuple(notes)
+
+
+def list_used_secrets(services: Iterable[ServiceSpec]) -> set[str]:
+    """Return the keys of the secrets that services mount, or that their routes serve."""
+    keys: set[str] = set()
+    for service in services:
+        keys |= {mount.source for mount in service.task.container.secrets}
+        keys |= {route.certificate for route in service.dray.ingress if route.certificate}
+    return keys

@@ -1,0 +1,48 @@
+"""Turns a secret's new value into a partial apply of its project."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from typing import Final
+
+from dray.compose.schema.value_types import NAME_PATTERN
+from dray.errors import InvalidRequest
+from dray.model import ProjectSpec, SecretSpec
+from dray.scheduler.commands.core import projects
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.store.core.snapshot import Snapshot
+
+_KEY_CHARS_MAX: Final = 200
+
+
+def build_secret_change(snapshot: Snapshot, project: str, key: str, content: bytes) -> ProjectSpec:
+    """Return a project with only this secret, which keeps its name, labels and sharing.
+
+    Raises:
+        InvalidRequest: No Compose file could declare the key.
+    """
+    if not re.fullmatch(NAME_PATTERN, key) or len(key) > _KEY_CHARS_MAX:
+        raise InvalidRequest(
+            f"{key[:_KEY_CHARS_MAX]!r} is not the name of a secret",
+            hint=f"use up to {_KEY_CHARS_MAX} letters, digits, dots, hyphens and underscores",
+        )
+    record = snapshot.projects.get(project)
+    new = SecretSpec(key, f"{project}_{key}", labels=(projects.UNDECLARED_SECRET_LABEL,))
+    old = next((s for s in record.spec.secrets if s.key == key), new) if record else new
+    # The check of ownership refuses an external secret that another project defines.
+    return ProjectSpec(project, secrets=(replace(old, external=False, content=content),))
+
+
+def apply_with_users(
+    snapshot: Snapshot, wanted: projects.ApplyRequest, call: WriteContext
+) -> Draft:
+    """Draft the apply of secrets together with the services that mount them, as these run now."""
+    keys, services = {secret.key for secret in wanted.spec.secrets}, []
+    for service in services_of(snapshot, wanted.spec.name).values():
+        _, spec = projects.find_running_spec(snapshot, snapshot.projects[service.project], service)
+        if any(mount.source in keys for mount in spec.task.container.secrets):
+            services.append(spec)
+    whole = replace(wanted.spec, services=tuple(services))
+    return projects.apply_project(snapshot, replace(wanted, spec=whole), call)

@@ -1,0 +1,117 @@
+"""A team deploys with the secret values that the cluster has, and sets them with one command."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import sys
+
+import pytest
+
+from dray.errors import NotFound
+from dray.model import ContentKind, ProjectSpec, SecretSpec
+from dray.scheduler.commands.contents import ProjectContentStore
+from dray.views import ChangeKind
+from tests.contract.client.commands import run_command
+from tests.contract.client.rig import cluster
+
+COMPOSE = """
+name: shop
+services:
+  web: {image: "web:1", pull_policy: never, secrets: [password]}
+  worker: {image: "worker:1", pull_policy: never}
+secrets:
+  password: {file: password.txt}
+"""
+
+
+@pytest.fixture
+def checkout(tmp_path, monkeypatch):
+    """A checkout of the project that lacks the secret's file."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "compose.yaml").write_text(COMPOSE)
+    return tmp_path
+
+
+async def read_password(made):
+    """Return the value that nodes would get."""
+    store = ProjectContentStore(made.first.environment)
+    return await store.read_content("shop", ContentKind.SECRET, "password")
+
+
+async def test_up_without_the_file_keeps_the_value_and_replaces_nothing(checkout):
+    """Before there is a value, only a service that needs none can be deployed."""
+    async with cluster() as made:
+        status, _, err = await run_command(made, "up", "-d")
+        assert status == 1
+        assert "dray secrets set shop/password" in err
+        assert (await run_command(made, "up", "-d", "worker"))[0] == 0
+        await asyncio.to_thread((checkout / "password.txt").write_text, "hunter2")
+        assert (await run_command(made, "up", "-d"))[0] == 0
+        await asyncio.to_thread((checkout / "password.txt").unlink)
+        revisions = {
+            key: item.revision for key, item in made.first.mirror.snapshot.services.items()
+        }
+        status, _, err = await run_command(made, "up", "-d")
+        assert (status, "the value in the cluster is kept" in err) == (0, True)
+        snapshot = made.first.mirror.snapshot
+        assert {key: item.revision for key, item in snapshot.services.items()} == revisions
+        assert snapshot.projects["shop"].spec.secrets[0].stored_key == ""
+        assert await read_password(made) == b"hunter2"
+
+
+async def test_an_unreadable_file_is_not_taken_for_an_absent_one(checkout):
+    """It may hold a new value, which must not be skipped in silence."""
+    await asyncio.to_thread((checkout / "password.txt").write_bytes, b"x" * 9_000_000)
+    async with cluster() as made, made.client() as client:
+        await client.set_secret("shop", "password", b"old")
+        assert (await run_command(made, "up", "-d"))[0] == 1
+
+
+async def test_set_replaces_only_the_services_that_use_the_secret(checkout, monkeypatch):
+    """It works before the first deployment, and no output has the value."""
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"hunter2\n")))
+    async with cluster() as made, made.client() as client:
+        status, out, err = await run_command(made, "secrets", "set", "password")
+        assert (status, "hunter2" in out + err) == (0, False)
+        assert (await run_command(made, "up", "-d"))[0] == 0
+        assert await read_password(made) == b"hunter2"
+        reply = await client.set_secret("shop", "password", b"new")
+        assert [(item.service, item.kind) for item in reply.services] == [
+            ("web", ChangeKind.REPLACED)
+        ]
+        assert await read_password(made) == b"new"
+        reply = await client.set_secret("shop", "password", b"new")
+        assert [item.kind for item in reply.services] == [ChangeKind.UNCHANGED]
+
+
+async def test_a_secret_that_no_file_declares_yet_survives_a_deployment(checkout):
+    """It stays until it is removed by name, which is refused while a service uses it."""
+    async with cluster() as made, made.client() as client:
+        for key in ("password", "next"):
+            await client.set_secret("shop", key, b"value")
+        assert (await run_command(made, "up", "-d"))[0] == 0
+        assert (await run_command(made, "secrets", "rm", "password"))[0] == 1
+        assert (await run_command(made, "secrets", "rm", "next"))[0] == 0
+        assert [secret.key for secret in (await client.get_project("shop")).spec.secrets] == [
+            "password"
+        ]
+
+
+async def test_compose_files_sent_to_the_cluster_keep_the_value():
+    """A git sync loads its files in the same way."""
+    async with cluster() as made, made.client() as client:
+        await client.set_secret("shop", "password", b"hunter2")
+        await client.apply_compose({"compose.yaml": COMPOSE})
+        assert await read_password(made) == b"hunter2"
+
+
+async def test_a_shared_secret_cannot_be_copied_by_its_key():
+    """The copy would outlive the owner's consent."""
+    async with cluster() as made, made.client() as client:
+        await client.set_secret("bank", "key", b"value")
+        shared = SecretSpec("key", "bank_key", external=True)
+        await client.apply_project(ProjectSpec("shop", secrets=(shared,)))
+        copy = SecretSpec("copy", "shop_copy", stored_key="key")
+        with pytest.raises(NotFound):
+            await client.apply_project(ProjectSpec("shop", secrets=(shared, copy)))
