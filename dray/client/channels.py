@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 import grpc
 from google.protobuf.message import Message
 
-from dray.addresses import HostPort
+from dray.addresses import HostPort, is_loopback
 from dray.clock import Clock, SystemClock
 from dray.convert import ERROR_DETAIL_KEY, error_from_proto
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, InternalError, Unavailable
@@ -30,6 +30,10 @@ _V = TypeVar("_V")
 ReplyT = TypeVar("ReplyT", bound=Message)
 
 _RPC_PATH_PREFIX: Final = "/dray.api.v1.ClusterService/"
+_FIREWALL_HINT: Final = (
+    "; if so, a firewall probably blocks your address: an admin admits it with "
+    "`dray cluster allow ADDRESS`, or in the cloud's firewall"
+)
 _REPLACED_CERTIFICATES_MAX: Final = 100  # older ones have expired
 _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
 _HEAD_START_S: Final = 0.25  # of the current scheduler, before the others are connected to
@@ -361,7 +365,8 @@ class Channels:
         return Unavailable(
             f"no scheduler responds at {addresses}",
             retryable=False,
-            hint="check --host or DRAY_HOST, and that a scheduler runs there",
+            hint="check --host or DRAY_HOST, and that a scheduler runs there"
+            + ("" if all(is_loopback(host.host) for host in self._hosts) else _FIREWALL_HINT),
             context=dict(error.context),
         )
 

@@ -27,7 +27,13 @@ from dray.cli.workflows.remote.bundles import (
 )
 from dray.cli.workflows.remote.core.bundle_url import parse_bundle_url
 from dray.cli.workflows.remote.core.facts import find_conflicts, find_duplicates, parse_fact_lines
-from dray.cli.workflows.remote.core.firewall import NAT_RULES, NODE_PORTS, list_peer_rules
+from dray.cli.workflows.remote.core.firewall import (
+    NAT_RULES,
+    NODE_PORTS,
+    Rule,
+    list_client_rules,
+    list_peer_rules,
+)
 from dray.cli.workflows.remote.core.user_data import render_user_data
 from dray.cli.workflows.remote.hosts import (
     Host,
@@ -262,9 +268,16 @@ class _Addition:
             between = " and ".join(f"{name.upper()} {ports}" for name, ports in NODE_PORTS.items())
             openings.append(f"{between} to the cluster's nodes")
         for host in filter(self._setup.has_firewall, hosts):
-            rules = self._setup.list_own_rules(host, is_manager=self._is_manager(host))
+            rules = self._list_own_rules(host, others)
             openings += [f"{rule}, on the new nodes" for rule in rules]
         self._setup.confirm_firewalls((*hosts, *others), list(dict.fromkeys(openings)))
+
+    def _list_own_rules(self, host: Host, others: Sequence[Host]) -> tuple[Rule, ...]:
+        """Return a host's rules for users and ingress; all managers admit the same users."""
+        is_manager = self._is_manager(host)
+        clients = [source for other in others if is_manager for source in other.facts.api_clients]
+        own = self._setup.list_own_rules(host, is_manager=is_manager)
+        return tuple(dict.fromkeys((*own, *list_client_rules(clients))))
 
     def _has_nat(self) -> bool:
         return self._args.behind_nat or any(map(is_mesh_address, self._list_node_addresses()))
@@ -300,7 +313,7 @@ class _Addition:
             rules = (
                 *list_peer_rules(peers if is_direct else ()),
                 *(nat_rules if is_manager else ()),
-                *setup.list_own_rules(host, is_manager=is_manager),
+                *self._list_own_rules(host, others),
             )
             await setup.open_ports(host, rules)
 

@@ -90,6 +90,7 @@ print_facts() {
   fact files "$(ls -d /run/systemd/system /etc/dray/* /var/lib/dray/manager/etcd /opt/dray/*/bundle.json)"
   fact unfinished "$(cat /etc/dray/unfinished)"
   fact identity "$(cat /var/lib/dray/node/identity.json)"
+  fact api_clients "$(awk '$3 == "tcp" && $4 == "7400" { print $2 }' $ADDED_RULES)"
   fact leaving "$(cat $LEAVING)"
   fact login_pending "$(is_login_pending && echo yes)"
 } 2>/dev/null
@@ -243,8 +244,8 @@ allow_in_firewalld() {
   source=$1 protocol=$2 ports=$3
   case $source in
     any) match='' route=$(ip -o route show default) ;;
-    *:*) match="family=ipv6 source address=$source" route=$(ip -o route get "$source") || true ;;
-    *) match="family=ipv4 source address=$source" route=$(ip -o route get "$source") || true ;;
+    *:*) match="family=ipv6 source address=$source" route=$(ip -o route get "${source%/*}") || true ;;
+    *) match="family=ipv4 source address=$source" route=$(ip -o route get "${source%/*}") || true ;;
   esac
   interface=$(echo "$route" | sed -n '1s/.* dev \([^ ]*\).*/\1/p')
   zone=$(firewall-cmd --get-zone-of-interface="$interface" 2>/dev/null) ||
@@ -274,18 +275,23 @@ remove_rule() {
   fi
 }
 
-# remove_rules TEXT...: removes the recorded rules that have such a text after a space.
+# select_rules 1|0 TEXT: prints the recorded rules that have these words, or the others.
+select_rules() {
+  awk -v has="$1" -v text="$2" '(text == "" || index($0 " ", " " text " ") > 0) == has' $ADDED_RULES
+}
+
+# remove_rules TEXT...: removes the recorded rules that have these words; an empty text removes all.
 remove_rules() {
   if [ ! -e $ADDED_RULES ]; then
     [ -z "$(list_firewalls)" ] || echo "the firewall is unchanged: dray has recorded no rules here"
     return
   fi
   for text; do
-    grep -F " $text" $ADDED_RULES | while read -r tool source protocol ports zone rule; do
+    select_rules 1 "$text" | while read -r tool source protocol ports zone rule; do
       output=$(remove_rule "$tool" "$source" "$protocol" "$ports" "$zone" "$rule" 2>&1 </dev/null) ||
         fail "dray: $tool: $output"
     done
-    grep -vF " $text" $ADDED_RULES >$ADDED_RULES.new || [ $? = 1 ]
+    select_rules 0 "$text" >$ADDED_RULES.new
     mv $ADDED_RULES.new $ADDED_RULES
   done
 }

@@ -222,3 +222,21 @@ def test_requiretty_is_not_taken_for_a_password(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(FailedPrecondition, match="requiretty"):
         asyncio.run(SshSession("server", tmp_path / "socket").become_root(None))
+
+
+def test_a_client_rule_is_removed_without_the_rules_of_a_node_at_that_address(tmp_path):
+    """The text of its rule is a prefix of theirs."""
+    rules = (*firewall.list_peer_rules(["192.0.2.7"]), *firewall.list_client_rules(["192.0.2.7"]))
+    rules += firewall.list_client_rules(["198.51.100.9/24", "any", "::1"])
+    script = f"""{read_steps()}
+    ADDED_RULES={tmp_path}/rules
+    ufw() {{ echo "$*"; }}
+    {firewall.render_rules(["ufw"], rules)}
+    print_facts; remove_rules '192.0.2.7 tcp 7400'; echo removed; print_facts"""
+    output = subprocess.run(["sh"], input=script, text=True, capture_output=True, check=False)
+    before, after = (
+        facts.parse_facts(part.splitlines()) for part in output.stdout.split("removed")
+    )
+    assert before.api_clients == ("192.0.2.7", "198.51.100.0/24")
+    assert after.api_clients == ("198.51.100.0/24",)
+    assert (tmp_path / "rules").read_text().count("192.0.2.7") == 2

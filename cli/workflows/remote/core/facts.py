@@ -52,6 +52,7 @@ class RemoteFacts:
         cluster_id: The cluster that has admitted that node.
         is_login_pending: `dray init HOST` has created its cluster, but has not logged in.
         leaving_cluster_id: The cluster from which `dray node rm HOST` has begun to remove it.
+        api_clients: The addresses and networks to which dray has opened the API's port.
     """
 
     system: str
@@ -71,6 +72,7 @@ class RemoteFacts:
     cluster_id: str
     is_login_pending: bool
     leaving_cluster_id: str = ""
+    api_clients: tuple[str, ...] = ()
 
     @property
     def architecture(self) -> str:
@@ -137,6 +139,7 @@ def parse_facts(lines: Iterable[str]) -> RemoteFacts:
         cluster_id=search(r'"cluster_id": ?"(\w+)"', "identity"),
         is_login_pending=bool(values.get("login_pending")),
         leaving_cluster_id=values.get("leaving", ""),
+        api_clients=split("api_clients"),
     )
 
 

@@ -22,7 +22,7 @@ NODE_PORTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """Admits an IP address, or `ANYONE`, to some ports, which are in ufw's notation."""
+    """Admits an IP address, a network or `ANYONE`, to some ports, which are in ufw's notation."""
 
     source: str
     protocol: str
@@ -57,6 +57,26 @@ def list_own_rules(client: str, *, is_manager: bool, has_web_server: bool) -> tu
         *(api if is_manager and _is_remote_address(client) else ()),
         *(() if has_web_server else ingress),
     )
+
+
+def list_client_rules(sources: Iterable[str]) -> tuple[Rule, ...]:
+    """Return the rules that admit users' addresses or networks to the API; others are skipped."""
+    return tuple(
+        Rule(source, "tcp", str(ports.API_PORT))
+        for source in dict.fromkeys(map(parse_source, sources))
+        if source
+    )
+
+
+def parse_source(text: str) -> str:
+    """Return an IP address or a network as a firewall prints it; empty if it is neither."""
+    try:
+        network = ipaddress.ip_network(text, strict=False)
+    except ValueError:
+        return ""
+    if network.is_loopback or "%" in text:
+        return ""
+    return str(network.network_address if network.num_addresses == 1 else network)
 
 
 def render_rules(tools: Iterable[str], rules: tuple[Rule, ...]) -> str:
