@@ -168,6 +168,7 @@ class Container:
             the engine no longer lists are estimated, as one span.
         has_memory_limit: Whether its memory is limited.
         exposed_ports: Those of its image and its host ports, such as "80/tcp".
+        is_ended_by_engine: It has EXITED because the engine was restarted.
     """
 
     container_id: str
@@ -190,6 +191,7 @@ class Container:
     failed_checks_unix_s: tuple[tuple[float, float], ...] = ()
     has_memory_limit: bool = False
     exposed_ports: tuple[str, ...] = ()
+    is_ended_by_engine: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -183,4 +183,5 @@ def make_exit_event(container: Container, *, is_reboot: bool = False) -> Contain
         is_over_limit=container.has_memory_limit,  # unless the kernel's log says otherwise
         error=container.error,
         is_reboot=is_reboot,
+        is_engine_restart=container.is_ended_by_engine,
     )

@@ -6,6 +6,7 @@ short run, so that a crash loop costs the host little. The module is pure.
 
 from __future__ import annotations
 
+import enum
 from dataclasses import dataclass
 from typing import Final, assert_never
 
@@ -17,6 +18,28 @@ RESTART_DELAY_MIN_S: Final = 0.1  # Docker's own initial delay
 STABLE_AFTER_S: Final = 10.0  # Docker's own measure of a successful start
 EXIT_HISTORY_MAX: Final = 200  # of one task; a policy's limit of attempts is below
 _BACKOFF_DOUBLINGS_MAX: Final = 16
+
+
+class EndCause(enum.Enum):
+    """What has ended an attempt, as far as its restart policy is concerned."""
+
+    PROGRAM = 1
+    """Its exit, its health check, its hook, or its own configuration."""
+    SURROUNDINGS = 2
+    """Something on the node that may last, such as a missing mount or too little memory."""
+    OUTAGE = 3
+    """Something that is expected to pass, such as an unreachable registry or a full disk."""
+    INTERRUPTION = 4
+    """A reboot, an engine restart or a lost lease. The next attempt needs no back-off."""
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether a service is restarted even without a restart policy."""
+        return self in (EndCause.OUTAGE, EndCause.INTERRUPTION)
+
+    def is_counted(self, *, is_job: bool) -> bool:
+        """Return whether it uses up an attempt. A job must come to an end if its cause may last."""
+        return self is EndCause.PROGRAM or (is_job and self is EndCause.SURROUNDINGS)
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,13 +35,18 @@ _NAMED_SLOTS_MAX: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class RestartRules:
-    """What the state machine needs from the task's service revision."""
+    """What the state machine needs from the task's service revision.
+
+    Attributes:
+        has_known_image: Its image was pinned or built, so a failure to find it is no typing error.
+    """
 
     restart: RestartPolicy
     is_job: bool = False
     has_data: bool = False
     on_unhealthy: UnhealthyAction | None = None
     may_need_ports: bool = False
+    has_known_image: bool = False
 
 
 class StopCause(enum.Enum):

@@ -40,6 +40,7 @@ from dray.names import TaskId
 from dray.node.agent.core.port_check import FIRST_CHECK, NO_CHECK, PortCheck
 from dray.node.agent.core.restarts import (
     EXIT_HISTORY_MAX,
+    EndCause,
     NoRestart,
     RestartAfterDelay,
     decide_restart,
@@ -104,6 +105,17 @@ RETRY_BACKOFF: Final = Backoff(first_s=0.5, max_s=30.0)  # between two tries of 
 REASON_LENGTH_MAX: Final = 500  # characters
 
 _Attempt: TypeAlias = AttemptState
+# Only another revision can remedy these.
+_PROGRAM_REFUSALS: Final = (
+    RefusalKind.COMMAND_NOT_FOUND,
+    RefusalKind.COMMAND_NOT_EXECUTABLE,
+    RefusalKind.WRONG_PLATFORM,
+    RefusalKind.INVALID,
+)
+_END_CAUSE_BY_STOP_CAUSE: Final[Mapping[StopCause | None, EndCause]] = {
+    StopCause.MACHINE: EndCause.INTERRUPTION,
+    StopCause.DEADLINE: EndCause.OUTAGE,  # it has waited for a port, disk space or a lease
+}
 
 
 # ---- events --------------------------------------------------------------------------------------
@@ -183,6 +195,7 @@ class ContainerExited:
             not count as a failure either.
         is_fenced: It was stopped because a volume's write lease expired; not a failure either.
         is_over_limit: A kill for memory was due to its own limit, rather than to a full node.
+        is_engine_restart: A restart of the Docker Engine ended it; not a failure either.
     """
 
     exit_code: int | None
@@ -194,11 +207,12 @@ class ContainerExited:
     has_lease_expired: bool = False
     is_fenced: bool = False
     is_over_limit: bool = False
+    is_engine_restart: bool = False
 
     @property
-    def is_caused_by_task(self) -> bool:
-        """Whether the task itself caused the exit, so that its restart policy counts it."""
-        return not (self.is_reboot or self.has_lease_expired or self.is_fenced)
+    def is_interruption(self) -> bool:
+        """Whether the node ended a program that would have gone on."""
+        return self.is_reboot or self.is_engine_restart or self.has_lease_expired or self.is_fenced
 
 
 @dataclass(frozen=True, slots=True)
@@ -691,18 +705,21 @@ def _on_exited(
 ) -> TaskState:
     """End an attempt whose container ended by itself."""
     assert isinstance(event, ContainerExited)
-    is_success = event.exit_code == 0 and event.is_caused_by_task
+    is_success = event.exit_code == 0 and not event.is_interruption
     to = _Attempt.COMPLETED if is_success else _Attempt.FAILED
     oom_kills_total = state.oom_kills_total + event.oom_killed
     ended = replace(state, exit_code=event.exit_code, oom_kills_total=oom_kills_total)
     exited_at = ClockReading(
         now.monotonic_s - event.report_delay_s, now.unix_s - event.report_delay_s
     )
-    ended = _end_attempt(
-        ended, to, format_exit_reason(event), rules, exited_at, is_own=event.is_caused_by_task
-    )
-    has_lost_lease = not (event.is_caused_by_task or event.is_reboot)
-    if has_lost_lease and ended.next_attempt_unix_s:  # users see it; no restart policy counts it
+    cause = EndCause.PROGRAM
+    if event.is_interruption:
+        cause = EndCause.INTERRUPTION
+    elif event.oom_killed and not event.is_over_limit and not is_success:
+        cause = EndCause.SURROUNDINGS
+    ended = _end_attempt(ended, to, format_exit_reason(event), rules, exited_at, cause)
+    is_unexpected = event.is_interruption and not event.is_reboot
+    if is_unexpected and ended.next_attempt_unix_s:  # users see it; no restart policy counts it
         return replace(ended, restarts_total=ended.restarts_total + 1)
     return ended
 
@@ -721,6 +738,8 @@ def _describe_exit(event: ContainerExited) -> str:
         return REASON_BY_CAUSE[StopCause.LEASE_EXPIRED]
     if event.is_fenced:
         return REASON_BY_CAUSE[StopCause.FENCED]
+    if event.is_engine_restart:
+        return "the Docker Engine was restarted without live-restore"
     if event.oom_killed and event.is_over_limit:
         return "it was killed: out of memory, over its limit (raise that, or reduce its memory use)"
     if event.oom_killed:
@@ -745,7 +764,8 @@ def _on_container_gone(
     reason = "its container was removed outside dray"
     if event.is_reboot:
         reason = REASON_BY_CAUSE[StopCause.MACHINE]
-    return _end_attempt(gone, _Attempt.FAILED, reason, rules, now, is_own=not event.is_reboot)
+    cause = EndCause.INTERRUPTION if event.is_reboot else EndCause.SURROUNDINGS
+    return _end_attempt(gone, _Attempt.FAILED, reason, rules, now, cause)
 
 
 def _on_stopped(
@@ -758,11 +778,8 @@ def _on_stopped(
     if state.stop_cause in (StopCause.ORDERED, None) or not state.is_wanted:
         stopped = _enter_state(state, _Attempt.STOPPED, now, event.hook_failure)
         return replace(stopped, deadline_at_s=None)
-    is_own = state.stop_cause is not StopCause.MACHINE
-    is_late = state.stop_cause is StopCause.DEADLINE
-    return _end_attempt(
-        state, _Attempt.FAILED, state.reason, rules, now, is_own=is_own, is_transient=is_late
-    )
+    cause = _END_CAUSE_BY_STOP_CAUSE.get(state.stop_cause, EndCause.PROGRAM)
+    return _end_attempt(state, _Attempt.FAILED, state.reason, rules, now, cause)
 
 
 def _on_step_refused(
@@ -774,16 +791,19 @@ def _on_step_refused(
     tries_left = state.state is not _Attempt.PULLING or state.tries + 1 < PULL_TRIES_MAX
     if refused.retryable and tries_left:
         return _schedule_retry(state, refused.message, now)
-    return _end_attempt(
-        state,
-        _Attempt.REJECTED,
-        refused.message,
-        rules,
-        now,
-        is_own=True,
-        # The credentials may be renewed, or a node that has the image may come back.
-        is_transient=refused.retryable or refused.kind is RefusalKind.IMAGE_DENIED,
-    )
+    cause = _classify_refusal(state, refused, rules)
+    return _end_attempt(state, _Attempt.REJECTED, refused.message, rules, now, cause)
+
+
+def _classify_refusal(state: TaskState, refused: Refused, rules: RestartRules) -> EndCause:
+    """Return why an attempt was refused. What is missing from the start may be a typing error."""
+    if refused.retryable or refused.kind is RefusalKind.IMAGE_DENIED:  # a login can be renewed
+        return EndCause.OUTAGE
+    if refused.kind in _PROGRAM_REFUSALS:
+        return EndCause.PROGRAM
+    is_image_lost = rules.has_known_image and refused.kind is RefusalKind.IMAGE_NOT_FOUND
+    has_existed = is_image_lost or state.attempt > 1
+    return EndCause.OUTAGE if has_existed and not rules.is_job else EndCause.SURROUNDINGS
 
 
 def _on_step_failed(
@@ -817,24 +837,21 @@ def _end_attempt(
     reason: str,
     rules: RestartRules,
     now: ClockReading,
-    *,
-    is_own: bool,
-    is_transient: bool = False,
+    cause: EndCause,
 ) -> TaskState:
     """End the attempt, and decide whether another one follows.
 
     Args:
         state: The state before the end.
         to: COMPLETED, FAILED or REJECTED.
-        is_own: The task itself caused the end, so it counts towards the policy's limits.
-        is_transient: The cause is transient; so is every cause that is not the task's own.
     """
+    is_interrupted = cause is EndCause.INTERRUPTION
     ran_s = now.unix_s - state.started_unix_s if state.started_unix_s else 0.0
-    failures = 0 if not is_own or has_run_stably(rules.restart, ran_s) else state.failures + 1
+    failures = 0 if is_interrupted or has_run_stably(rules.restart, ran_s) else state.failures + 1
     exit_times = exits_in_window(rules.restart, state.ends_unix_s, now.unix_s)
-    if is_own:
+    if cause.is_counted(is_job=rules.is_job):
         exit_times = (*exit_times, now.unix_s)[-EXIT_HISTORY_MAX:]
-    has_crashed = is_own and to is not _Attempt.REJECTED
+    has_crashed = not is_interrupted and to is not _Attempt.REJECTED
     runs_s = update_short_runs(state.short_runs_s, ran_s, is_success=to is _Attempt.COMPLETED)
     ended = replace(
         _enter_state(state, to, now, reason),
@@ -842,7 +859,7 @@ def _end_attempt(
         failures=failures,
         deadline_at_s=None,
         short_runs_s=runs_s if has_crashed else (),
-        interruption="" if is_own else reason[:REASON_LENGTH_MAX],
+        interruption=reason[:REASON_LENGTH_MAX] if is_interrupted else "",
     )
     if not state.is_wanted:
         return ended
@@ -852,18 +869,17 @@ def _end_attempt(
         is_job=rules.is_job,
         failures=failures,
         exit_count=len(exit_times),
-        is_transient=is_transient or not is_own,
+        is_transient=cause.is_transient,
     )
     match decision:
         case NoRestart(why):
             full_reason = "; ".join(part for part in (reason, why) if part)
             return replace(ended, reason=full_reason[:REASON_LENGTH_MAX])
         case RestartAfterDelay(delay_s):
-            wait_s = delay_s if is_own else 0.0
             return replace(
                 ended,
-                wait_until_at_s=now.monotonic_s + wait_s,
-                next_attempt_unix_s=now.unix_s + wait_s,
+                wait_until_at_s=now.monotonic_s + delay_s,
+                next_attempt_unix_s=now.unix_s + delay_s,
                 restarts_total=state.restarts_total + has_crashed,
             )
 
@@ -981,7 +997,8 @@ def build_attempt_report(state: TaskState) -> AttemptReport:
         reason=ports.reason or state.reason,
         since_unix_s=state.since_unix_s,
         started_unix_s=state.started_unix_s,
-        restarts=len(state.ends_unix_s),
+        # An update must also see the failed starts that no restart policy counts.
+        restarts=max(len(state.ends_unix_s), min(state.failures, EXIT_HISTORY_MAX)),
         next_attempt_unix_s=state.next_attempt_unix_s,
         image_digest=state.image_digest,
         restarts_total=state.restarts_total,

@@ -20,6 +20,7 @@ from types import MappingProxyType
 from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError, NotFound
+from dray.images import is_sent
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -135,12 +136,14 @@ class TaskTable:
         """Store the restart rules of the assigned tasks."""
         for task in assigned.assignment.tasks:
             entry = assigned.get_spec_entry(task)
+            reference = entry.template.container.image.reference
             self._rules_by_task[task.task_id] = RestartRules(
                 entry.template.restart,
                 entry.is_job,
                 has_data(entry.template.container),
                 entry.on_unhealthy,
                 may_need_ports(entry),
+                has_known_image="@" in reference or is_sent(reference),
             )
 
     def get_restart_rules(self, task_id: TaskId) -> RestartRules:

@@ -21,6 +21,7 @@ _SIGNAL_NUMBERS = {
 KILLED_EXIT_CODE: Final = SIGNAL_EXIT_CODE_BASE + _SIGNAL_NUMBERS["KILL"]
 
 OUTPUT_LENGTH_MAX: Final = 300  # characters; a reason has 500 at most
+_IMPOSED_EXIT_CODES: Final = (137, 143, 255)  # SIGKILL, SIGTERM, and Docker's for a lost process
 OUTPUT_BYTES_MAX: Final = 4_096  # of the output's end, enough for so many characters
 _ESCAPE_SEQUENCES: Final = re.compile(  # control sequences of terminals (ECMA-48)
     r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)|\x1b[ -/]*[0-~]"
@@ -77,3 +78,14 @@ def _find_exception(text: str) -> str:
 def _to_plain_line(text: str) -> str:
     plain = _ESCAPE_SEQUENCES.sub("", text)
     return " ".join("".join(c if c.isprintable() else " " for c in plain).split())
+
+
+def is_ended_by_engine(
+    exit_code: int | None, *, is_during_outage: bool, has_live_restore: bool
+) -> bool:
+    """Return whether a container that was started before the engine has ended because of that.
+
+    Without live-restore none survives, and a program may exit with 0 on the engine's signal. With
+    it, only the previous engine can have lacked it, or the container's shim was killed too.
+    """
+    return not has_live_restore or (is_during_outage and exit_code in _IMPOSED_EXIT_CODES)

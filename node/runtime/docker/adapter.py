@@ -22,6 +22,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -73,6 +74,7 @@ from dray.node.runtime.docker.core.storage import (
     labelled_volume_name,
     merge_companion_labels,
 )
+from dray.node.runtime.docker.engine_restarts import EngineRestarts
 from dray.node.runtime.docker.events import EventHub, wait_for_event
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.images import (
@@ -191,6 +193,7 @@ class DockerRuntime:
         self._log_defaults = LogDefaults(self._client)
         self._loaded_image_ids: dict[tuple[str, str], str] = {}
         self._layer_index = LayerIndex(self._client)
+        self._engine_restarts = EngineRestarts(self._client, socket_path)
         self._mounts = MountLister(self._client)
         self._keepers = VolumeKeepers(self._client)
         self._volume_recreate_lock = asyncio.Lock()  # a volume
@@ -486,6 +489,9 @@ class DockerRuntime:
         if details is None:
             return None
         container = _parse_container(details)
+        is_exited = container.state is ContainerState.EXITED
+        if is_exited and await self._engine_restarts.has_ended(container):
+            container = replace(container, is_ended_by_engine=True)
         if self._event_hub.is_connected:
             self._inspect_cache.store(sequence, at_s, container)
         return container

@@ -432,3 +432,53 @@ def test_the_next_attempt_reports_an_expired_lease_as_the_interruption():
     assert state.attempt == 2
     assert "lease expired" in build_attempt_report(state).interruption
     assert not run(replace(state, state=S.RUNNING), ContainerExited(1), WaitElapsed()).interruption
+
+
+LIMITED = RestartRules(RestartPolicy(RestartCondition.ON_FAILURE, delay_s=1.0, attempts_max=1))
+NO_MOUNT = StepRejected(Refused(RefusalKind.MOUNT_MISSING, "bind source path does not exist"))
+
+
+@pytest.mark.parametrize(
+    ("state", "events", "has_backoff"),
+    [
+        (S.PULLING, [NO_REGISTRY] * PULL_TRIES_MAX, True),
+        (S.PULLING, [NO_IMAGE], True),
+        (S.CREATING, [NO_MOUNT], True),
+        (S.STARTING, [StartDeadlineExceeded(), ContainerStopped()], True),
+        (S.RUNNING, [ContainerExited(137, oom_killed=True)], True),
+        (S.RUNNING, [ContainerGone()], True),
+        (S.RUNNING, [ContainerExited(0, is_engine_restart=True)], False),
+        (S.RUNNING, [ContainerExited(255, is_reboot=True)], False),
+        (S.RUNNING, [ContainerExited(137, is_fenced=True)], False),
+    ],
+)
+def test_only_a_programs_own_exits_use_up_its_attempts(state, events, has_backoff) -> None:
+    """After any number of other ends, it still has its one restart."""
+    task = a_state()
+    for _ in range(3):
+        task = a_state(state, ends_unix_s=task.ends_unix_s, failures=task.failures)
+        task = run(task, *events, rules=LIMITED)
+        assert task.next_attempt_unix_s
+        assert (task.next_attempt_unix_s > NOW.unix_s) == has_backoff
+    assert bool(build_attempt_report(task).restarts) == has_backoff
+    for is_finished in (False, True):
+        task = run(
+            a_state(S.RUNNING, ends_unix_s=task.ends_unix_s), ContainerExited(1), rules=LIMITED
+        )
+        assert task.is_finished == is_finished
+
+
+def test_a_service_without_a_policy_waits_for_what_it_has_had() -> None:
+    """A mount may come late after a reboot. At the first start, `dray up` must fail at once."""
+    assert run(a_state(S.CREATING), NO_MOUNT, rules=NEVER).is_finished
+    assert not run(a_state(S.CREATING, attempt=2), NO_MOUNT, rules=NEVER).is_finished
+    assert run(a_state(S.PULLING), NO_IMAGE, rules=NEVER).is_finished
+    pinned = replace(NEVER, has_known_image=True)
+    assert not run(a_state(S.PULLING), NO_IMAGE, rules=pinned).is_finished
+
+
+def test_a_job_outlasts_an_outage_but_not_a_missing_image() -> None:
+    """Whoever waits for it gets a result."""
+    job, retried = replace(LIMITED, is_job=True), a_state(S.PULLING, ends_unix_s=(NOW.unix_s,))
+    assert not run(retried, *[NO_REGISTRY] * PULL_TRIES_MAX, rules=job).is_finished
+    assert run(retried, NO_IMAGE, rules=job).is_finished
