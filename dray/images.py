@@ -16,9 +16,11 @@ __all__ = [
     "IMAGES_PER_QUERY_MAX",
     "LAYERS_MAX",
     "PROJECT_IMAGE_HOST",
+    "SPACE_FREED_KEY",
     "abbreviate_digests",
     "full_name",
     "has_same_content",
+    "is_copy",
     "is_digest",
     "is_meant",
     "is_reference",
@@ -37,6 +39,7 @@ IMAGES_PER_QUERY_MAX: Final = 100  # images in one `ImageQuery`
 LAYERS_MAX: Final = 512  # of an image that is sent by layer; Docker's overlay2 allows 128
 HELD_CHAINS_MAX: Final = 512  # chain ids in one request for a copy
 DISK_FULL_KEY: Final = "disk_full"  # in the context of an error: a limit has the same code
+SPACE_FREED_KEY: Final = "space_freed"  # beside it: the leader has made room, so try again
 HELD_LAYERS_KEY: Final = "held_layers"  # in the context of the error for an empty archive
 PROJECT_IMAGE_HOST: Final = "dray.invalid"  # in the names of tenants' images on nodes
 _LEGACY_HUB_HOST: Final = "index.docker.io"
@@ -44,6 +47,7 @@ _DIGEST_PATTERN: Final = re.compile(r"sha256:[0-9a-f]{64}")
 _DIGEST_ABBREVIATION_PATTERN: Final = re.compile(r"(sha256:[0-9a-f]{12})[0-9a-f]{52}")
 
 _UPLOADED_TAG_PATTERN: Final = re.compile(r":(?:.*-)?dray-[0-9a-f]{12}$")
+_COPY_TAG_PATTERN: Final = re.compile(r":dray-copy-[0-9a-f]{16}$")
 _TAG_LENGTH_MAX: Final = 128
 _REFERENCE_LENGTH_MAX: Final = 1024  # more than a name of 255, a tag and a digest
 _NAME_LENGTH_MAX: Final = 255
@@ -75,6 +79,11 @@ def sent_reference(reference: str, image_id: str) -> str:
 def is_sent(reference: str) -> bool:
     """Return whether a reference names an image that `dray up` uploaded."""
     return _UPLOADED_TAG_PATTERN.search(reference) is not None
+
+
+def is_copy(reference: str) -> bool:
+    """Return whether a reference is the name that an image got as a copy from another node."""
+    return _COPY_TAG_PATTERN.search(reference) is not None
 
 
 def has_same_content(reference: str, other: str) -> bool:

@@ -159,8 +159,9 @@ class SchedulerSettings(DaemonSettings):
         80,
         ge=0,
         le=100,
-        description="Use of a node's Docker disk above which unused images are removed, if their "
-        "registry still has them; the same for all schedulers. 100 turns this off.",
+        description="Use of a node's Docker disk above which the build cache, old builds, and "
+        "unused images that their registry still has are removed; the same for all schedulers. "
+        "100 turns this off.",
     )
     prometheus_hosts: str = Field(
         "",

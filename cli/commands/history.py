@@ -20,7 +20,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
-    """Show the revisions, newest first, with what runs and what has failed."""
+    """Show the revisions, newest first, with what runs, has failed, or cannot be restored."""
     import asyncio
 
     from dray.cli.views.lists import HistoryView
@@ -28,11 +28,15 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     name = parse_target(args.service, args, context, has_slot=False)
     listed, running, current = context.call(
         lambda client: asyncio.gather(
-            client.list_revisions(name.project, name.service),
+            client.list_revisions(name.project, name.service, with_image_check=True),
             client.list_tasks(name.project, [name.service]),
             client.get_service(name.project, name.service),
         )
     )
     rollout = current.service.rollout if current.service else None
-    context.print_result(HistoryView(listed.revisions, context.unix_s(), running.tasks, rollout))
+    context.print_result(
+        HistoryView(
+            listed.revisions, context.unix_s(), running.tasks, rollout, listed.without_image
+        )
+    )
     return ExitCode.CONVERGED

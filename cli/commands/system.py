@@ -38,8 +38,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--all",
         action="store_true",
         help=(
-            "also remove images with a tag, unless a container, a service or a kept "
-            "revision needs them"
+            "also remove images with a tag, unless a container or a kept revision needs them; of "
+            "a service's builds, only the running and the previous one stay"
         ),
     )
     prune.add_argument(

@@ -125,13 +125,17 @@ async def load_table(location: PageLocation, sources: PageDataSources) -> Table 
     match location.kind:
         case PageKind.HISTORY:
             listed, running, current = await asyncio.gather(
-                client.list_revisions(project, service),
+                client.list_revisions(project, service, with_image_check=True),
                 client.list_tasks(project, [service]),
                 client.get_service(project, service),
             )
             rollout = current.service.rollout if current.service else None
             return HistoryView(
-                listed.revisions, sources.clock.unix_s(), running.tasks, rollout
+                listed.revisions,
+                sources.clock.unix_s(),
+                running.tasks,
+                rollout,
+                listed.without_image,
             ).table()
         case PageKind.DIFF:
             reply = await client.diff_revisions(project, service, to_revision=location.revision)

@@ -261,12 +261,14 @@ class HistoryView:
     Attributes:
         now_s: The wall clock.
         rollout: Its last update; None if there never was one.
+        without_image: The revisions whose built image is gone.
     """
 
     revisions: Sequence[ServiceRecord]
     now_s: float
     tasks: Sequence[Task] = ()
     rollout: Rollout | None = None
+    without_image: Sequence[int] = ()
 
     def table(self) -> Table:
         """Return one row per revision."""
@@ -301,6 +303,8 @@ class HistoryView:
             record, self.revisions
         ):
             notes.append("never served")
+        if record.revision in self.without_image:
+            notes.append("cannot be restored: its image is gone")
         if record.git_commit:
             notes.append(f"commit {record.git_commit[:8]}")
         if record.reverted_from:
@@ -348,6 +352,7 @@ class HistoryView:
                 "vip": revision.vip,
                 "tasks": self._task_count(revision),
                 "is_failed": self._is_failed(revision),
+                "is_image_gone": revision.revision in self.without_image,
                 "outcome": enum_name(revision.outcome),
                 "traffic_percent": self._traffic_percent(revision),
             }

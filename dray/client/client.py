@@ -649,9 +649,13 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, WebCalls, ChunkedProjectCall
         request = cluster_pb2.RemoveSyncRequest(project=project)
         return await self._call_write(request, write, views.RemoveSyncResponse)
 
-    async def list_revisions(self, project: str, service: str) -> views.ListRevisionsResponse:
+    async def list_revisions(
+        self, project: str, service: str, *, with_image_check: bool = False
+    ) -> views.ListRevisionsResponse:
         """Return the revision history of a service, newest first."""
-        request = cluster_pb2.ListRevisionsRequest(project=project, service=service)
+        request = cluster_pb2.ListRevisionsRequest(
+            project=project, service=service, with_image_check=with_image_check
+        )
         return await self._list_with_retries(request, views.ListRevisionsResponse, "revisions")
 
     async def diff_revisions(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from dray.model import RevisionOutcome, ServiceRecord, ServiceSpec, VolumeLoss
@@ -59,6 +59,26 @@ def choose_rollback_revision(kept: Sequence[ServiceRecord]) -> ServiceRecord | N
     # Nothing has served yet, so there is nothing to lose.
     untried = (record for record in alternatives if record.outcome is not RevisionOutcome.FAILED)
     return next(untried, None)
+
+
+def list_protected_revisions(
+    kept: Sequence[ServiceRecord], in_use: Collection[int]
+) -> list[ServiceRecord]:
+    """Return the revisions whose images stay on a full disk: the running and the previous one.
+
+    Scaling makes a revision too, so the previous one is the last with another image. If that has
+    failed, the last one that served stays as well.
+
+    Args:
+        kept: The revisions of a service, newest first.
+        in_use: Older ones that have tasks, or to which an unfinished update may roll back.
+    """
+    current = [record for record in kept if record is kept[0] or record.revision in in_use]
+    images = {record.local_image_names for record in current}
+    others = [record for record in kept if record.local_image_names not in images]
+    served = (record for record in others if may_have_served_traffic(record, kept))
+    previous = (*others[:1], next(served, None), choose_rollback_revision(kept) if kept else None)
+    return [*current, *filter(None, previous)]
 
 
 def _is_rollback_candidate(record: ServiceRecord, newest: ServiceRecord) -> bool:

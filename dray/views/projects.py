@@ -558,11 +558,15 @@ class ListRevisionsResponse:
         header: The response header.
         revisions: The kept revisions, newest first.
         next_page_token: For the next page; empty: this is the last one.
+        without_image: The kept revisions, of all pages, that cannot be restored because no ready
+            node has their built image. Empty too if it was not asked for, or if a node or the
+            leader did not respond.
     """
 
     header: ResponseHeader = NO_HEADER
     revisions: tuple[ServiceRecord, ...] = ()
     next_page_token: str = ""
+    without_image: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

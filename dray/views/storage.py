@@ -124,11 +124,14 @@ class StorageRemoval:
             At most 10,000.
         volumes: Volumes with their data, by Docker's names; at most 10,000.
         build_cache: Also remove the build cache.
+        build_cache_unused_s: Of the build cache, only what no build has used for so many seconds;
+            0: all of it, which an older node always removes.
     """
 
     images: tuple[str, ...] = ()
     volumes: tuple[str, ...] = ()
     build_cache: bool = False
+    build_cache_unused_s: int = 0
 
 
 @dataclass(frozen=True, slots=True)

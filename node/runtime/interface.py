@@ -827,8 +827,8 @@ class Runtime(Protocol):
         """Remove a name of an image, or an image by its id; refused while a container uses it."""
         ...
 
-    async def remove_build_cache(self) -> int:
-        """Prune the build cache, and return the number of bytes freed."""
+    async def remove_build_cache(self, unused_s: int = 0) -> int:
+        """Prune the build cache that was not used for `unused_s`; return the bytes freed."""
         ...
 
     def open_volume(self, name: str) -> AbstractAsyncContextManager[str]:

@@ -13,15 +13,17 @@ from dray.cli.workflows.storage.inventory import (
     fetch_inventory,
 )
 from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.cluster.revisions import list_protected_revisions
 from dray.cluster.volume_selection import list_unselected_volumes
 from dray.errors import DrayError, ErrorCode, NotFound
-from dray.views import StorageRemoval, TearDownProjectResponse
+from dray.images import is_sent
+from dray.views import RolloutState, StorageRemoval, TearDownProjectResponse
 from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
     from dray.cli.core.storage_pruning import NodePrunePlan
     from dray.client import Client, Write
-    from dray.views import ServiceSelection, Task
+    from dray.views import Service, ServiceSelection, Task
 
 
 _NAMES_SHOWN_MAX: Final = 10
@@ -124,24 +126,25 @@ def summarize_volume_removal(
 
 
 async def fetch_needed_images(client: Client) -> frozenset[str]:
-    """Return the images of all services and of the revisions that they can go back to."""
+    """Return the images of all services and kept revisions, except their older builds."""
     services = (await client.list_services()).services
     semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
 
-    async def fetch_service_images(project: str, service: str) -> list[str]:
+    async def fetch_service_images(service: Service) -> list[str]:
+        newest, rollout = service.record, service.rollout
         async with semaphore:
             try:
-                revisions = (await client.list_revisions(project, service)).revisions
+                kept = (await client.list_revisions(newest.project, newest.spec.name)).revisions
             except NotFound:  # it was removed meanwhile
                 return []
-        return [name for record in revisions for name in record.local_image_names]
+        in_use = []
+        if rollout is not None and rollout.state is not RolloutState.COMPLETED:
+            in_use.append(rollout.from_revision)
+        pulled = (record for record in kept if not is_sent(record.spec.pinned_image.reference))
+        needed = (*list_protected_revisions(kept, in_use), *pulled)
+        return [name for record in needed for name in record.local_image_names]
 
-    names = await asyncio.gather(
-        *(
-            fetch_service_images(service.record.project, service.record.spec.name)
-            for service in services
-        )
-    )
+    names = await asyncio.gather(*map(fetch_service_images, services))
     return frozenset(name for references in names for name in references)
 
 

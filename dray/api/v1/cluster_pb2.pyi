@@ -3869,10 +3869,13 @@ class ListRevisionsRequest(_message.Message):
     PAGE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     SERVICE_FIELD_NUMBER: _builtins.int
+    WITH_IMAGE_CHECK_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Its project."""
     service: _builtins.str
     """Its name."""
+    with_image_check: _builtins.bool
+    """Ask the nodes for the built images, and set `without_image`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -3888,10 +3891,11 @@ class ListRevisionsRequest(_message.Message):
         page: _types_pb2.PageRequest | None = ...,
         project: _builtins.str = ...,
         service: _builtins.str = ...,
+        with_image_check: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "page", b"page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "page", b"page", "project", b"project", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "page", b"page", "project", b"project", "service", b"service", "with_image_check", b"with_image_check"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3906,6 +3910,7 @@ class ListRevisionsResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     REVISIONS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    WITHOUT_IMAGE_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
     """For the next page; empty: this is the last one."""
     @_builtins.property
@@ -3916,16 +3921,23 @@ class ListRevisionsResponse(_message.Message):
     def revisions(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.ServiceRecord]:
         """The kept revisions, newest first."""
 
+    @_builtins.property
+    def without_image(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The kept revisions, of all pages, that cannot be restored because no ready node has their built
+        image. Empty too if it was not asked for, or if a node or the leader did not respond.
+        """
+
     def __init__(
         self,
         *,
         header: _types_pb2.ResponseHeader | None = ...,
         revisions: _abc.Iterable[_state_pb2.ServiceRecord] | None = ...,
         next_page_token: _builtins.str = ...,
+        without_image: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "next_page_token", b"next_page_token", "revisions", b"revisions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "next_page_token", b"next_page_token", "revisions", b"revisions", "without_image", b"without_image"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

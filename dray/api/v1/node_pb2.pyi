@@ -3356,8 +3356,13 @@ class StorageRemoval(_message.Message):
     IMAGES_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     BUILD_CACHE_FIELD_NUMBER: _builtins.int
+    BUILD_CACHE_UNUSED_S_FIELD_NUMBER: _builtins.int
     build_cache: _builtins.bool
     """Also remove the build cache."""
+    build_cache_unused_s: _builtins.int
+    """Of the build cache, only what no build has used for so many seconds; 0: all of it, which an
+    older node always removes.
+    """
     @_builtins.property
     def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Images, by names with tags or digests, or by ids. An image goes with its last name. At most
@@ -3374,10 +3379,11 @@ class StorageRemoval(_message.Message):
         images: _abc.Iterable[_builtins.str] | None = ...,
         volumes: _abc.Iterable[_builtins.str] | None = ...,
         build_cache: _builtins.bool = ...,
+        build_cache_unused_s: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["build_cache", b"build_cache", "images", b"images", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["build_cache", b"build_cache", "build_cache_unused_s", b"build_cache_unused_s", "images", b"images", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -22,6 +22,7 @@ from dray.images import (
     HELD_LAYERS_KEY,
     IMAGES_PER_QUERY_MAX,
     LAYERS_MAX,
+    SPACE_FREED_KEY,
     has_same_content,
     is_sent,
     repository_of,
@@ -37,6 +38,7 @@ CONCURRENT_QUERIES_MAX: Final = 16
 CONCURRENT_COPIES_MAX: Final = 64  # requested at once; the leader decides when each begins
 CONCURRENT_UPLOADS_MAX: Final = 4
 SILENCE_MAX_S: Final = 10.0  # without a terminal, a longer transfer gets a line
+CLEANUPS_MAX: Final = 6  # of one node; each removes half of its old images
 SOURCES_TRIED_MAX: Final = 2  # for one node, before the image is uploaded to it
 
 
@@ -154,6 +156,17 @@ class ImageDistribution:
                 self._copies_by_source[name] = 0
 
     async def _send(self, node: str) -> None:
+        """Send the image, and again each time that the leader has freed space for it."""
+        for _ in range(CLEANUPS_MAX):
+            try:
+                return await self._send_once(node)
+            except ResourceExhausted as error:
+                if SPACE_FREED_KEY not in error.context:
+                    raise
+                self._progress.print_line(f"{node} has removed old images to make room")
+        return await self._send_once(node)
+
+    async def _send_once(self, node: str) -> None:
         if node not in self._held_layers:
             async with self._upload_slots:
                 await self._upload(node, replace(self._identity, layers=None), 0)

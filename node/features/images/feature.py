@@ -141,7 +141,8 @@ async def _remove_storage(node: Node, relay: Relay, removal: StorageRemoval) -> 
             node.agent.volumes_changed.notify()
         await relay.send(StorageRemoved(name, refused.message if refused else ""))
     if removal.build_cache:
-        await relay.send(StorageRemoved(freed_bytes=await node.runtime.remove_build_cache()))
+        freed_bytes = await node.runtime.remove_build_cache(removal.build_cache_unused_s)
+        await relay.send(StorageRemoved(freed_bytes=freed_bytes))
 
 
 async def prefetch_image(

@@ -696,9 +696,11 @@ class DockerRuntime:
         """Remove a name of an image, or an image by its id; refused while a container uses it."""
         return await self._delete(f"/images/{quote_path_segment(name)}")
 
-    async def remove_build_cache(self) -> int:
-        """Prune the build cache, and return the number of bytes freed."""
-        response = await self._client.call("POST", "/build/prune", query={"all": "1"})
+    async def remove_build_cache(self, unused_s: int = 0) -> int:
+        """Prune the build cache that was not used for `unused_s`; return the bytes freed."""
+        filters = json.dumps({"until": [f"{unused_s}s"]} if unused_s > 0 else {})
+        query = {"all": "1", "filters": filters}
+        response = await self._client.call("POST", "/build/prune", query=query)
         return int((response or {}).get("SpaceReclaimed") or 0)
 
     def open_volume(self, name: str) -> AbstractAsyncContextManager[str]:

@@ -88,15 +88,19 @@ async def load_untagged_image(client: EngineClient, chunks: AsyncIterator[bytes]
             problem = to_single_line(line)
             for image_id in ids:
                 await remove_if_unnamed(client, image_id)
-    if problem and classify_pull_error(stream.status, problem).kind is RefusalKind.DISK_FULL:
+    _check_disk_space(stream.status, problem)
+    if problem or len(ids) != 1:
+        raise InvalidRequest(problem or f"the archive has {len(ids)} images without a tag, not 1")
+    return ids[0]
+
+
+def _check_disk_space(status: int, problem: str) -> None:
+    if problem and classify_pull_error(status, problem).kind is RefusalKind.DISK_FULL:
         raise ResourceExhausted(
             f"the disk is full: {problem}",
             hint="see `dray system df`",
             context={DISK_FULL_KEY: "true"},
         )
-    if problem or len(ids) != 1:
-        raise InvalidRequest(problem or f"the archive has {len(ids)} images without a tag, not 1")
-    return ids[0]
 
 
 async def remove_if_unnamed(client: EngineClient, image_id: str) -> None:
@@ -153,6 +157,7 @@ async def load_image(
         if loaded_id != before:  # with its name, the next upload would be skipped
             with contextlib.suppress(EngineApiError):  # the failed load is the error to report
                 await client.call("DELETE", f"/images/{quote_path_segment(reference)}")
+        _check_disk_space(stream.status, to_single_line(failure))
         raise InvalidRequest(f"image {reference}: {to_single_line(failure)}")
     if is_meant(reference, image_id, loaded_id):
         return
@@ -161,6 +166,7 @@ async def load_image(
         if len(loaded) > LOADED_IMAGE_IDS_MAX:
             del loaded[next(iter(loaded))]
         return
+    _check_disk_space(stream.status, problem)
     cause = problem or f"the archive contains {loaded_id or 'no such image'}, not {image_id}"
     raise InvalidRequest(f"image {reference}: {cause}")
 

@@ -11,18 +11,20 @@ from dray.access.allowances import may_use_node_image
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.cluster.node_messages import OpenRelay, ProjectImageRequest, PullProgress
 from dray.convert import from_proto, to_proto
-from dray.errors import InvalidRequest, PeerMisbehaved, PermissionDenied
+from dray.errors import InvalidRequest, PeerMisbehaved, PermissionDenied, ResourceExhausted
 from dray.image_archive import compute_chain_ids
 from dray.images import (
+    DISK_FULL_KEY,
     IMAGES_PER_QUERY_MAX,
     LAYERS_MAX,
+    SPACE_FREED_KEY,
     is_digest,
     is_reference,
     is_sent,
     project_image_name,
     registry_of,
 )
-from dray.names import check_project_name
+from dray.names import NodeId, check_project_name
 from dray.scheduler.access.core.permissions import Right, Rule
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy
 from dray.scheduler.application.feature import Application, Feature, LeadingDaemon, Loops
@@ -46,6 +48,8 @@ from dray.views import (
     User,
 )
 
+CLEANUPS_PER_PULL_MAX: Final = 6  # each removes half of what may go
+
 
 class ImageHandlers(RelayHandlers):
     """The RPCs of images. A pull that names a project uses that project's credentials."""
@@ -54,6 +58,7 @@ class ImageHandlers(RelayHandlers):
         super().__init__(app)
         self._contents = ProjectContentStore(app.environment)
         self._copier = create_copier(app.environment)
+        self.cleanup: ImageCleanup | None = None  # of the latest term
 
     @Rpc("FetchImage", Right.DEPLOY, Routing.LEADER, rules=Rule.NO_PROJECT)
     async def fetch_image(self, request: Any) -> AsyncIterator[Any]:
@@ -71,13 +76,26 @@ class ImageHandlers(RelayHandlers):
         relay_request = build_fetch_relay(
             self._states.current().snapshot, self._find_tenant(request), request.project, image
         )
-        async with self._environment.relays.open(node_id, relay_request) as relay:
-            async for progress in relay.output():
-                if not isinstance(progress, PullProgress):
-                    raise PeerMisbehaved("the node sent something other than pull progress")
-                reply = FetchImageResponse(header, progress.done_bytes, progress.total_bytes)
-                yield to_proto(reply, cluster_pb2.FetchImageResponse)
-                header = None
+        for cleanups_left in range(CLEANUPS_PER_PULL_MAX, -1, -1):
+            try:
+                async with self._environment.relays.open(node_id, relay_request) as relay:
+                    async for progress in relay.output():
+                        if not isinstance(progress, PullProgress):
+                            raise PeerMisbehaved("the node sent something other than pull progress")
+                        reply = FetchImageResponse(
+                            header, progress.done_bytes, progress.total_bytes
+                        )
+                        yield to_proto(reply, cluster_pb2.FetchImageResponse)
+                        header = None
+            except ResourceExhausted as error:
+                is_full = "image" in error.context  # other limits have the same code
+                if not (is_full and cleanups_left and await self._make_room(node_id)):
+                    raise
+            else:
+                return
+
+    async def _make_room(self, node_id: NodeId) -> bool:
+        return self.cleanup is not None and await self.cleanup.make_room(node_id)
 
     @Rpc("InspectImages", Right.DEPLOY, Routing.LEADER, rules=Rule.NO_PROJECT)
     async def inspect_images(self, request: Any) -> AsyncIterator[Any]:
@@ -111,11 +129,27 @@ class ImageHandlers(RelayHandlers):
 
     @Rpc("LoadImage", Right.DEPLOY, Routing.LEADER, rules=Rule.NO_PROJECT)
     async def load_image(self, opened: Any, requests: AsyncIterator[Any]) -> Any:
-        """Give a node an image."""
+        """Give a node an image. If it does not fit, free space for the caller's next attempt."""
+        try:
+            return await self._load_image(opened, requests)
+        except ResourceExhausted as error:
+            if DISK_FULL_KEY in error.context and await self._make_room(
+                find_node(self._states.current().snapshot, opened.node).node_id
+            ):
+                raise ResourceExhausted(
+                    error.message,
+                    hint="old images were removed; try again",
+                    context={**error.context, SPACE_FREED_KEY: "true"},
+                ) from error
+            raise
+
+    async def _load_image(self, opened: Any, requests: AsyncIterator[Any]) -> Any:
         image, snapshot = _parse_image(opened), self._states.current().snapshot
         tenant = self._find_tenant(opened)
         relay_request = build_load_relay(snapshot, tenant, opened.project, image)
         node_id = find_node(snapshot, opened.node).node_id
+        if self.cleanup is not None:
+            self.cleanup.protect_upload(_name_upload(tenant, opened.project, image))
         subject, source_name = _name_subject(tenant, opened.project, image), ""
         source_id = find_node(snapshot, opened.source_node).node_id if opened.source_node else None
         if source_id is not None and source_id != node_id:
@@ -141,9 +175,14 @@ class ImageHandlers(RelayHandlers):
         )
 
 
+def _name_upload(tenant: User | None, project: str, image: ImageIdentity) -> str:
+    """Return the name that an upload gets on the nodes."""
+    return image.reference if tenant is None else project_image_name(project, image.reference)
+
+
 def _name_subject(tenant: User | None, project: str, image: ImageIdentity) -> str:
     """Return what the copies of an upload share. Each platform has other layers."""
-    name = image.reference if tenant is None else project_image_name(project, image.reference)
+    name = _name_upload(tenant, project, image)
     chains = compute_chain_ids(image.layers.digests if image.layers else ())
     return " ".join(("image", name, *chains[-1:]))
 
@@ -171,9 +210,10 @@ def _parse_image(opened: Any) -> ImageIdentity:
 
 
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
-    environment = daemon.app.environment
+    cleanup = ImageCleanup(daemon.app.environment, daemon.settings.image_cleanup_percent)
+    daemon.app.get(ImageHandlers).cleanup = cleanup
     return {
-        "image clean-up": ImageCleanup(environment, daemon.settings.image_cleanup_percent).run,
+        "image clean-up": cleanup.run,
         "image redundancy": daemon.app.get(create_redundancy).run,
     }
 
@@ -208,7 +248,7 @@ def build_source_lookup(
 ) -> ImageLookup:
     """Return what an upload copies from another node. A tenant gets only its project's image."""
     assert image.layers is not None
-    name = image.reference if tenant is None else project_image_name(project, image.reference)
+    name = _name_upload(tenant, project, image)
     chains = compute_chain_ids(image.layers.digests[:held_layers])
     return ImageLookup(name, held_chains=tuple(chains[-1:]))
 

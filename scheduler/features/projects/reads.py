@@ -25,6 +25,7 @@ from dray.scheduler.access.core.visibility import TenantScope
 from dray.scheduler.application.feature import Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.contents import ProjectContentStore
+from dray.scheduler.features.images.lost_builds import find_lost_builds
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.state.core.changes import service_changes
 from dray.scheduler.state.core.cluster import ClusterState, estimate_ports_bytes
@@ -128,10 +129,14 @@ class ProjectReadHandlers(Handlers):
             ).revision_history(newest)
 
         page = self._app.paginator.paginate(request, kept, lambda _, record: len(to_bytes(record)))
-        return HandlerResult(
-            ListRevisionsResponse(revisions=page.items, next_page_token=page.next_token),
-            page.state,
+        checked = kept(page.state) if request.with_image_check else ()
+        lost = await find_lost_builds(self._environment, checked)
+        reply = ListRevisionsResponse(
+            revisions=page.items,
+            next_page_token=page.next_token,
+            without_image=tuple(record.revision for record in lost),
         )
+        return HandlerResult(reply, page.state)
 
     @Rpc("DiffRevisions", Right.READ)
     async def diff_revisions(self, request: cluster_pb2.DiffRevisionsRequest) -> HandlerResult:

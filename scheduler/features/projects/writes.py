@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, TypeAlias
 
 from dray.access.identity import parse_user_name
@@ -30,6 +31,7 @@ from dray.scheduler.commands.core.rules.contents import (
 )
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
+from dray.scheduler.features.images.lost_builds import commit_revert
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
 from dray.scheduler.features.projects.core.teardown import tear_down_project
 from dray.scheduler.features.risks.feature import RiskHandlers
@@ -310,7 +312,8 @@ class ProjectWriteHandlers(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.revert_service(snapshot, request.project, request.service, number, call)
 
-        return await self._app.get(InventoryHandlers).commit_with_existing_data(request, draft)
+        commit = partial(self._app.get(InventoryHandlers).commit_with_existing_data, request)
+        return await commit_revert(self._app, request, draft, commit)
 
     @Rpc("RevertProject", Right.DEPLOY)
     async def revert_project(self, request: cluster_pb2.RevertProjectRequest) -> HandlerResult:
@@ -319,9 +322,10 @@ class ProjectWriteHandlers(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return revert_project(snapshot, request.project, call)
 
-        return await self._app.get(InventoryHandlers).commit_with_existing_data(
-            request, draft, is_large=True
-        )  # it may restore any service
+        inventory = self._app.get(InventoryHandlers)
+        # It may restore any service.
+        commit = partial(inventory.commit_with_existing_data, request, is_large=True)
+        return await commit_revert(self._app, request, draft, commit)
 
     @Rpc("PromoteService", Right.DEPLOY)
     async def promote_service(self, request: cluster_pb2.PromoteServiceRequest) -> HandlerResult:

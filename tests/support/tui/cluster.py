@@ -391,7 +391,7 @@ class FakeClient:
         job = Job("shop", "backup", "0 3 * * *", next_unix_s=NOW_S + 82_800, runs=(run,))
         return ListJobsResponse(HEADER, (job,))
 
-    async def list_revisions(self, project: str, service: str) -> ListRevisionsResponse:
+    async def list_revisions(self, project: str, service: str, **_) -> ListRevisionsResponse:
         """Return three revisions, the newest first."""
         newest = self._of(project, service).record
         return ListRevisionsResponse(

@@ -113,6 +113,13 @@ async def test_a_full_disk_is_not_retried_and_a_single_copy_is_reported():
     assert f"only n2 has {REFERENCE}" in nodes.output.getvalue()
 
 
+async def test_a_transfer_is_repeated_while_the_leader_frees_space():
+    """Up to a limit."""
+    full = ResourceExhausted("the disk is full", context={"disk_full": "1", "space_freed": "1"})
+    nodes = Nodes(3, 1, failures={("n1", "n2", 1): full})
+    assert await nodes.send() == [("n1", "n2", 1)] * (distribution.CLEANUPS_MAX + 1)
+
+
 def test_related_images_begin_with_the_same_content_and_the_same_repository():
     """A large project has more than a request may name."""
     others = [f"api{number}:dray-ffffffffffff" for number in range(200)]

@@ -1,0 +1,129 @@
+"""Finds the revisions whose built image no node has any more, and refuses a revert to them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import Any, Final
+
+from dray.api.v1 import cluster_pb2
+from dray.convert import from_proto
+from dray.errors import DrayError, FailedPrecondition
+from dray.images import is_sent
+from dray.model import NodeCondition, ServiceRecord, ServiceRevision
+from dray.names import NodeId
+from dray.scheduler.application.feature import Application
+from dray.scheduler.commands.contents import ProjectContentStore
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.writer import DraftMaker
+from dray.scheduler.nodes.images import ImagePuller
+from dray.scheduler.state.environment import HandlerResult, SchedulerEnvironment
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import ImageLookup, ListRevisionsResponse
+
+SEARCH_TIMEOUT_S: Final = 2.0  # for all nodes together; a forwarded call has 3 s
+LEADER_TIMEOUT_S: Final = 3.0
+CONCURRENT_QUERIES_MAX: Final = 16
+
+
+async def find_lost_builds(
+    environment: SchedulerEnvironment, records: Sequence[ServiceRecord]
+) -> list[ServiceRecord]:
+    """Return the revisions whose build every node lacks that is not down; none if one is silent."""
+    state, nodes = environment.leadership.leader_state(), environment.mirror.snapshot.nodes
+    built = [record for record in records if is_sent(record.spec.pinned_image.reference)]
+    lost = {ImageLookup(record.local_image_names[0]) for record in built}
+    if state is None or not lost:
+        return []
+    observed = state.observed.nodes
+    unasked = {
+        n for n in nodes if n not in observed or observed[n].condition is not NodeCondition.DOWN
+    }
+    puller = ImagePuller(environment, ProjectContentStore(environment).read_credentials)
+
+    async def ask(queue: Iterator[NodeId]) -> None:
+        for node_id in queue:
+            with contextlib.suppress(DrayError):  # it may have them
+                lost.difference_update(await puller.find_images(node_id, list(lost)))
+                unasked.remove(node_id)
+
+    queue = iter(sorted(unasked))
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(SEARCH_TIMEOUT_S), asyncio.TaskGroup() as group:
+            for _ in range(CONCURRENT_QUERIES_MAX):
+                group.create_task(ask(queue))
+    if unasked or not nodes:
+        return []
+    return [record for record in built if ImageLookup(record.local_image_names[0]) in lost]
+
+
+class _SearchNeededError(Exception):
+    """Leaves a draft, which cannot wait for the nodes."""
+
+    def __init__(self, records: Sequence[ServiceRecord]) -> None:
+        self.records = records
+
+
+async def commit_revert(
+    app: Application,
+    request: Any,
+    draft_of: DraftMaker,
+    commit: Callable[[DraftMaker], Awaitable[HandlerResult]],
+) -> HandlerResult:
+    """Commit a revert. It is often urgent, so it goes ahead unless a build is known to be gone.
+
+    Raises:
+        FailedPrecondition: No node has the built image of a revision that it restores.
+    """
+    lost: list[ServiceRecord] | None = None
+
+    def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+        made = draft_of(snapshot, call)
+        restored = list(_list_restored_builds(snapshot, made))
+        if restored and lost is None:
+            raise _SearchNeededError(restored)
+        if record := next((record for record in lost or () if record in restored), None):
+            name = f"{record.project}/{record.spec.name}"
+            raise FailedPrecondition(
+                f"no ready node has {record.spec.pinned_image.reference}, the built image of "
+                f"revision {record.revision} of {name}; nothing was changed",
+                hint=f"choose another revision from `dray history {name}`, or check out that "
+                "release's source and run `dray up --build`",
+            )
+        return made
+
+    try:
+        return await commit(draft)
+    except _SearchNeededError as needed:
+        lost = await _ask_leader(app, request, needed.records)
+        return await commit(draft)
+
+
+def _list_restored_builds(snapshot: Snapshot, draft: Draft) -> Iterator[ServiceRecord]:
+    """Yield the older revisions with a built image that a draft brings back."""
+    for key, after in draft.snapshot_after.services.items():
+        if key.project == draft.project and after != snapshot.services.get(key):
+            older = snapshot.service_revision(key, ServiceRevision(after.reverted_from))
+            if older is not None and is_sent(older.spec.pinned_image.reference):
+                yield older
+
+
+async def _ask_leader(
+    app: Application, request: Any, records: Sequence[ServiceRecord]
+) -> list[ServiceRecord]:
+    if app.environment.leadership.leader_state() is not None:
+        return await find_lost_builds(app.environment, records)
+    lost = []
+    with contextlib.suppress(DrayError):  # writes must work without a leader
+        for record in records:
+            query = cluster_pb2.ListRevisionsRequest(
+                header=request.header,
+                project=record.project,
+                service=record.spec.name,
+                with_image_check=True,
+            )
+            message = await app.peers.call_leader("ListRevisions", query, LEADER_TIMEOUT_S)
+            response = from_proto(message, ListRevisionsResponse)
+            lost += [record] if record.revision in response.without_image else []
+    return lost
