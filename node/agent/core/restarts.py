@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from typing import Final, assert_never
 
 from dray.model import AttemptState, RestartCondition, RestartPolicy
+from dray.node.agent.core.stop_gate import RestartRules
+from dray.node.runtime.interface import RefusalKind, Refused
 from dray.utils.backoff import Backoff
 
 RESTART_DELAY_MAX_S: Final = 60.0  # Docker's own cap; a longer delay of the policy is kept
@@ -18,6 +20,13 @@ RESTART_DELAY_MIN_S: Final = 0.1  # Docker's own initial delay
 STABLE_AFTER_S: Final = 10.0  # Docker's own measure of a successful start
 EXIT_HISTORY_MAX: Final = 200  # of one task; a policy's limit of attempts is below
 _BACKOFF_DOUBLINGS_MAX: Final = 16
+# Only another revision can remedy these.
+_PROGRAM_REFUSALS: Final = (
+    RefusalKind.COMMAND_NOT_FOUND,
+    RefusalKind.COMMAND_NOT_EXECUTABLE,
+    RefusalKind.WRONG_PLATFORM,
+    RefusalKind.INVALID,
+)
 
 
 class EndCause(enum.Enum):
@@ -54,6 +63,17 @@ class NoRestart:
     """No further attempt follows; `reason` is empty after an exit that the policy expects."""
 
     reason: str = ""
+
+
+def classify_refusal(refused: Refused, rules: RestartRules, attempt: int) -> EndCause:
+    """Return why an attempt was refused. What is missing from the start may be a typing error."""
+    if refused.retryable or refused.kind is RefusalKind.IMAGE_DENIED:  # a login can be renewed
+        return EndCause.OUTAGE
+    if refused.kind in _PROGRAM_REFUSALS:
+        return EndCause.PROGRAM
+    is_image_lost = rules.has_known_image and refused.kind is RefusalKind.IMAGE_NOT_FOUND
+    has_existed = is_image_lost or attempt > 1
+    return EndCause.OUTAGE if has_existed and not rules.is_job else EndCause.SURROUNDINGS
 
 
 def decide_restart(

@@ -43,6 +43,7 @@ from dray.node.agent.core.restarts import (
     EndCause,
     NoRestart,
     RestartAfterDelay,
+    classify_refusal,
     decide_restart,
     exits_in_window,
     has_run_stably,
@@ -58,7 +59,7 @@ from dray.node.agent.core.stop_gate import (
     parse_check_failure,
 )
 from dray.node.runtime.core.exits import KILLED_EXIT_CODE, SIGNAL_EXIT_CODE_BASE
-from dray.node.runtime.interface import RefusalKind, Refused
+from dray.node.runtime.interface import Refused
 from dray.utils.backoff import Backoff
 
 __all__ = [
@@ -105,13 +106,6 @@ RETRY_BACKOFF: Final = Backoff(first_s=0.5, max_s=30.0)  # between two tries of 
 REASON_LENGTH_MAX: Final = 500  # characters
 
 _Attempt: TypeAlias = AttemptState
-# Only another revision can remedy these.
-_PROGRAM_REFUSALS: Final = (
-    RefusalKind.COMMAND_NOT_FOUND,
-    RefusalKind.COMMAND_NOT_EXECUTABLE,
-    RefusalKind.WRONG_PLATFORM,
-    RefusalKind.INVALID,
-)
 _END_CAUSE_BY_STOP_CAUSE: Final[Mapping[StopCause | None, EndCause]] = {
     StopCause.MACHINE: EndCause.INTERRUPTION,
     StopCause.DEADLINE: EndCause.OUTAGE,  # it has waited for a port, disk space or a lease
@@ -791,19 +785,8 @@ def _on_step_refused(
     tries_left = state.state is not _Attempt.PULLING or state.tries + 1 < PULL_TRIES_MAX
     if refused.retryable and tries_left:
         return _schedule_retry(state, refused.message, now)
-    cause = _classify_refusal(state, refused, rules)
+    cause = classify_refusal(refused, rules, state.attempt)
     return _end_attempt(state, _Attempt.REJECTED, refused.message, rules, now, cause)
-
-
-def _classify_refusal(state: TaskState, refused: Refused, rules: RestartRules) -> EndCause:
-    """Return why an attempt was refused. What is missing from the start may be a typing error."""
-    if refused.retryable or refused.kind is RefusalKind.IMAGE_DENIED:  # a login can be renewed
-        return EndCause.OUTAGE
-    if refused.kind in _PROGRAM_REFUSALS:
-        return EndCause.PROGRAM
-    is_image_lost = rules.has_known_image and refused.kind is RefusalKind.IMAGE_NOT_FOUND
-    has_existed = is_image_lost or state.attempt > 1
-    return EndCause.OUTAGE if has_existed and not rules.is_job else EndCause.SURROUNDINGS
 
 
 def _on_step_failed(
