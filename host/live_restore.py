@@ -1,4 +1,9 @@
-"""Turns Docker's `live-restore` on, so that containers survive an engine restart, and off again."""
+"""Turns Docker's `live-restore` on, so that containers survive an engine restart, and off again.
+
+The engine reloads its settings, unless that would damage it (`is_damaged_by_reload`). Then it
+is restarted, but only if it has no containers: a restart also starts stopped ones, and stops the
+systemd units that require Docker.
+"""
 
 from __future__ import annotations
 
@@ -19,12 +24,20 @@ from dray.host.core.engine_settings import (
     with_live_restore,
 )
 from dray.host.layout import HostLayout
+from dray.machine.restart_settings import (
+    describe_applying_settings,
+    find_engine_pid,
+    is_damaged_by_reload,
+    read_engine_flags,
+)
 from dray.node.runtime.docker.client import select_api_version
+from dray.utils.programs import run_program
 
-ENGINE_PROCESS_NAME: Final = "dockerd"
+RESTART_TIMEOUT_S: Final = 120.0
 RESPONSE_TIMEOUT_S: Final = 10.0
 POLL_INTERVAL_S: Final = 0.1
 RELOAD_POLLS_MAX: Final = 100  # until the engine reports the new setting
+_DAEMON_JSON: Final = "/etc/docker/daemon.json"
 
 
 async def enable_live_restore(
@@ -50,13 +63,24 @@ async def enable_live_restore(
     before = await asyncio.to_thread(_read_text_or_none, file)
     if reason := explain_live_restore_conflict(before or ""):
         return f"{file} {reason}"
+    version = str(info.get("ServerVersion"))
+    if is_damaged_by_reload(version) and not await asyncio.to_thread(_can_take_setting, layout):
+        return f"the Docker Engine would not take live-restore from {file}"
     wanted = with_live_restore(before or "")
     if wanted != before:
         await asyncio.to_thread(_back_up_daemon_json, layout, before)
         await asyncio.to_thread(_replace_file, file, wanted)
-    if await asyncio.to_thread(
-        _reload_docker_daemon, layout
-    ) and await _wait_for_live_restore_state(docker_host, True):
+    if not is_damaged_by_reload(version):
+        is_applied = await asyncio.to_thread(_reload_docker_daemon, layout)
+    elif info.get("Containers") == 0 and await asyncio.to_thread(_is_run_by_systemd, layout):
+        is_applied = await asyncio.to_thread(_restart_docker_daemon)
+    else:
+        return (
+            f"live-restore is set in {file}, but applies only after the next restart, because a "
+            f"reload breaks host-gateway in Docker {version}; to apply it now and keep the "
+            f"containers, run `{describe_applying_settings(version)}`"
+        )
+    if is_applied and await _wait_for_live_restore_state(docker_host, True):
         return ""
     await undo_live_restore(layout, docker_host)  # the engine might refuse to start with it
     return f"the Docker Engine has not applied live-restore from {file}"
@@ -77,16 +101,26 @@ async def undo_live_restore(
     before: str | None = json.loads(backup)
     current = await asyncio.to_thread(_read_text_or_none, file)
     is_ours = has_only_live_restore_edit(before or "", current or "")
+    reason = "" if is_ours else f"{file} has changed since, and is left as it is"
     if is_ours:
-        # Removing the key has no effect on a running engine, so set it to false first. Otherwise
-        # the engine would refuse to join a swarm until its next start.
-        await asyncio.to_thread(_replace_file, file, with_live_restore(before or "", is_on=False))
         with contextlib.suppress(DrayError):  # a stopped engine reads the file at startup
-            if await asyncio.to_thread(_reload_docker_daemon, layout):
-                await _wait_for_live_restore_state(docker_host, False)
+            reason = await _switch_off(layout, docker_host, file, before or "")
         await asyncio.to_thread(_replace_file, file, before)
     await asyncio.to_thread(_daemon_json_backup_path(layout).unlink)
-    return "" if is_ours else f"{file} has changed since, and is left as it is"
+    return reason
+
+
+async def _switch_off(layout: HostLayout, docker_host: str, file: Path, before: str) -> str:
+    """Switch it off in the running engine, which would refuse to join a swarm; or say why not."""
+    info = await fetch_docker_info(docker_host)
+    if is_damaged_by_reload(str(info.get("ServerVersion"))):
+        is_on = info.get("LiveRestoreEnabled")
+        return "live-restore stays on until the Docker Engine restarts" if is_on else ""
+    # Removing the key has no effect on a running engine.
+    await asyncio.to_thread(_replace_file, file, with_live_restore(before, is_on=False))
+    if await asyncio.to_thread(_reload_docker_daemon, layout):
+        await _wait_for_live_restore_state(docker_host, False)
+    return ""
 
 
 async def fetch_docker_info(
@@ -121,18 +155,41 @@ async def _wait_for_live_restore_state(docker_host: str, is_on: bool) -> bool:
 
 def _reload_docker_daemon(layout: HostLayout) -> bool:
     """Send SIGHUP to the engine to reload its settings; return whether it was found."""
+    if (pid := find_engine_pid(layout.root)) is None:
+        return False
     try:
-        process_id = int((layout.root / "run/docker.pid").read_text())
-        if Path(f"/proc/{process_id}/comm").read_text().strip() != ENGINE_PROCESS_NAME:
-            return False  # a stale pid file
-        os.kill(process_id, signal.SIGHUP)
-    except (OSError, ValueError):  # no pid file, or the engine has exited
+        os.kill(pid, signal.SIGHUP)
+    except OSError:  # it has exited
         return False
     return True
 
 
+def _can_take_setting(layout: HostLayout) -> bool:
+    """Return whether the engine reads daemon.json, and no flag would then keep it from starting."""
+    flags = read_engine_flags(layout.root)
+    is_default_file = flags.get("config-file", [_DAEMON_JSON]) == [_DAEMON_JSON]
+    return bool(find_engine_pid(layout.root)) and is_default_file and "live-restore" not in flags
+
+
+def _is_run_by_systemd(layout: HostLayout) -> bool:
+    command = ("systemctl", "show", "--property=MainPID", "--value", "docker.service")
+    try:
+        main_pid = run_program(command, timeout_s=RESPONSE_TIMEOUT_S).text.strip()
+    except OSError:  # the host has no systemd
+        return False
+    return main_pid == str(find_engine_pid(layout.root))
+
+
+def _restart_docker_daemon() -> bool:
+    command = ("systemctl", "restart", "docker.service")
+    try:
+        return not run_program(command, timeout_s=RESTART_TIMEOUT_S).status
+    except OSError:  # it timed out, which the caller reports
+        return False
+
+
 def _daemon_json_path(layout: HostLayout) -> Path:
-    return (layout.root / "etc/docker/daemon.json").resolve()
+    return (layout.root / _DAEMON_JSON.lstrip("/")).resolve()
 
 
 def _daemon_json_backup_path(layout: HostLayout) -> Path:

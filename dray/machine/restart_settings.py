@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
@@ -18,6 +19,44 @@ _LIVE_RESTORE_JSON: Final = '{"live-restore": true}'
 _PERSIST_FORWARDING_COMMAND: Final = "echo net.ipv4.ip_forward=1 >/etc/sysctl.d/90-dray.conf"
 
 
+def is_damaged_by_reload(engine_version: str) -> bool:
+    """Return whether SIGHUP makes an engine forget addresses until it restarts.
+
+    From 28.0 to 29.2 it loses that of `host-gateway`, also for plain containers (moby#52060).
+    """
+    version = re.match(r"(\d+)\.(\d+)", engine_version)
+    return version is not None and (28, 0) <= (int(version[1]), int(version[2])) < (29, 3)
+
+
+def describe_applying_settings(engine_version: str) -> str:
+    """Return how to make an engine apply a changed `live-restore`."""
+    if is_damaged_by_reload(engine_version):
+        # With live-restore on, the restart keeps the containers, and repairs what the reload broke.
+        return "systemctl reload docker && sleep 5 && systemctl restart docker"
+    return "systemctl reload docker"
+
+
+def find_engine_pid(root: Path = Path("/")) -> int | None:
+    """Return the process id of the running engine; None: its pid file is missing or stale."""
+    try:
+        pid = int((root / "run/docker.pid").read_text())
+        return pid if Path(f"/proc/{pid}/comm").read_text().strip() == "dockerd" else None
+    except (OSError, ValueError):  # no pid file, or the engine has exited
+        return None
+
+
+def read_engine_flags(root: Path = Path("/")) -> dict[str, list[str]]:
+    """Return the values of the running engine's long options, by name without the dashes."""
+    pid = find_engine_pid(root)
+    words = _read_text_or_empty(Path(f"/proc/{pid}/cmdline")).split("\0") if pid else []
+    flags: dict[str, list[str]] = {}
+    for word, following in itertools.pairwise([*words, ""]):
+        if word.startswith("--"):
+            name, equals, value = word[2:].partition("=")
+            flags.setdefault(name, []).append(value if equals else following)
+    return flags
+
+
 def find_restart_risks(
     info: Mapping[str, object], *, keeps_forwarding: bool, has_settings: bool = True
 ) -> Iterator[tuple[str, str]]:
@@ -31,10 +70,11 @@ def find_restart_risks(
     if info.get("LiveRestoreEnabled") is False:
         swarm = info.get("Swarm")
         is_swarm = isinstance(swarm, dict) and swarm.get("LocalNodeState") == "active"
+        apply = describe_applying_settings(str(info.get("ServerVersion")))
         fix = (
-            f'add "live-restore": true to {_DAEMON_JSON_PATH}, then: systemctl reload docker'
+            f'add "live-restore": true to {_DAEMON_JSON_PATH}, then: {apply}'
             if has_settings
-            else f"echo '{_LIVE_RESTORE_JSON}' >{_DAEMON_JSON_PATH} && systemctl reload docker"
+            else f"echo '{_LIVE_RESTORE_JSON}' >{_DAEMON_JSON_PATH} && {apply}"
         )
         yield (
             "containers stop whenever the Docker Engine restarts (live-restore is "

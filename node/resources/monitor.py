@@ -13,6 +13,7 @@ from typing import Final
 from dray.clock import Clock, sleep_in_step
 from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
+from dray.machine.restart_settings import describe_applying_settings
 from dray.model import FaultKind, NodeCapacity, NodeUsage, SlotKey, TaskUsage
 from dray.names import TaskId
 from dray.node.network.linux.container_sockets import listening_ports
@@ -269,7 +270,8 @@ class HostMonitor:
         if not self.engine_info.live_restore:
             faults[FaultKind.LIVE_RESTORE_OFF] = (
                 "a restart of the Docker Engine would stop all containers: set "
-                '"live-restore": true in /etc/docker/daemon.json and reload it'
+                '"live-restore": true in /etc/docker/daemon.json, then run '
+                f"`{describe_applying_settings(self.engine_info.version)}`"
             )
         self._faults.set_fault_messages("engine", faults)
 

@@ -76,6 +76,7 @@ from dray.node.runtime.docker.core.storage import (
 )
 from dray.node.runtime.docker.engine_restarts import EngineRestarts
 from dray.node.runtime.docker.events import EventHub, wait_for_event
+from dray.node.runtime.docker.host_gateway import resolve_host_gateway
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.images import (
     LayerIndex,
@@ -249,6 +250,7 @@ class DockerRuntime:
                 return image_entrypoint
             entrypoint = image_entrypoint
         request = await self._log_defaults.apply(request, self._acquire_start_slot)
+        request = await resolve_host_gateway(self._client, request)
         api, limits = await self._client.get_api_version(), request.spec.limits
         cpus = await self._get_cpu_count() if limits.cpu_millis is not None else 0
         prepared = build_create_body(

@@ -23,16 +23,28 @@ class Engine:
         self.is_on = False
         self.swarm = "inactive"
         self.takes_over = True
+        self.facts = {"ServerVersion": "26.1.5", "Containers": 1}
+        self.actions: list[str] = []
+        self.flags: dict[str, list[str]] = {}
+        monkeypatch.setattr(module, "find_engine_pid", lambda _: 7)
+        monkeypatch.setattr(module, "read_engine_flags", lambda _: self.flags)
+        monkeypatch.setattr(module, "_is_run_by_systemd", lambda _: True)
+        monkeypatch.setattr(module, "_restart_docker_daemon", lambda: self.reload(None, "restart"))
         monkeypatch.setattr(module, "fetch_docker_info", self.info)
         monkeypatch.setattr(module, "_reload_docker_daemon", self.reload)
         monkeypatch.setattr(module, "POLL_INTERVAL_S", 0.0)
 
     async def info(self, _docker_host: str) -> Mapping[str, Any]:
         """Say how the engine is."""
-        return {"LiveRestoreEnabled": self.is_on, "Swarm": {"LocalNodeState": self.swarm}}
+        return {
+            "LiveRestoreEnabled": self.is_on,
+            "Swarm": {"LocalNodeState": self.swarm},
+            **self.facts,
+        }
 
-    def reload(self, _layout: HostLayout) -> bool:
+    def reload(self, _layout: HostLayout | None, action: str = "reload") -> bool:
         """Read the settings again."""
+        self.actions.append(action)
         if self.takes_over:
             self.is_on = json.loads(self.file.read_text()).get("live-restore", self.is_on)
         return True
@@ -74,6 +86,35 @@ async def test_settings_are_restored_if_the_engine_does_not_apply_them(
     """It may have been started with a flag that contradicts them, and would not start again."""
     engine.takes_over = False
     assert "has not applied live-restore" in await enable_live_restore(HostLayout(tmp_path))
+    assert await asyncio.to_thread(engine.text) is None
+
+
+@pytest.mark.parametrize(
+    ("version", "containers", "actions"),
+    [
+        ("27.5.1", 1, ["reload", "reload"]),
+        ("28.0.0", 1, []),
+        ("29.2.1-0ubuntu1", 1, []),
+        ("28.5.2+dfsg1", 0, ["restart"]),
+        ("29.3.0", 1, ["reload", "reload"]),
+    ],
+)
+async def test_an_engine_that_a_reload_damages_is_never_reloaded(
+    engine: Engine, tmp_path: Path, version: str, containers: int, actions: list[str]
+) -> None:
+    """Nor is it restarted while it has containers; the setting then waits in the file."""
+    engine.facts = {"ServerVersion": version, "Containers": containers}
+    reason = await enable_live_restore(HostLayout(tmp_path))
+    assert (engine.is_on, "after the next restart" in reason) == (bool(actions), not actions)
+    assert json.loads(await asyncio.to_thread(engine.text)) == {"live-restore": True}
+    assert bool(await undo_live_restore(HostLayout(tmp_path))) == engine.is_on
+    assert (engine.actions, await asyncio.to_thread(engine.text)) == (actions, None)
+
+
+async def test_an_untested_setting_never_contradicts_a_flag(engine: Engine, tmp_path: Path) -> None:
+    """The engine would not start after the next boot."""
+    engine.facts, engine.flags = {"ServerVersion": "28.5.2"}, {"live-restore": ["false"]}
+    assert "would not take" in await enable_live_restore(HostLayout(tmp_path))
     assert await asyncio.to_thread(engine.text) is None
 
 
