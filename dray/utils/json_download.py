@@ -46,11 +46,20 @@ def download_json(
     return document
 
 
-def _download(
-    url: str, timeout_s: float, headers: Mapping[str, str], ca: bytes, form: bytes | None
-) -> bytes:
-    clock = SystemClock()
-    deadline_s = clock.monotonic_s() + timeout_s
+def fetch_redirect(url: str, *, timeout_s: float, ca: bytes = b"") -> str:
+    """Return where a URL redirects to, without going there; empty: nowhere. Blocks.
+
+    Raises:
+        Unavailable: The request failed.
+    """
+    try:
+        with _build_opener({}, ca).open(url, timeout=timeout_s) as response:
+            return str(response.headers.get("Location", ""))
+    except (OSError, ValueError, HTTPException) as error:
+        raise Unavailable(f"cannot read {url.partition('?')[0]}: {error}") from error
+
+
+def _build_opener(headers: Mapping[str, str], ca: bytes) -> request.OpenerDirector:
     tls = ssl.create_default_context(cadata=ca.decode("ascii", "ignore") or None)
     tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13's default refuses many private CAs
     opener = request.OpenerDirector()  # `build_opener` would add redirects and `file:`
@@ -62,6 +71,15 @@ def _download(
         request.UnknownHandler(),
     ):
         opener.add_handler(handler)
+    return opener
+
+
+def _download(
+    url: str, timeout_s: float, headers: Mapping[str, str], ca: bytes, form: bytes | None
+) -> bytes:
+    clock = SystemClock()
+    deadline_s = clock.monotonic_s() + timeout_s
+    opener = _build_opener(headers, ca)
     with opener.open(url, form, timeout=timeout_s) as response:
         if response.status != OK:
             raise ValueError(f"HTTP status {response.status}")

@@ -8,7 +8,9 @@ Only the issuer that an admin has named is contacted, and the endpoints in its d
 from __future__ import annotations
 
 import hmac
+from collections.abc import Sequence
 from typing import Any, Final
+from urllib.parse import parse_qs, urlsplit
 
 from authlib.common.errors import AuthlibBaseError
 from authlib.oauth2.auth import ClientAuth
@@ -23,10 +25,13 @@ from joserfc.jws import JWSRegistry
 from dray.cluster.web import format_login_url, hash_secret
 from dray.errors import FailedPrecondition, PermissionDenied, Unavailable
 from dray.scheduler.store.core.web_records import WebRecord
-from dray.utils.json_download import download_json
+from dray.utils.json_download import download_json, fetch_redirect
 from dray.views import WebProvider
 
 _TIMEOUT_S: Final = 5.0  # of each request
+_PROBE_TIMEOUT_S: Final = 2.0
+# Authentik sends groups with `profile`, most others with `groups`.
+_GROUP_SCOPES: Final[tuple[str, ...]] = ("profile", "groups")
 _CLOCK_SKEW_MAX_S: Final = 60
 _ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384")
 _ENDPOINTS: Final = ("authorization_endpoint", "token_endpoint", "jwks_uri")
@@ -50,18 +55,50 @@ def discover(provider: WebProvider) -> dict[str, Any]:
 def build_login_url(web: WebRecord, browser_secret: str) -> str:
     """Return the authorization request that begins a login."""
     metadata = discover(web.provider)
-    # Some providers refuse a scope that they do not know.
-    has_groups = "groups" in _read_list(metadata, "scopes_supported")
+    return _build_request(web, metadata, _choose_group_scopes(web, metadata), browser_secret)
+
+
+def _choose_group_scopes(web: WebRecord, metadata: dict[str, Any]) -> list[str]:
+    """Return the scopes that may bring groups, and that the provider allows this client.
+
+    Keycloak advertises the scopes of its whole realm, but refuses those that a client lacks.
+    """
+    if not any(record.mapping.group for record in web.mappings):
+        return []
+    scopes = [scope for scope in _GROUP_SCOPES if scope in _read_list(metadata, "scopes_supported")]
+    if not scopes or not _is_refused(web, metadata, scopes):
+        return scopes
+    return [scope for scope in scopes if not _is_refused(web, metadata, [scope])]
+
+
+def _is_refused(web: WebRecord, metadata: dict[str, Any], scopes: Sequence[str]) -> bool:
+    """Try scopes in a request without a session, which can only end in an error."""
+    url = _build_request(web, metadata, scopes, "probe", prompt="none")
+    try:
+        target = fetch_redirect(url, timeout_s=_PROBE_TIMEOUT_S, ca=web.provider.issuer_ca)
+        return parse_qs(urlsplit(target).query).get("error") == ["invalid_scope"]
+    except (Unavailable, ValueError):  # only browsers must reach this endpoint
+        return False
+
+
+def _build_request(
+    web: WebRecord,
+    metadata: dict[str, Any],
+    scopes: Sequence[str],
+    browser_secret: str,
+    **more: str,
+) -> str:
     return prepare_grant_uri(
         metadata["authorization_endpoint"],
         web.provider.client_id,
         "code",
         redirect_uri=format_login_url(web.host),
-        scope="openid email groups" if has_groups else "openid email",
+        scope=" ".join(("openid", "email", *scopes)),
         state=_derive("state", browser_secret),
         nonce=_derive("nonce", browser_secret),
         code_challenge=create_s256_code_challenge(_derive("verifier", browser_secret)),
         code_challenge_method="S256",
+        **more,
     )
 
 
@@ -102,17 +139,45 @@ def fetch_claims(
         raise PermissionDenied(
             f"the provider's ID token is invalid: {str(error)[:100]!r}"
         ) from error
-    url = str(metadata.get("userinfo_endpoint"))
+    return _merge_claims(dict(claims), _fetch_user_info(web, metadata, claims, access_token))
+
+
+def _fetch_user_info(
+    web: WebRecord, metadata: dict[str, Any], claims: dict[str, Any], access_token: str
+) -> dict[str, Any]:
+    """Return the account's user info if the ID token lacks something; else nothing."""
+    url, provider = str(metadata.get("userinfo_endpoint")), web.provider
     has_groups = provider.groups_claim in claims or not any(r.mapping.group for r in web.mappings)
-    if ("email" in claims and has_groups) or not url.startswith("https://"):
-        return dict(claims)
-    more = _download(provider, url, headers={"Authorization": f"Bearer {access_token}"})
-    if more.get("sub") != claims["sub"]:
+    # Okta's token has the address, and only its user info says whether that is verified.
+    has_verdict = _read_verdict(claims) is not None or not any(
+        r.mapping.email for r in web.mappings
+    )
+    if ("email" in claims and has_verdict and has_groups) or not url.startswith("https://"):
+        return {}
+    try:
+        info = _download(provider, url, headers={"Authorization": f"Bearer {access_token}"})
+    except FailedPrecondition:
+        if "email" in claims and provider.groups_claim in claims:
+            return {}  # the address counts as unverified, and a group may still match
+        raise
+    if info.get("sub") != claims["sub"]:
         raise PermissionDenied("the provider's user info is about another account")
-    if "email" in claims:  # `email_verified` holds only for the address beside it
-        more = {name: value for name, value in more.items() if name != "email_verified"}
-        return {**more, **claims}
-    return {**claims, "email_verified": False, **more}
+    return info
+
+
+def _merge_claims(token: dict[str, Any], info: dict[str, Any]) -> dict[str, Any]:
+    """Return the claims of both; `email_verified` holds only for the address beside it."""
+    claims = {**info, **token}
+    sources = [source for source in (token, info) if source.get("email") == claims.get("email")]
+    verdicts = (verdict for source in sources if (verdict := _read_verdict(source)) is not None)
+    return {**claims, "email_verified": next(verdicts, False)}
+
+
+def _read_verdict(claims: dict[str, Any]) -> bool | None:
+    """Return whether the provider has verified the address; None: it does not say."""
+    # Entra ID has only `xms_edov`: the owner of the address's domain is verified.
+    value = claims.get("email_verified", claims.get("xms_edov"))
+    return None if value is None else value in (True, "true", "1")
 
 
 def _redeem_code(

@@ -50,10 +50,13 @@ async def serve_with_provider(issuer):
 async def log_in(
     server, issuer, claims=ANN, *, info=None, secret=SECRET, audience="dray", **changes
 ):
-    """Begin a login, and finish it with an ID token that has these claims."""
+    """Begin a login, and finish it with an ID token that has these claims, given the scopes."""
     address = f"192.0.2.{len(issuer.requests) % 250}"
     query = dict(parse_qsl(urlsplit((await server.post_login(address, secret=SECRET)).text).query))
     assert query["code_challenge_method"] == "S256"
+    scopes = set(query["scope"].split())
+    assert not scopes & issuer.refused_scopes
+    claims = claims(scopes) if callable(claims) else claims
     claims = {"nonce": query["nonce"], "iat": 1, **claims}
     token = await asyncio.to_thread(issuer.sign, audience, claims, **changes)
     issuer.documents["/token"] = {"id_token": token, "access_token": "a"}
@@ -69,6 +72,14 @@ async def test_an_email_mapping_needs_verification_and_outranks_a_group(issuer):
             ({**ANN, "groups": ["sre"]}, None, "ann"),
             ({"sub": "1"}, ANN, "ann"),
             ({**ANN, "email_verified": False}, {"sub": "1", "groups": ["x", "sre"]}, "sre"),
+            (unverified, ANN | unverified, "ann"),  # Okta
+            (unverified, {**ANN, "email_verified": False}, None),
+            ({**ANN, "email_verified": False}, ANN, None),
+            ({**unverified, "xms_edov": True}, unverified, "ann"),  # Entra ID
+            ({**unverified, "xms_edov": False}, unverified, None),
+            ({**ANN, "email_verified": False, "xms_edov": True}, None, None),
+            ({"sub": "1", "xms_edov": True}, unverified, None),
+            ({**unverified, "groups": ["sre"]}, 500, "sre"),
             (unverified, None, None),
             (unverified, {**ANN, "email": "eve@example.com"}, None),
             ({"sub": "1", "email_verified": True}, unverified, None),
@@ -78,6 +89,25 @@ async def test_an_email_mapping_needs_verification_and_outranks_a_group(issuer):
             reply = await log_in(server, issuer, claims, info=info)
             assert reply.status == (200 if user else 403), (claims, reply.text)
             assert not user or (await root.get_web()).sessions[0].user == user
+
+
+async def test_groups_arrive_with_the_scopes_that_the_client_may_use(issuer):
+    """As with Authentik, with Keycloak where the client lacks a scope, and with Okta."""
+    async with serve_with_provider(issuer) as (_, server):
+        for advertised, refused, needed in (
+            ("profile", "", "profile"),
+            ("profile groups", "groups", "profile"),
+            ("profile groups", "profile", "groups"),
+            ("profile groups", "profile groups", "openid"),
+            ("profile groups", "", "groups"),
+        ):
+            issuer.documents[DISCOVERY]["scopes_supported"] = f"openid email {advertised}".split()
+            issuer.refused_scopes = set(refused.split())
+
+            def make_claims(scopes, needed=needed):
+                return {**ANN, "email_verified": False, "groups": ["sre"] * (needed in scopes)}
+
+            assert (await log_in(server, issuer, make_claims)).status == 200, (advertised, refused)
 
 
 async def test_an_invalid_id_token_is_refused(issuer):

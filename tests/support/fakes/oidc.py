@@ -41,7 +41,10 @@ def get_signing_key(_key_id):
 
 
 class FakeIssuer(http.server.HTTPServer):
-    """Serves `documents` by path: an object as JSON, bytes as they are, a number as a status."""
+    """Serves `documents` by path: an object as JSON, bytes as they are, a number as a status.
+
+    Its authorization endpoint refuses the scopes in `refused_scopes`, as Keycloak does.
+    """
 
     def __init__(self, directory):
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -63,6 +66,7 @@ class FakeIssuer(http.server.HTTPServer):
             "SSL_CERT_FILE": str(files.ca),
         }
         self.requests = []
+        self.refused_scopes = set()
         self.responding = threading.Event()
         self.responding.set()
         self.documents = {DISCOVERY: {"issuer": self.url, "jwks_uri": f"{self.url}/keys"}}
@@ -94,10 +98,16 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         document = self.server.documents.get(url.path, 404)
         if url.path == "/token" and self.headers["Authorization"] == "Bearer runner":
             document = {"value": self.server.sign(parse_qs(url.query)["audience"][0])}
+        location = "/redirected"
+        if url.path == "/authorization":
+            query = parse_qs(url.query)
+            is_refused = self.server.refused_scopes & set(query["scope"][0].split())
+            error = "invalid_scope" if is_refused else "login_required"
+            document, location = 302, f"{query['redirect_uri'][0]}?error={error}"
         body = document if isinstance(document, bytes) else json.dumps(document).encode()
         with contextlib.suppress(OSError):  # a client may give up
             self.send_response_only(document if isinstance(document, int) else 200)
-            self.send_header("Location", "/redirected")
+            self.send_header("Location", location)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
             self.wfile.write(body)
