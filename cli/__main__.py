@@ -6,11 +6,17 @@ import gc
 import os
 import sys
 
-from dray.cli import app
-
 
 def main() -> int:
     """Run the command of this process and return its exit status."""
+    if sys.platform.startswith("win"):
+        sys.stderr.write(
+            "dray: native Windows is not supported; use WSL: run `wsl --install`, "
+            "and install dray inside it\n"
+        )
+        return 1
+    from dray.cli import app  # it needs modules that Windows lacks
+
     if sys.argv[1:3] == ["node", "run"]:  # singleton leases run out during every import
         from dray.utils.priority import raise_daemon_priority
 
@@ -18,6 +24,8 @@ def main() -> int:
     elif sys.argv[1:2] not in (["scheduler"], ["daemon"], ["dev"]):
         # gRPC's core logs to standard error. Not in `os.environ`, which Compose files can read.
         os.putenv("GRPC_VERBOSITY", os.environ.get("GRPC_VERBOSITY", "NONE"))  # noqa: TID251 - gRPC's
+        # On macOS, children start with fork(), where gRPC's handlers can abort them before exec().
+        os.putenv("GRPC_ENABLE_FORK_SUPPORT", "0")
     status = app.main()
     gc.freeze()  # about to exit: a last garbage collection costs as much as importing gRPC
     return status

@@ -29,28 +29,47 @@ _WarnCallback: TypeAlias = Callable[[str], None]
 
 
 def read_registry_credentials(
-    registries: Iterable[str], environment: Mapping[str, str], warn: _WarnCallback = lambda _: None
+    registries: Iterable[str], environment: Mapping[str, str], warn: _WarnCallback | None = None
 ) -> dict[str, bytes]:
     """Return the credentials that `docker login` stored on this host for some registries.
 
     Args:
         registries: Hosts; DOCKER_HUB for Docker's own.
         environment: DOCKER_AUTH_CONFIG has entries; DOCKER_CONFIG and HOME say where the file is.
-        warn: Called with a warning for each unusable source.
+        warn: Called with a warning for each unusable source. Without it, a credential helper
+            that cannot be used is an error.
 
     Returns:
         Entries of Docker's `auths` as JSON, of those registries that have one.
 
     Raises:
-        FailedPrecondition: The file is malformed, or a credential helper fails.
+        FailedPrecondition: The file is malformed.
     """
     path = _locate_config(environment)
     config = _read_config(path)
-    variable_entries = _parse_auth_config_variable(environment.get(AUTH_CONFIG_VARIABLE, ""), warn)
+    report = warn or (lambda _: None)
+    variable_entries = _parse_auth_config_variable(
+        environment.get(AUTH_CONFIG_VARIABLE, ""), report
+    )
+    unusable: set[str] = set()
+
+    def ask_helper(helper: str, server: str) -> _AuthEntry:
+        try:
+            return {} if helper in unusable else _get_entry_from_helper(helper, server, report)
+        except FailedPrecondition as error:
+            if warn is None:
+                raise
+            unusable.add(helper)  # such as one that Docker Desktop has left behind
+            warn(
+                f"warning: {error.message}; going on without its logins, which only private "
+                f'images need. If it is no longer installed, remove "{helper}" from {path}'
+            )
+            return {}
+
     credentials = {}
     for registry in sorted(set(registries)):
         entry = _find_entry(variable_entries, registry) or _get_entry_from_config(
-            registry, config, path, warn
+            registry, config, path, ask_helper
         )
         if entry:
             credentials[registry] = json.dumps(entry, sort_keys=True).encode()
@@ -106,7 +125,10 @@ def _read_config(path: Path) -> Mapping[str, Any]:
 
 
 def _get_entry_from_config(
-    registry: str, config: Mapping[str, Any], path: Path, warn: _WarnCallback
+    registry: str,
+    config: Mapping[str, Any],
+    path: Path,
+    ask_helper: Callable[[str, str], _AuthEntry],
 ) -> _AuthEntry:
     keys = _DOCKER_HUB_CONFIG_KEYS if registry == DOCKER_HUB else (registry, f"https://{registry}")
     try:
@@ -115,7 +137,7 @@ def _get_entry_from_config(
         # An empty name exempts one registry from the default helper.
         helper = config.get("credsStore") if named is None else helpers[named]
         if helper:
-            return _get_entry_from_helper(str(helper), keys[0], warn)
+            return ask_helper(str(helper), keys[0])
         return _normalize_entry(_find_entry(_get_object(config, "auths"), registry))
     except (ValueError, TypeError) as error:
         raise FailedPrecondition(

@@ -48,6 +48,29 @@ def test_a_missing_dependency_names_the_extra(extra: str) -> None:
     assert "Traceback" not in done.stderr
 
 
+def test_native_windows_is_told_to_use_wsl() -> None:
+    """Before anything imports a module that Windows lacks."""
+    done = run_without_extras(
+        "sys.platform = 'win32'\n"
+        "sys.modules.update(dict.fromkeys(('fcntl', 'termios', 'pwd', 'grp', 'resource')))\n"
+        "from dray.cli.__main__ import main; sys.exit(main())"
+    )
+    assert (done.returncode, done.stderr.count("\n")) == (1, 1)
+    assert "use WSL" in done.stderr
+
+
+def test_grpcs_fork_handlers_are_off_before_it_is_loaded() -> None:
+    """Its core reads the variable from the C library, and Compose files do not see it."""
+    done = run_without_extras(
+        "import ctypes, os; from dray.cli import __main__, app\n"
+        "getenv = ctypes.CDLL(None).getenv; getenv.restype = ctypes.c_char_p\n"
+        "name = b'GRPC_ENABLE_FORK_SUPPORT'\n"
+        "app.main = lambda: print(getenv(name), name in os.environb, 'grpc' in sys.modules)\n"
+        "__main__.main()"
+    )
+    assert done.stdout == "b'0' False False\n", done.stderr
+
+
 def test_all_commands_import_without_linux() -> None:
     """tests/e2e/commands/test_not_linux.py runs the everyday ones."""
     done = run_without_extras(

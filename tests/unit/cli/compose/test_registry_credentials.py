@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -206,10 +207,10 @@ def test_a_failing_credential_helper_is_only_a_warning(
     ],
     ids=["hangs", "other output", "missing"],
 )
-def test_an_unusable_helper_is_an_error(
+def test_an_unusable_helper_stops_no_deployment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str | None, message: str
 ) -> None:
-    """A helper that waits for a keychain's password does not hang the command."""
+    """A helper that waits for a keychain's password does not hang it, and is asked only once."""
     if script is not None:
         program = tmp_path / "docker-credential-mine"
         program.write_text(f"#!/bin/sh\n{script}\n")
@@ -218,7 +219,12 @@ def test_an_unusable_helper_is_an_error(
         monkeypatch.setattr("dray.access.credential_helper.HELPER_TIMEOUT_S", 0.05)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     with pytest.raises(FailedPrecondition, match=message):
-        _found(tmp_path, {"credsStore": "mine"}, "registry.example")
+        _found(tmp_path, {"credsStore": "mine"}, "registry.example")  # on a node
+    warnings: list[str] = []
+    environment = {"DOCKER_CONFIG": str(tmp_path)}
+    assert read_registry_credentials(["docker.io", "ghcr.io"], environment, warnings.append) == {}
+    (warning,) = warnings
+    assert re.search(message, warning)
 
 
 def test_the_key_of_docker_login_wins_for_docker_hub(tmp_path: Path) -> None:
