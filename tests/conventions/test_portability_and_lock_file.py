@@ -124,7 +124,9 @@ def test_lock_satisfies_the_project() -> None:
     found = []
     for requirement in wanted():
         versions = locked.get(canonicalize_name(requirement.name), [])
-        if not versions or not all(version in requirement.specifier for version in versions):
+        # A requirement for one platform need not hold for the pins of the others.
+        holds = any if requirement.marker else all
+        if not versions or not holds(version in requirement.specifier for version in versions):
             pinned = ", ".join(map(str, versions)) or "nothing"
             found.append(f"requirements.lock:1: {requirement} is asked for, {pinned} is pinned")
     assert not found, tree.report(found)
