@@ -25,6 +25,9 @@ _HARMLESS_LAST_WORD: Final = re.compile(
     r"file|path|dir|name|ttl|timeout|lifetime|expiry|expiration|length|enabled|stdin|method|type"
     r"|rule|port|middlewares|entrypoints"
 )
+_NAMED_SECTIONS: Final = frozenset(
+    {"environment", "labels", "annotations", "options", "driver_opts", "headers"}
+)
 _SWITCHES: Final = frozenset({"", "true", "false", "yes", "no", "on", "off", "none"})
 
 _VALUE: Final = r"""(?:"[^"\n]*+"?|'[^'\n]*+'?|[^\s"'`][^\s`]*+)"""
@@ -89,6 +92,23 @@ def hide_command(words: Sequence[str]) -> str:
         else:
             shown.append(word)
     return hide_secrets(" ".join(shown))
+
+
+def hide_in_document(value: object, parent: str = "") -> object:
+    """Return a Compose document, or the part below the key `parent`, without its secrets."""
+    if isinstance(value, dict):
+        return {
+            key: hide_value(key, item)
+            if parent in _NAMED_SECTIONS and isinstance(item, str)
+            else hide_in_document(item, key)
+            for key, item in value.items()
+        }
+    if not isinstance(value, list):
+        return hide_secrets(value) if isinstance(value, str) else value
+    if all(isinstance(item, str) for item in value):
+        line = hide_command(value)
+        return value if line == " ".join(value) else line
+    return [hide_in_document(item) for item in value]
 
 
 def hide_secrets(text: str) -> str:

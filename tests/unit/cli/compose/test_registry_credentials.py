@@ -222,7 +222,10 @@ def test_an_unusable_helper_stops_no_deployment(
         _found(tmp_path, {"credsStore": "mine"}, "registry.example")  # on a node
     warnings: list[str] = []
     environment = {"DOCKER_CONFIG": str(tmp_path)}
-    assert read_registry_credentials(["docker.io", "ghcr.io"], environment, warnings.append) == {}
+    assert (
+        read_registry_credentials(["docker.io", "registry.example"], environment, warnings.append)
+        == {}
+    )
     (warning,) = warnings
     assert re.search(message, warning)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.utils.secret_text import hide_command, hide_secrets, hide_value
+from dray.utils.secret_text import hide_command, hide_in_document, hide_secrets, hide_value
 
 SECRET_NAMES = """DB_PASSWORD PGPASSWORD MYSQL_PWD SMTP_PASS ADMIN_PW APP_KEY SECRET_KEY_BASE apiKey
     GITHUB_TOKEN AWS_SECRET_ACCESS_KEY NEO4J_AUTH AUTH_SALT SLACK_WEBHOOK_URL splunk-token
@@ -45,6 +45,14 @@ def test_secrets_inside_a_text_are_hidden(template: str) -> None:
     hidden = template.format("(hidden)")
     assert hide_secrets(template.format("hunter2")) == hidden
     assert hide_secrets(hidden) == hidden
+
+
+def test_a_document_keeps_all_but_its_secrets() -> None:
+    """Keys of Compose are not names of values."""
+    kept = {"entrypoint": ["run", "-v"], "tolerations": [{"key": "gpu"}], "replicas": 2}
+    service = {"command": ["--token", "a b"], "labels": {"api.key": "a"}}
+    hidden = {"command": "--token (hidden)", "labels": {"api.key": "(hidden)"}}
+    assert hide_in_document({"web": service | kept}) == {"web": hidden | kept}
 
 
 def test_awkward_passwords_are_hidden_whole() -> None:
