@@ -49,6 +49,7 @@ from dray.scheduler.features.images.feature import IMAGES
 from dray.scheduler.features.ingress.feature import INGRESS
 from dray.scheduler.features.monitoring.feature import MonitoringService
 from dray.scheduler.features.projects.feature import PROJECTS
+from dray.scheduler.features.protection.feature import PROTECTION
 from dray.scheduler.features.rebalancing.feature import REBALANCING
 from dray.scheduler.features.risks.feature import RISKS
 from dray.scheduler.features.support.feature import SUPPORT
@@ -118,6 +119,7 @@ FEATURES: Final = (
     REBALANCING,
     USAGE,
     RISKS,
+    PROTECTION,
     ALERTS,
     SUPPORT,
     PROJECTS,

@@ -428,7 +428,8 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.client import Write
 
     async with open_client(context) as client:
-        if replicated := await find_replicated_volume(client, args.volume):
+        replicated = await find_replicated_volume(client, args.volume)
+        if replicated and not replicated.is_plain:
             return await move_replicated_volume(client, context, replicated, args.target)
         if unowned := await find_unowned(client, args.volume):  # the leader explains its refusal
             project, write = args.volume.partition("/")[0], Write(dry_run=True)

@@ -56,6 +56,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "alert": "send problems to chat, mail or a webhook",
         "cluster upgrade": "upgrade dray on all nodes, or roll it back",
         "cluster risks": "show what losing a node or zone would take down",
+        "cluster protect": "back up and replicate all data by default",
         "cluster cost": "show what projects cost, and unneeded nodes",
         "cluster rebalance": "spread tasks evenly over nodes, or empty nodes",
         "cluster failover-delay": "show or set the failover delay for lost nodes",

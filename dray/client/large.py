@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from dray import views
@@ -85,22 +85,38 @@ def _environment_bytes(service: ServiceSpec) -> int:
     return sum(len(variable.name) + len(variable.value or "") for variable in variables)
 
 
+def _clear_refused_marks(parts: Sequence[Any], refusal: str) -> bool:
+    """Clear the marks in the messages that a refusal names; return whether any was set."""
+    services = [spec for part in parts for spec in part.services]
+    policies = [policy for spec in services for policy in (spec.update, spec.rollback)]
+    marks = (
+        *((policy, "has_default_order") for policy in policies),
+        *((policy, "has_default_monitor") for policy in policies),
+        *((spec.dray, "has_explicit_wait") for spec in services),
+        *((volume, "has_explicit_single_copy") for part in parts for volume in part.volumes),
+    )
+    refused = [
+        (message, field)
+        for message, field in marks
+        if getattr(message, field) and f"{message.DESCRIPTOR.name} has a field" in refusal
+    ]
+    for message, field in refused:
+        message.ClearField(field)
+    return bool(refused)
+
+
 class ChunkedProjectCalls(UnaryCalls):
     """The client calls that transfer a project in chunks."""
 
     async def _apply_project(self, requests: list[Any], write: Write) -> views.ApplyProjectResponse:
-        """Apply a project. Schedulers that refuse its update defaults as unknown use their own."""
+        """Apply a project. Older schedulers get it without the marks of explicit values."""
         try:
             return await self._send_project(requests, write)
         except InvalidRequest as error:
             # Only the message tells: during an upgrade, the next call may reach a newer scheduler.
-            if "UpdatePolicy has a field" not in str(error):
+            if not _clear_refused_marks((requests[0].project, *requests[1:]), str(error)):
                 raise
-        for part in (requests[0].project, *requests[1:]):
-            for policy in (p for spec in part.services for p in (spec.update, spec.rollback)):
-                policy.ClearField("has_default_order")
-                policy.ClearField("has_default_monitor")
-        return await self._send_project(requests, write)
+        return await self._apply_project(requests, write)
 
     async def _send_project(self, requests: list[Any], write: Write) -> views.ApplyProjectResponse:
         if len(requests) == 1:

@@ -13,7 +13,7 @@ def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
 
     The restart counter never decreases, or no task would be replaced. `volume_loss: accept` is not
     restored: the user who removed it no longer accepts data loss. For the same reason, a duration
-    is never restored or raised.
+    is never restored or raised, and `wait` never gives way to the cluster's default.
     """
     is_same_tag = older.task.container.image == newest.task.container.image
     if older.image_pin is None and is_same_tag and older.has_pin_of(newest):
@@ -22,6 +22,8 @@ def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     extensions = replace(older.dray, volume_loss_max_s=loss_max_s)
     if newest.dray.volume_loss is not VolumeLoss.ACCEPT:
         extensions = replace(extensions, volume_loss=newest.dray.volume_loss)
+    if newest.dray.has_explicit_wait:
+        extensions = replace(extensions, has_explicit_wait=True)
     return replace(older, task=replace(older.task, force=newest.task.force), dray=extensions)
 
 

@@ -125,7 +125,7 @@ def _find_sensitive_mappings(config: _Config) -> Iterator[_Config]:
         for route in service.get("x-dray", {}).get("ingress", ()):
             yield route.get("users", {})
     for volume in volumes:
-        backup = volume.get("x-dray", {}).get("backup", {})
+        backup = volume.get("x-dray", {}).get("backup") or {}
         for key in ("before", "after"):
             yield backup.get(key, {}).get("environment", {})
 
@@ -197,6 +197,8 @@ def _export_resource(
 
 def _export_volume(volume: VolumeSpec) -> _Config:
     exported = _export_resource(volume)
+    if exported.pop("has_explicit_single_copy", False):
+        exported.setdefault("copies", 1)
     for key in ("copies", "every"):
         if key in exported:
             exported.setdefault("x-dray", {})[key] = exported.pop(key)
@@ -214,7 +216,7 @@ def _add_backup(policy: BackupPolicy, services: _Config, volumes: _Config) -> No
     ]
     for owner in owners:
         backup = {"to": policy.target} | _export_fields(policy, "volume", "target")
-        owner.setdefault("x-dray", {})["backup"] = backup
+        owner.setdefault("x-dray", {})["backup"] = False if policy.is_opt_out else backup
 
 
 def _export_network(network: NetworkSpec) -> _Config:
@@ -410,6 +412,8 @@ def _export_extensions(extensions: ServiceExtensions) -> _Config:
     exported = _export_fields(extensions, "affinities", "run", "has_swarm_defaults", "member_set")
     if exported.pop("skips_port_check", False):
         exported["wait_for_ports"] = False
+    if exported.pop("has_explicit_wait", False):
+        exported.setdefault("volume_loss", "wait")
     if "preempt" in exported:  # needs an explicit priority
         exported["priority"] = extensions.priority
     for key, is_anti in (("affinity", False), ("anti_affinity", True)):

@@ -44,7 +44,11 @@ from dray.deploy.recreation import (
 from dray.deploy.removed import retry_after_removal
 from dray.deploy.rollout.exits import has_ended
 from dray.deploy.source import build_source, describe_source_change
-from dray.deploy.volume_checks import check_existing_compose_volumes, check_protection
+from dray.deploy.volume_checks import (
+    check_existing_compose_volumes,
+    check_protection,
+    fetch_protected_sources,
+)
 from dray.errors import DrayError, FailedPrecondition, InvalidCompose, NotFound, UsageError
 from dray.files import DiskFiles
 from dray.images import registry_of
@@ -237,8 +241,13 @@ class Deployment:
         if is_confidential := self.loaded.has_encrypted_variables:
             changes = list(map(hide_values, changes))
         kept = {change.service for change in response.services if change.kind is ChangeKind.KEPT}
+        protected = await fetch_protected_sources(client, self.loaded.project)
         for note in list_backup_notes(
-            self._deployed, self.loaded.project, kept, is_confidential=is_confidential
+            self._deployed,
+            self.loaded.project,
+            kept,
+            is_confidential=is_confidential,
+            protected=protected,
         ):
             output.warn(note)
         for note in list_replication_notes(

@@ -36,6 +36,7 @@ def list_backup_notes(
     kept_names: Collection[str],
     *,
     is_confidential: bool = False,
+    protected: Collection[str] = (),
 ) -> list[str]:
     """Return the lines about backups for a deployment.
 
@@ -43,6 +44,7 @@ def list_backup_notes(
         deployed: The project before it; None: it is new.
         kept_names: The deployed services that it leaves alone.
         is_confidential: Values may come from an encrypted env file, so none is shown.
+        protected: The volumes and paths that the cluster backs up, also by default.
     """
     old = deployed or ProjectSpec(project.name)
     kept = [service for service in old.services if service.name in kept_names]
@@ -54,7 +56,8 @@ def list_backup_notes(
             Change(change.path, change.before and HIDDEN, change.after and HIDDEN)
             for change in changes
         ]
-    names = dict.fromkeys(_find_unprotected_databases(old, project, backups))
+    defaults = (BackupPolicy(source, "") for source in protected)
+    names = dict.fromkeys(_find_unprotected_databases(old, project, (*backups, *defaults)))
     return [
         *(f"note: {change}" for change in changes),
         *(f"note: {name} holds a database and has no backup; see x-dray.backup" for name in names),

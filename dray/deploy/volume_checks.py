@@ -7,8 +7,10 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
 from dray.clock import Clock, SystemClock
+from dray.compose.checks.databases import find_database_mounts
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.model import JOB_KINDS, MountKind, ProjectSpec
+from dray.templates.swarm import could_expand_to, has_placeholders
 from dray.utils.polling import poll
 
 if TYPE_CHECKING:
@@ -150,3 +152,17 @@ def _describe_gap(volume: ReplicatedVolume | None) -> str:
     if volume.failover_obstacle:
         return f"it would not fail over yet: {volume.failover_obstacle}"
     return ""
+
+
+async def fetch_protected_sources(client: Client, project: ProjectSpec) -> list[str]:
+    """Return the volumes and paths that the cluster backs up, if a project has a database."""
+    if not any(any(find_database_mounts(spec.task.container)) for spec in project.services):
+        return []
+    try:
+        listed = (await client.list_protected_volumes(project.name)).volumes
+    except DrayError:  # advice must not stop a deployment
+        return []
+    names = [volume.name for volume in listed]
+    per_replica = (spec for spec in project.volumes if has_placeholders(spec.name))
+    keys = [spec.key for spec in per_replica if any(could_expand_to(spec.name, n) for n in names)]
+    return [*keys, *(volume.volume for volume in listed)]

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from dray.model.container import Hook, MountKind
+from dray.model.extensions import ONLY_BY_HAND
 from dray.model.service import JOB_KINDS, ServiceSpec
 
 __all__ = ["BackupPolicy"]
@@ -19,7 +20,7 @@ class BackupPolicy:
 
     Attributes:
         volume: The key under `volumes:`, or a bind mount's source, which starts with "/".
-        target: The name of the backup target (`to`).
+        target: The name of the backup target (`to`); empty: see `is_opt_out`.
         schedule: When backups start, in the form of a job's schedule; "never": only on request.
             The cluster stores shorthands such as "@daily" as cron fields.
         timezone: IANA time zone of `schedule` and `verify`; empty: UTC.
@@ -51,6 +52,11 @@ class BackupPolicy:
     def is_bind(self) -> bool:
         """Return whether `volume` is a path on the node rather than a named volume."""
         return self.volume.startswith("/")
+
+    @property
+    def is_opt_out(self) -> bool:
+        """Return whether it only keeps the cluster's default from applying (`backup: false`)."""
+        return not self.target and self.schedule == ONLY_BY_HAND
 
     @property
     def mount_kind(self) -> MountKind:

@@ -317,6 +317,7 @@ class ServiceExtensions:
             RESTART_AT_ONCE. Not compared: `dray up` of the same file changes nothing.
         member_set: None: the cluster recognizes sets by their programs and data.
         skips_port_check: A task without a health check serves as soon as it starts.
+        has_explicit_wait: The file says `volume_loss: wait`, so no default applies.
     """
 
     singleton: bool = False
@@ -344,6 +345,7 @@ class ServiceExtensions:
     has_swarm_defaults: bool = field(default=False, compare=False)
     member_set: SetOptions | None = None
     skips_port_check: bool = False
+    has_explicit_wait: bool = False
 
     @property
     def unhealthy_action(self) -> UnhealthyAction | None:

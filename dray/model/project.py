@@ -137,6 +137,7 @@ class VolumeSpec:
         shared_with: Patterns of the other projects that may use it.
         copies: Number of nodes that hold its data, including the one that uses it, 1 to 5.
         replication_interval_s: How often a snapshot is sent to the replicas, 5 s to 24 h.
+        has_explicit_single_copy: The file says `copies: 1`, so no default applies.
     """
 
     key: str
@@ -148,6 +149,7 @@ class VolumeSpec:
     shared_with: tuple[str, ...] = ()
     copies: int = 1
     replication_interval_s: float = 15.0
+    has_explicit_single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -137,6 +137,11 @@ from .projects import ServiceSelection as ServiceSelection
 from .projects import SetSecretResponse as SetSecretResponse
 from .projects import SpecChange as SpecChange
 from .projects import TearDownProjectResponse as TearDownProjectResponse
+from .protection import DataProtection as DataProtection
+from .protection import GetProtectionResponse as GetProtectionResponse
+from .protection import ProtectionChange as ProtectionChange
+from .protection import ProtectionDefaults as ProtectionDefaults
+from .protection import UpdateProtectionResponse as UpdateProtectionResponse
 from .replicas import CancelVolumeOperationResponse as CancelVolumeOperationResponse
 from .replicas import ForkVolumeResponse as ForkVolumeResponse
 from .replicas import ListReplicatedVolumesResponse as ListReplicatedVolumesResponse

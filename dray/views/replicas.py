@@ -51,6 +51,8 @@ class ReplicatedVolume:
         problem: Why it is less protected than it should be; empty: it is not.
         failover_obstacle: Why it would not fail over now, even if only for a moment; empty: it
             would, or its services have no `volume_loss`.
+        is_plain: It is not in its node's storage pool yet, so it moves like a volume without
+            replicas.
     """
 
     project: str = ""
@@ -63,6 +65,7 @@ class ReplicatedVolume:
     activity: str = ""
     problem: str = ""
     failover_obstacle: str = ""
+    is_plain: bool = False
 
 
 @dataclass(frozen=True, slots=True)

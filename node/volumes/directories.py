@@ -56,7 +56,9 @@ def resolve_bind_directory(path: str) -> str:
         raise NotFound(f"{path} does not exist on this node")
     if os.path.exists(real_path) and not os.path.isdir(real_path):
         raise FailedPrecondition(
-            f"{path} is not a directory", hint="mount the directory that contains it"
+            f"{path} is not a directory",
+            hint="mount the directory that contains it",
+            context={"file": path},
         )
     return resolve_volume_directory(path, path)
 

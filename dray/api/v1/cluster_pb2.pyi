@@ -10736,6 +10736,7 @@ class ReplicatedVolume(_message.Message):
     ACTIVITY_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     FAILOVER_OBSTACLE_FIELD_NUMBER: _builtins.int
+    IS_PLAIN_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Its project."""
     volume: _builtins.str
@@ -10756,6 +10757,8 @@ class ReplicatedVolume(_message.Message):
     """Why it would not fail over now, even if only for a moment; empty: it would, or its services
     have no `volume_loss`.
     """
+    is_plain: _builtins.bool
+    """It is not in its node's storage pool yet, so it moves like a volume without replicas."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Replica]:
         """The others."""
@@ -10773,10 +10776,11 @@ class ReplicatedVolume(_message.Message):
         activity: _builtins.str = ...,
         problem: _builtins.str = ...,
         failover_obstacle: _builtins.str = ...,
+        is_plain: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["activity", b"activity", "copies", b"copies", "failover_obstacle", b"failover_obstacle", "is_failover_armed", b"is_failover_armed", "name", b"name", "node", b"node", "problem", b"problem", "project", b"project", "replicas", b"replicas", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activity", b"activity", "copies", b"copies", "failover_obstacle", b"failover_obstacle", "is_failover_armed", b"is_failover_armed", "is_plain", b"is_plain", "name", b"name", "node", b"node", "problem", b"problem", "project", b"project", "replicas", b"replicas", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -12498,6 +12502,325 @@ class GetUpgradeResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetUpgradeResponse: _TypeAlias = GetUpgradeResponse  # noqa: Y015
+
+@_typing.final
+class ProtectionDefaults(_message.Message):
+    """python module: dray.views.protection
+    Defines API messages for the defaults that protect data whose Compose file sets no keys.
+
+    The defaults of the cluster or of one project. A project inherits those that it lacks.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
+    VOLUME_LOSS_MAX_S_FIELD_NUMBER: _builtins.int
+    BACKUP_TARGET_FIELD_NUMBER: _builtins.int
+    BACKUP_SCHEDULE_FIELD_NUMBER: _builtins.int
+    BACKUP_KEEP_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project; empty: the cluster."""
+    copies: _builtins.int
+    """The `copies` of volumes, 1 to 5."""
+    volume_loss_max_s: _builtins.float
+    """The `volume_loss` of their services, 30 to 604,800 s; 0: they wait."""
+    backup_target: _builtins.str
+    """The backup target; empty: no backups."""
+    backup_schedule: _builtins.str
+    """When backups start, as a job's schedule in UTC. Absent everywhere: daily."""
+    backup_keep: _builtins.int
+    """How many backups of a volume are kept, 1 to 1,000. Absent everywhere: 14."""
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        copies: _builtins.int | None = ...,
+        volume_loss_max_s: _builtins.float | None = ...,
+        backup_target: _builtins.str | None = ...,
+        backup_schedule: _builtins.str | None = ...,
+        backup_keep: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_keep", b"_backup_keep", "_backup_schedule", b"_backup_schedule", "_backup_target", b"_backup_target", "_copies", b"_copies", "_volume_loss_max_s", b"_volume_loss_max_s", "backup_keep", b"backup_keep", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_keep", b"_backup_keep", "_backup_schedule", b"_backup_schedule", "_backup_target", b"_backup_target", "_copies", b"_copies", "_volume_loss_max_s", b"_volume_loss_max_s", "backup_keep", b"backup_keep", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "project", b"project", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__backup_keep: _TypeAlias = _typing.Literal["backup_keep"]  # noqa: Y015
+    _WhichOneofArgType__backup_keep: _TypeAlias = _typing.Literal["_backup_keep", b"_backup_keep"]  # noqa: Y015
+    _WhichOneofReturnType__backup_schedule: _TypeAlias = _typing.Literal["backup_schedule"]  # noqa: Y015
+    _WhichOneofArgType__backup_schedule: _TypeAlias = _typing.Literal["_backup_schedule", b"_backup_schedule"]  # noqa: Y015
+    _WhichOneofReturnType__backup_target: _TypeAlias = _typing.Literal["backup_target"]  # noqa: Y015
+    _WhichOneofArgType__backup_target: _TypeAlias = _typing.Literal["_backup_target", b"_backup_target"]  # noqa: Y015
+    _WhichOneofReturnType__copies: _TypeAlias = _typing.Literal["copies"]  # noqa: Y015
+    _WhichOneofArgType__copies: _TypeAlias = _typing.Literal["_copies", b"_copies"]  # noqa: Y015
+    _WhichOneofReturnType__volume_loss_max_s: _TypeAlias = _typing.Literal["volume_loss_max_s"]  # noqa: Y015
+    _WhichOneofArgType__volume_loss_max_s: _TypeAlias = _typing.Literal["_volume_loss_max_s", b"_volume_loss_max_s"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backup_keep) -> _WhichOneofReturnType__backup_keep | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backup_schedule) -> _WhichOneofReturnType__backup_schedule | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backup_target) -> _WhichOneofReturnType__backup_target | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__copies) -> _WhichOneofReturnType__copies | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__volume_loss_max_s) -> _WhichOneofReturnType__volume_loss_max_s | None: ...
+
+Global___ProtectionDefaults: _TypeAlias = ProtectionDefaults  # noqa: Y015
+
+@_typing.final
+class ProtectionChange(_message.Message):
+    """A change of the defaults."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECTS_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
+    RESETS_FIELD_NUMBER: _builtins.int
+    resets: _builtins.bool
+    """Remove their defaults first."""
+    @_builtins.property
+    def projects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The projects, which need not be deployed yet; empty: the cluster. At most 1,000 have defaults."""
+
+    @_builtins.property
+    def values(self) -> Global___ProtectionDefaults:
+        """The values to set; its absent fields stay, and its `project` is ignored.
+        python: default=empty
+        """
+
+    def __init__(
+        self,
+        *,
+        projects: _abc.Iterable[_builtins.str] | None = ...,
+        values: Global___ProtectionDefaults | None = ...,
+        resets: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["values", b"values"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["projects", b"projects", "resets", b"resets", "values", b"values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProtectionChange: _TypeAlias = ProtectionChange  # noqa: Y015
+
+@_typing.final
+class DataProtection(_message.Message):
+    """How a volume or a host directory is protected, by its file and the defaults together."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
+    VOLUME_LOSS_MAX_S_FIELD_NUMBER: _builtins.int
+    BACKUP_TARGET_FIELD_NUMBER: _builtins.int
+    BACKUP_SCHEDULE_FIELD_NUMBER: _builtins.int
+    BACKUP_KEEP_FIELD_NUMBER: _builtins.int
+    NEEDS_CONVERSION_FIELD_NUMBER: _builtins.int
+    PAUSED_SERVICES_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
+    IS_CHANGED_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Its project."""
+    volume: _builtins.str
+    """Its name in commands."""
+    name: _builtins.str
+    """Docker's name of it, or its path."""
+    node: _builtins.str
+    """The node with its data; empty: it has none yet."""
+    copies: _builtins.int
+    """How many nodes should hold it."""
+    volume_loss_max_s: _builtins.float
+    """It fails over if at most this much is lost; 0: never. Infinite if its services accept any loss."""
+    backup_target: _builtins.str
+    """Its backup target; empty: none."""
+    backup_schedule: _builtins.str
+    """When its backups start."""
+    backup_keep: _builtins.int
+    """How many of them are kept."""
+    needs_conversion: _builtins.bool
+    """It has yet to be copied into its node's storage pool, or out of it."""
+    is_changed: _builtins.bool
+    """The requested change alters its protection."""
+    @_builtins.property
+    def paused_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The running services that stop meanwhile, as PROJECT/SERVICE."""
+
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Why a default does not apply to it, or cannot work yet."""
+
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        volume: _builtins.str = ...,
+        name: _builtins.str = ...,
+        node: _builtins.str = ...,
+        copies: _builtins.int = ...,
+        volume_loss_max_s: _builtins.float = ...,
+        backup_target: _builtins.str = ...,
+        backup_schedule: _builtins.str = ...,
+        backup_keep: _builtins.int = ...,
+        needs_conversion: _builtins.bool = ...,
+        paused_services: _abc.Iterable[_builtins.str] | None = ...,
+        gaps: _abc.Iterable[_builtins.str] | None = ...,
+        is_changed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_keep", b"backup_keep", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "gaps", b"gaps", "is_changed", b"is_changed", "name", b"name", "needs_conversion", b"needs_conversion", "node", b"node", "paused_services", b"paused_services", "project", b"project", "volume", b"volume", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DataProtection: _TypeAlias = DataProtection  # noqa: Y015
+
+@_typing.final
+class GetProtectionRequest(_message.Message):
+    """Asks for the defaults and their effects."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECTS_FIELD_NUMBER: _builtins.int
+    CHANGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def projects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only the data of these projects; empty: of all."""
+
+    @_builtins.property
+    def change(self) -> Global___ProtectionChange:
+        """Respond as if this change had been made; absent: none."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        projects: _abc.Iterable[_builtins.str] | None = ...,
+        change: Global___ProtectionChange | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "header", b"header", "projects", b"projects"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetProtectionRequest: _TypeAlias = GetProtectionRequest  # noqa: Y015
+
+@_typing.final
+class GetProtectionResponse(_message.Message):
+    """The defaults and their effects."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    DEFAULTS_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    OMITTED_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    omitted: _builtins.int
+    """The number of further ones."""
+    revision: _builtins.int
+    """The revision of the stored defaults, for `if_revision`; 0: there are none."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def defaults(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProtectionDefaults]:
+        """The cluster's first, then by project."""
+
+    @_builtins.property
+    def data(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataProtection]:
+        """By project and name; at most 5,000, and changed ones are left out last."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        defaults: _abc.Iterable[Global___ProtectionDefaults] | None = ...,
+        data: _abc.Iterable[Global___DataProtection] | None = ...,
+        omitted: _builtins.int = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "defaults", b"defaults", "header", b"header", "omitted", b"omitted", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetProtectionResponse: _TypeAlias = GetProtectionResponse  # noqa: Y015
+
+@_typing.final
+class UpdateProtectionRequest(_message.Message):
+    """Changes the defaults. The leader then converts volumes, one group at a time."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    CHANGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """Write options."""
+
+    @_builtins.property
+    def change(self) -> Global___ProtectionChange:
+        """The change."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        change: Global___ProtectionChange | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "header", b"header", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateProtectionRequest: _TypeAlias = UpdateProtectionRequest  # noqa: Y015
+
+@_typing.final
+class UpdateProtectionResponse(_message.Message):
+    """The defaults were stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """Their revision."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateProtectionResponse: _TypeAlias = UpdateProtectionResponse  # noqa: Y015
 
 @_typing.final
 class Risk(_message.Message):

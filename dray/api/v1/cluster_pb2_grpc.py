@@ -55,6 +55,16 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksResponse.FromString,
                 _registered_method=True)
+        self.GetProtection = channel.unary_unary(
+                '/dray.api.v1.ClusterService/GetProtection',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetProtectionRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetProtectionResponse.FromString,
+                _registered_method=True)
+        self.UpdateProtection = channel.unary_unary(
+                '/dray.api.v1.ClusterService/UpdateProtection',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateProtectionRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateProtectionResponse.FromString,
+                _registered_method=True)
         self.CheckDrain = channel.unary_unary(
                 '/dray.api.v1.ClusterService/CheckDrain',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CheckDrainRequest.SerializeToString,
@@ -659,6 +669,20 @@ class ClusterServiceServicer(object):
 
     def ListRisks(self, request, context):
         """Predicts what the loss of each node and each zone would take down. Allow 65 s.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetProtection(self, request, context):
+        """Returns the protection defaults and what they do for all data, or would do after a change.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateProtection(self, request, context):
+        """Changes the protection defaults.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1503,6 +1527,16 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksResponse.SerializeToString,
             ),
+            'GetProtection': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetProtection,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetProtectionRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetProtectionResponse.SerializeToString,
+            ),
+            'UpdateProtection': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateProtection,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateProtectionRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateProtectionResponse.SerializeToString,
+            ),
             'CheckDrain': grpc.unary_unary_rpc_method_handler(
                     servicer.CheckDrain,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CheckDrainRequest.FromString,
@@ -2188,6 +2222,60 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/ListRisks',
             dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetProtection(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/GetProtection',
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetProtectionRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetProtectionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateProtection(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/UpdateProtection',
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateProtectionRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateProtectionResponse.FromString,
             options,
             channel_credentials,
             insecure,

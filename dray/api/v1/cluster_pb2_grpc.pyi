@@ -57,6 +57,10 @@ class ClusterServiceStub:
     """Lists the bad states that last, such as a crash loop or a node that is down."""
     ListRisks: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListRisksRequest, _cluster_pb2.ListRisksResponse]
     """Predicts what the loss of each node and each zone would take down. Allow 65 s."""
+    GetProtection: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetProtectionRequest, _cluster_pb2.GetProtectionResponse]
+    """Returns the protection defaults and what they do for all data, or would do after a change."""
+    UpdateProtection: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateProtectionRequest, _cluster_pb2.UpdateProtectionResponse]
+    """Changes the protection defaults."""
     CheckDrain: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.CheckDrainRequest, _cluster_pb2.CheckDrainResponse]
     """Says whether drained nodes may be switched off now."""
     SetAlertTarget: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetAlertTargetRequest, _cluster_pb2.SetAlertTargetResponse]
@@ -323,6 +327,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists the bad states that last, such as a crash loop or a node that is down."""
     ListRisks: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListRisksRequest, _cluster_pb2.ListRisksResponse]  # type: ignore[assignment]
     """Predicts what the loss of each node and each zone would take down. Allow 65 s."""
+    GetProtection: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetProtectionRequest, _cluster_pb2.GetProtectionResponse]  # type: ignore[assignment]
+    """Returns the protection defaults and what they do for all data, or would do after a change."""
+    UpdateProtection: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateProtectionRequest, _cluster_pb2.UpdateProtectionResponse]  # type: ignore[assignment]
+    """Changes the protection defaults."""
     CheckDrain: _aio.UnaryUnaryMultiCallable[_cluster_pb2.CheckDrainRequest, _cluster_pb2.CheckDrainResponse]  # type: ignore[assignment]
     """Says whether drained nodes may be switched off now."""
     SetAlertTarget: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetAlertTargetRequest, _cluster_pb2.SetAlertTargetResponse]  # type: ignore[assignment]
@@ -610,6 +618,22 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.ListRisksResponse, _abc.Awaitable[_cluster_pb2.ListRisksResponse]]:
         """Predicts what the loss of each node and each zone would take down. Allow 65 s."""
+
+    @_abc_1.abstractmethod
+    def GetProtection(
+        self,
+        request: _cluster_pb2.GetProtectionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.GetProtectionResponse, _abc.Awaitable[_cluster_pb2.GetProtectionResponse]]:
+        """Returns the protection defaults and what they do for all data, or would do after a change."""
+
+    @_abc_1.abstractmethod
+    def UpdateProtection(
+        self,
+        request: _cluster_pb2.UpdateProtectionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.UpdateProtectionResponse, _abc.Awaitable[_cluster_pb2.UpdateProtectionResponse]]:
+        """Changes the protection defaults."""
 
     @_abc_1.abstractmethod
     def CheckDrain(

@@ -1603,6 +1603,7 @@ class ServiceExtensions(_message.Message):
     HAS_SWARM_DEFAULTS_FIELD_NUMBER: _builtins.int
     MEMBER_SET_FIELD_NUMBER: _builtins.int
     SKIPS_PORT_CHECK_FIELD_NUMBER: _builtins.int
+    HAS_EXPLICIT_WAIT_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
     """At most one copy at any time, whatever fails."""
     priority: _builtins.int
@@ -1651,6 +1652,8 @@ class ServiceExtensions(_message.Message):
     """A task without a health check serves as soon as it starts (`x-dray.wait_for_ports: false`).
     From `wire_minor` 16 on.
     """
+    has_explicit_wait: _builtins.bool
+    """The file says `volume_loss: wait`, so the cluster's default does not apply."""
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
         """Near to and away from what."""
@@ -1707,10 +1710,11 @@ class ServiceExtensions(_message.Message):
         has_swarm_defaults: _builtins.bool = ...,
         member_set: Global___SetOptions | None = ...,
         skips_port_check: _builtins.bool = ...,
+        has_explicit_wait: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "member_set", b"member_set", "on_unhealthy", b"on_unhealthy", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "member_set", b"member_set", "missed", b"missed", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "skips_port_check", b"skips_port_check", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_explicit_wait", b"has_explicit_wait", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "member_set", b"member_set", "missed", b"missed", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "skips_port_check", b"skips_port_check", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015
@@ -3278,6 +3282,7 @@ class VolumeSpec(_message.Message):
     SHARED_WITH_FIELD_NUMBER: _builtins.int
     COPIES_FIELD_NUMBER: _builtins.int
     REPLICATION_INTERVAL_S_FIELD_NUMBER: _builtins.int
+    HAS_EXPLICIT_SINGLE_COPY_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The key under `volumes:`."""
     name: _builtins.str
@@ -3292,6 +3297,8 @@ class VolumeSpec(_message.Message):
     """
     replication_interval_s: _builtins.float
     """How often a snapshot is sent to the replicas, 5 to 86,400 s. Absent: 15, which is not sent."""
+    has_explicit_single_copy: _builtins.bool
+    """The file says `copies: 1`, so the cluster's default does not apply."""
     @_builtins.property
     def driver_opts(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Options of the driver."""
@@ -3316,10 +3323,11 @@ class VolumeSpec(_message.Message):
         shared_with: _abc.Iterable[_builtins.str] | None = ...,
         copies: _builtins.int | None = ...,
         replication_interval_s: _builtins.float | None = ...,
+        has_explicit_single_copy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "replication_interval_s", b"replication_interval_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name", "replication_interval_s", b"replication_interval_s", "shared_with", b"shared_with"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "has_explicit_single_copy", b"has_explicit_single_copy", "key", b"key", "labels", b"labels", "name", b"name", "replication_interval_s", b"replication_interval_s", "shared_with", b"shared_with"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copies: _TypeAlias = _typing.Literal["copies"]  # noqa: Y015
     _WhichOneofArgType__copies: _TypeAlias = _typing.Literal["_copies", b"_copies"]  # noqa: Y015

@@ -118,6 +118,7 @@ _COMPOSE_KEYS_BY_BACKUP_FIELD: Final = {
 }
 _COMPOSE_PATHS_BY_REPLICATION_FIELD: Final = {
     "copies": "x-dray.copies",
+    "has_explicit_single_copy": "x-dray.copies",
     "replication_interval_s": "x-dray.every",
 }
 _ROUTE_ADDRESS_FIELDS: Final = frozenset({"scheme", "host", "path", "port"})
@@ -177,6 +178,7 @@ _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "labels": "deploy.labels",
     "dray.affinities": "x-dray.affinity",
     "dray.failover_delay_s": "x-dray.failover_delay",
+    "dray.has_explicit_wait": "x-dray.volume_loss",
     "dray.member_set": "x-dray.set",
     "dray.schedule_timezone": "x-dray.schedule.timezone",
     "dray.volume_loss_max_s": "x-dray.volume_loss",
@@ -216,14 +218,20 @@ def diff_backups(before: Sequence[BackupPolicy], after: Sequence[BackupPolicy]) 
     changes: list[Change] = []
     for volume, policy in sorted((old | new).items()):
         path = policy.compose_path
-        if volume not in old or volume not in new:
-            text = f"to {policy.target} (schedule: {policy.schedule}, keep: {policy.keep})"
-            changes.append(Change(path, text, "") if volume in old else Change(path, "", text))
+        pair = old.get(volume), new.get(volume)
+        if any(item is None or item.is_opt_out for item in pair):
+            changes += [Change(path, *map(_format_backup, pair))] if pair[0] != pair[1] else []
             continue
         for field, change in _diff_values(old[volume], policy, "", str):
             key = _COMPOSE_KEYS_BY_BACKUP_FIELD.get(field, change.path)
             changes.append(dataclasses.replace(change, path=f"{path}.{key}"))
     return changes
+
+
+def _format_backup(policy: BackupPolicy | None) -> str:
+    if policy is None or policy.is_opt_out:
+        return "false" if policy else ""
+    return f"to {policy.target} (schedule: {policy.schedule}, keep: {policy.keep})"
 
 
 def diff_replication(before: VolumeSpec, after: VolumeSpec) -> list[Change]:
@@ -241,8 +249,11 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
         old = dataclasses.replace(old, image_pin=new.image_pin)
     for field, change in _diff_values(old, new, ""):
         shown = dataclasses.replace(change, path=f"{prefix}.{change.path}".rstrip("."))
-        if change.path == "x-dray.volume_loss":  # one key for two fields
-            shown = Change(shown.path, _format_volume_loss(old.dray), _format_volume_loss(new.dray))
+        if change.path == "x-dray.volume_loss":  # one key for three fields
+            losses = _format_volume_loss(old.dray), _format_volume_loss(new.dray)
+            if losses[0] == losses[1]:  # `wait` is written out, or no longer
+                losses = ("", losses[1]) if new.dray.has_explicit_wait else (losses[0], "")
+            shown = Change(shown.path, *losses)
         elif field == "dray.skips_port_check":
             before, after = (_format_value(not spec.dray.skips_port_check) for spec in (old, new))
             shown = Change(shown.path, before, after)
@@ -364,6 +375,12 @@ def _diff_section(
             yield key, "key", Change(path, "", "there")
         else:
             for field, change in _diff_values(old[key], new[key], "", str):
+                if field == "has_explicit_single_copy":
+                    if old[key].copies != new[key].copies:
+                        continue
+                    texts = ("", "1") if new[key].has_explicit_single_copy else ("1", "")
+                    yield key, field, Change(f"{path}.x-dray.copies", *texts)
+                    continue
                 below = _COMPOSE_PATHS_BY_REPLICATION_FIELD.get(field, change.path)
                 located = dataclasses.replace(change, path=f"{path}.{below}")
                 yield key, field, _hide_content(located) if change.path == "content" else located

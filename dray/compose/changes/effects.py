@@ -97,6 +97,9 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "services.dray.volume_loss_max_s": ChangeRule(
         TaskImpact.IN_PLACE, "also for data that is already lost"
     ),
+    "services.dray.has_explicit_wait": ChangeRule(
+        TaskImpact.IN_PLACE, "also for data that is already lost"
+    ),
     "services.dray.session_affinity": ChangeRule(TaskImpact.IN_PLACE, "open connections stay"),
     "services.dray.prefer_same_zone": ChangeRule(TaskImpact.IN_PLACE, "open connections stay"),
     "services.dray.schedule": _APPLIES_TO_NEW_TASKS,
@@ -148,6 +151,9 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "volumes.shared_with": _APPLIES_TO_OTHER_PROJECTS,
     "volumes.labels": _FIXED_AT_VOLUME_CREATION,
     "volumes.copies": ChangeRule(
+        TaskImpact.IN_PLACE, "from 1 to more or back, they stop later while the data is copied"
+    ),
+    "volumes.has_explicit_single_copy": ChangeRule(
         TaskImpact.IN_PLACE, "from 1 to more or back, they stop later while the data is copied"
     ),
     "volumes.replication_interval_s": ChangeRule(

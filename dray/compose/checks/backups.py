@@ -58,6 +58,10 @@ def find_policy_problems(project: ProjectSpec) -> Iterator[BackupProblem]:
         if (name := normalize_volume(policy.volume)) in seen:
             yield BackupProblem(policy, "", "occurs twice", "keep one policy")
         seen.add(name)
+        if policy.is_opt_out:
+            if policy != BackupPolicy(policy.volume, "", policy.schedule):
+                yield BackupProblem(policy, "to", "is missing", "name a backup target")
+            continue
         if problem := find_source_problem(policy.volume, volumes.get(policy.volume)):
             yield BackupProblem(policy, "", *problem)
         yield from _check_values(policy)
@@ -128,6 +132,8 @@ def find_service_problems(
         absent: Other services that may be deployed later, such as those of inactive profiles;
             None: any.
     """
+    if policy.is_opt_out:
+        return
     for service in services:
         if service.mode.kind in GLOBAL_KINDS and _writes_to(service, policy):
             message = f"cannot back up data that the global service {service.name} writes"

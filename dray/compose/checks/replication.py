@@ -29,7 +29,7 @@ DEFAULT_INTERVAL_S: Final = VolumeSpec("", "").replication_interval_s
 EVERY_WITHOUT_COPIES: Final = ("needs `copies` above 1", "add `copies: 2`, or remove `every`")
 _INTERVAL_MIN_S: Final = 5.0
 _INTERVAL_MAX_S: Final = 86_400.0
-_LOSS_MAX_S: Final = 7 * 86_400.0
+LOSS_MAX_S: Final = 7 * 86_400.0
 _LOSS_MARGIN_S: Final = 15.0  # the writer's lease of 10 s, and 5 s to send a snapshot
 _NETWORK_FS_TYPES: Final = ("nfs", "nfs4", "cifs")
 
@@ -113,12 +113,17 @@ def find_value_problems(project: ProjectSpec) -> Iterator[ReplicationProblem]:
         elif volume.copies == 1 and volume.replication_interval_s != DEFAULT_INTERVAL_S:
             yield ReplicationProblem(every, *EVERY_WITHOUT_COPIES)
     for service in project.services:
-        if not 0 <= service.dray.volume_loss_max_s <= _LOSS_MAX_S:
+        if not 0 <= service.dray.volume_loss_max_s <= LOSS_MAX_S:
             message = "must be a duration of at most 168h (7 days)"
             yield ReplicationProblem(_loss_path(service), message, "write 1m, for example")
         elif service.dray.volume_loss_max_s and service.dray.volume_loss is VolumeLoss.ACCEPT:
             message = "is both `accept` and a duration"
             yield ReplicationProblem(_loss_path(service), message, "keep one of them")
+
+
+def find_least_loss_s(volume: VolumeSpec) -> float:
+    """Return the shortest `volume_loss` that the replicas of a volume can meet."""
+    return round(volume.replication_interval_s + _LOSS_MARGIN_S, 9)
 
 
 def find_replication_obstacle(volume: VolumeSpec) -> tuple[str, str] | None:
@@ -195,7 +200,7 @@ def _check_durations(
     slowest = max(group.volumes, key=lambda volume: volume.replication_interval_s)
     if not _INTERVAL_MIN_S <= slowest.replication_interval_s <= _INTERVAL_MAX_S:
         return  # reported as the volume's problem
-    least_s = round(slowest.replication_interval_s + _LOSS_MARGIN_S, 9)
+    least_s = find_least_loss_s(slowest)
     for service in stating:
         if service.dray.volume_loss_max_s < least_s:
             yield ReplicationProblem(

@@ -40,6 +40,7 @@ def convert_volume(key: str, cursor: ConfigCursor, project: str) -> VolumeSpec:
     return replace(
         volume,
         copies=extensions.child("copies").as_int(volume.copies),
+        has_explicit_single_copy=extensions.child("copies").as_int(0) == 1,
         replication_interval_s=extensions.child("every").as_duration_s(
             volume.replication_interval_s
         ),

@@ -198,6 +198,9 @@ class _SchemaBuilder:
                 return {"anyOf": forms}
             case XDrayValueKind.MAPPING:
                 return self.x_dray_mapping_schema(key_spec.nested_keys, path)
+            case XDrayValueKind.FALSE_OR_MAPPING:
+                mapping = self.x_dray_mapping_schema(key_spec.nested_keys, path)
+                return {"anyOf": [{"enum": [False, "false"]}, mapping]}
             case XDrayValueKind.STRING_OR_MAPPING | XDrayValueKind.BOOLEAN_STRING_OR_MAPPING:
                 takes_boolean = key_spec.kind is XDrayValueKind.BOOLEAN_STRING_OR_MAPPING
                 return {

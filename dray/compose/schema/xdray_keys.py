@@ -43,6 +43,7 @@ class XDrayValueKind(enum.Enum):
     """Environment variables: a mapping, or a list of NAME=VALUE."""
     CHOICE_OR_DURATION = 15
     BOOLEAN_STRING_OR_MAPPING = 16
+    FALSE_OR_MAPPING = 17
 
 
 @dataclass(frozen=True, slots=True)
@@ -409,14 +410,17 @@ BACKUP_KEYS: Final = (
     ),
 )
 _BACKUP_KEY: Final = KeySpec(
-    "backup", XDrayValueKind.MAPPING, "Back up the data on a schedule.", nested_keys=BACKUP_KEYS
+    "backup",
+    XDrayValueKind.FALSE_OR_MAPPING,
+    "Back up the data on a schedule; `false` turns the cluster's default off.",
+    nested_keys=BACKUP_KEYS,
 )
 MOUNT_KEYS: Final = (_BACKUP_KEY,)
 REPLICATION_KEYS: Final = (
     KeySpec(
         "copies",
         XDrayValueKind.INTEGER,
-        "How many nodes hold the data, including the one that uses it; 1 by default.",
+        "How many nodes hold the data, with the one that uses it; 1, or the cluster's default.",
         minimum=1,
         maximum=COPIES_MAX,
     ),

@@ -26,6 +26,8 @@ from dray.scheduler.features.volumes.core.holders import choose_holders
 from dray.scheduler.features.volumes.core.intents import (
     choose_destination,
     explain_failed_conversion,
+    explain_premature_conversion,
+    is_conversion_by_default,
     may_convert,
 )
 from dray.scheduler.features.volumes.core.operations import (
@@ -67,6 +69,7 @@ _RUNNING_MAX: Final = {
     "state": 16,
     "urgent": 32,
     "operation": 32,
+    "conversion by default": 1,  # one change of the defaults must not pause the whole cluster
 }
 
 
@@ -82,6 +85,7 @@ class ReplicationLoop:
         self._cleanup = NodeCleanup(term)
         self._running: dict[tuple[str, Hashable], asyncio.Task[None]] = {}
         self._has_seen_groups = False
+        self._is_converting = False  # also in an operation of an earlier term
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -127,6 +131,8 @@ class ReplicationLoop:
         self._has_seen_groups |= bool(groups)
         self._term.forget_other_groups(groups)
         self._poll_nodes(view)
+        operations = (_find_operation(g) for g in groups if view.is_connected(g.node_id))
+        self._is_converting = any(item and item.kind == Kind.CONVERT for item in operations)
         load = Counter(node_id for group in groups for node_id in group.holders)
         for group in groups:
             changed, events = self._plan_state(view, group, load)
@@ -187,7 +193,7 @@ class ReplicationLoop:
         else:
             health.unarmed_since_s = None
         health.lease_error = self._lease_sync.error_of(group.node_id)
-        cause = self._explain_delay(group, running) or health.operation_problem
+        cause = self._explain_delay(view, group, running) or health.operation_problem
         problem = find_problem(view, group, replace(health, operation_problem=cause), now_s)
         volumes, events = [], []
         for volume in group.volumes:
@@ -208,11 +214,17 @@ class ReplicationLoop:
             volumes.append(volume.with_state(state))
         return volumes, events
 
-    def _explain_delay(self, group: VolumeGroup, running: VolumeOperation | None) -> str:
+    def _explain_delay(
+        self, view: ReplicationView, group: VolumeGroup, running: VolumeOperation | None
+    ) -> str:
         """Return why a failover or a conversion has not happened; empty: none waits."""
         if running is not None and running.problem and running.kind == Kind.FAILOVER:
             is_new_term = self._clock.monotonic_s() - self._began_s < RECONNECT_GRACE_S
             return "" if is_new_term else f"it has not failed over: {running.problem}"
+        is_settled = view.seconds_in_condition(group.node_id) > GRACE_S
+        is_waiting = running is None and is_settled and view.is_connected(group.node_id)
+        if is_waiting and (reason := explain_premature_conversion(view, group)):
+            return f"it is not replicated: {reason}"
         return explain_failed_conversion(group)
 
     # ---- rounds
@@ -316,14 +328,17 @@ class ReplicationLoop:
                 or self._clock.monotonic_s() >= health.operation_due_at_s
             ):
                 health.operation, health.operation_due_at_s = activity, 0.0
-                self._start("operation", group.key, work)
+                if not _needs_conversion(group) or not is_conversion_by_default(group):
+                    self._start("operation", group.key, work)
+                elif not self._is_converting:
+                    self._start("conversion by default", group.key, work)
 
     def _choose_operation(
         self, view: ReplicationView, group: VolumeGroup
     ) -> tuple[str, Callable[[], Awaitable[None]] | None]:
         """Return the name and the work of the conversion or move that is due, if any."""
-        if any(volume.needs_conversion for volume in group.volumes):
-            if not may_convert(view.snapshot, group):
+        if _needs_conversion(group):
+            if not may_convert(view.snapshot, group) or explain_premature_conversion(view, group):
                 return "", None
             # An apply that allows another attempt changes the name, and so ends the back-off.
             name = "converting again" if explain_failed_conversion(group) else "converting"
@@ -377,6 +392,10 @@ def _find_operation(group: VolumeGroup) -> VolumeOperation | None:
     """Return the operation that runs on a group's volumes; a backup only if there is no other."""
     running = filter(None, (volume.pin.running_operation for volume in group.volumes))
     return min(running, key=lambda operation: operation.kind in READING_KINDS, default=None)
+
+
+def _needs_conversion(group: VolumeGroup) -> bool:
+    return any(volume.needs_conversion for volume in group.volumes)
 
 
 def _ignore(_: object) -> None:

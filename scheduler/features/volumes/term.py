@@ -82,7 +82,7 @@ class Term:
         self.fence = fence
         self._write_lock = asyncio.Lock()
         self._groups: list[VolumeGroup] = []
-        self._groups_inputs: tuple[object, ...] = (None, None, None)
+        self._groups_inputs: tuple[object, ...] = (None,) * 7
 
     def view(self) -> ReplicationView:
         """Return the cluster as it is now.
@@ -99,7 +99,10 @@ class Term:
 
     def list_groups(self, snapshot: Snapshot) -> list[VolumeGroup]:
         """Return the groups; the list is the same object until they may have changed."""
-        inputs = (snapshot.projects, snapshot.services, snapshot.volume_pins)
+        inputs = (
+            *(snapshot.projects, snapshot.services, snapshot.volume_pins),
+            *(snapshot.protection, snapshot.nodes, snapshot.users, snapshot.damaged),
+        )
         if any(new is not old for new, old in zip(inputs, self._groups_inputs, strict=True)):
             self._groups, self._groups_inputs = list_groups(snapshot), inputs
         return self._groups

@@ -37,6 +37,7 @@ from dray.names import NodeId
 from dray.scheduler.nodes.core.held_services import add_held_services
 from dray.scheduler.nodes.core.volume_owners import is_lent_by_admin, may_adopt
 from dray.scheduler.planning.reconcile.data.member_sets import list_sets
+from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume, volume_name_for_slot
 from dray.scheduler.planning.reconcile.listening_ports import with_expected_ports
 from dray.scheduler.planning.rollout import target_revision
@@ -150,7 +151,11 @@ def _project_parts(
     undefined = sorted(networks - {network.key for network in project.spec.networks})
     specs = (*project.spec.networks, *(NetworkSpec(key, f"{name}_{key}") for key in undefined))
     sources = _volume_sources(records)
-    volumes = tuple(spec for spec in project.spec.volumes if spec.key in sources)
+    volumes = tuple(
+        with_default_copies(snapshot, name, spec)
+        for spec in project.spec.volumes
+        if spec.key in sources
+    )
     global_sources = _volume_sources(
         record for record in records if record.spec.mode.kind in GLOBAL_KINDS
     )

@@ -22,6 +22,11 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.protection import (
+    explain_no_default_loss,
+    resolve_defaults,
+    with_default_copies,
+)
 from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume
 from dray.scheduler.store.core.records import VolumePin
@@ -38,10 +43,16 @@ def lineage_of(pin: VolumePin) -> str:
 
 @dataclass(frozen=True, slots=True)
 class GroupVolume:
-    """A volume that is replicated, is about to be, or was until now."""
+    """A volume that is replicated, is about to be, or was until now.
+
+    Attributes:
+        spec: With the cluster's default for `copies`.
+        has_default_copies: Its file has no `copies` above 1.
+    """
 
     spec: VolumeSpec
     pin: VolumePin
+    has_default_copies: bool = False
 
     @property
     def key(self) -> VolumeKey:
@@ -72,7 +83,7 @@ class GroupVolume:
         """Return it with another replication state."""
         if state == self.state:
             return self
-        return GroupVolume(self.spec, replace(self.pin, replication=state))
+        return replace(self, pin=replace(self.pin, replication=state))
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,8 +162,11 @@ class _Mounts:
     is_writer: bool
 
 
-def list_groups(snapshot: Snapshot) -> list[VolumeGroup]:
-    """Return the groups of all volumes that have data, and are or should be in a pool."""
+def list_groups(snapshot: Snapshot, *, is_preview: bool = False) -> list[VolumeGroup]:
+    """Return the groups of all volumes that have data, and are or should be in a pool.
+
+    With `is_preview`, the default `volume_loss` also counts for volumes that await conversion.
+    """
     volumes = {volume.key: volume for volume in _list_volumes(snapshot)}
     if not volumes:
         return []
@@ -185,7 +199,8 @@ def list_groups(snapshot: Snapshot) -> list[VolumeGroup]:
             ungrouped -= same_node
             members += same_node
         group_volumes = tuple(volumes[key] for key in sorted(members))
-        groups.append(_build_group(snapshot, group_volumes, {s: mounts[s] for s in services}))
+        group_mounts = {service: mounts[service] for service in services}
+        groups.append(_build_group(snapshot, group_volumes, group_mounts, is_preview=is_preview))
     return groups
 
 
@@ -195,8 +210,10 @@ def _list_volumes(snapshot: Snapshot) -> Iterator[GroupVolume]:
         for spec in record.spec.volumes:
             pin = None if spec.external else snapshot.volume_pins.get(VolumeKey(name, spec.name))
             if pin is not None and pin.is_made and not pin.is_removed:
-                volume = GroupVolume(spec, pin)
-                if spec.copies > 1 or volume.state.is_pooled:
+                volume = GroupVolume(
+                    with_default_copies(snapshot, name, spec), pin, spec.copies == 1
+                )
+                if volume.spec.copies > 1 or volume.state.is_pooled:
                     yield volume
 
 
@@ -224,19 +241,32 @@ def _read_mounts(
 
 
 def _build_group(
-    snapshot: Snapshot, volumes: tuple[GroupVolume, ...], mounts: Mapping[ServiceKey, _Mounts]
+    snapshot: Snapshot,
+    volumes: tuple[GroupVolume, ...],
+    mounts: Mapping[ServiceKey, _Mounts],
+    *,
+    is_preview: bool,
 ) -> VolumeGroup:
     services = {key: snapshot.services[key].spec for key in sorted(mounts)}
     members = {volume.key for volume in volumes}
     other = {name for mounted in mounts.values() for name in mounted.other}
     other |= {key.volume for mounted in mounts.values() for key in mounted.replicated - members}
+    project, specs = volumes[0].pin.project, [volume.spec for volume in volumes]
+    default_s = resolve_defaults(snapshot, project).volume_loss_max_s or 0.0
+    if default_s and (
+        not all(v.spec.copies > 1 and (v.state.is_pooled or is_preview) for v in volumes)
+        or explain_no_default_loss(snapshot, project, specs, services, other)
+    ):
+        default_s = 0.0
     limits = [
-        math.inf if spec.dray.volume_loss is VolumeLoss.ACCEPT else spec.dray.volume_loss_max_s
+        math.inf
+        if spec.dray.volume_loss is VolumeLoss.ACCEPT
+        else spec.dray.volume_loss_max_s or default_s
         for key, spec in services.items()
         if spec.dray.volume_loss_max_s
         or (mounts[key].is_writer and spec.mode.kind not in JOB_KINDS)
     ]
-    return VolumeGroup(volumes, services, tuple(sorted(other)), min(limits, default=0.0))
+    return VolumeGroup(volumes, services, tuple(sorted(other)), min(limits, default=default_s))
 
 
 def list_group_tasks(snapshot: Snapshot, group: VolumeGroup) -> list[TaskAssignment]:

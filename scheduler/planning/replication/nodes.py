@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from dray.machine.core.capabilities import Use, find_gaps
 from dray.model import Availability, NodeCondition
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.room import MEMORY
@@ -73,6 +74,14 @@ class ReplicationView:
         record, node = self.snapshot.nodes.get(node_id), self.observed.nodes.get(node_id)
         is_asked = record is not None and record.availability is Availability.DRAIN
         return is_asked or (node is not None and node.is_leaving)
+
+    def explain_gap(self, node_id: NodeId, use: Use) -> str:
+        """Return the programs or kernel features that a node lacks for a use; empty: none known."""
+        node = self.observed.nodes.get(node_id)
+        if node is None or node.info is None:
+            return ""
+        gaps = find_gaps(node.info.missing_capabilities, node.info.os_ids, [use])
+        return next((gap.describe(self.name_of(node_id)) for gap in gaps), "")
 
     def explain_ineligible(self, group: VolumeGroup, node_id: NodeId) -> str:
         """Return the placement rule that keeps a group's services off a node; empty: none known."""

@@ -48,6 +48,7 @@ from dray.scheduler.planning.reconcile import (
     NodeObservation,
     ObservedState,
 )
+from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.users import list_data_mounts
 from dray.scheduler.planning.reconcile.inputs.planning_context import (
     is_node_schedulable,
@@ -261,7 +262,10 @@ def _sum_memory_bytes(snapshot: Snapshot, colocation: ColocationGroup) -> int:
 
 def _is_replicated(snapshot: Snapshot, record: ServiceRecord) -> bool:
     mounts = [mount for mount in list_data_mounts(snapshot, record) if mount.is_written]
-    return bool(mounts) and all(mount.volume and mount.volume.copies > 1 for mount in mounts)
+    return bool(mounts) and all(
+        mount.volume and with_default_copies(snapshot, record.project, mount.volume).copies > 1
+        for mount in mounts
+    )
 
 
 def _find_data_nodes(snapshot: Snapshot) -> dict[str, set[NodeId]]:

@@ -29,7 +29,11 @@ from dray.scheduler.store.core import records
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
-from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
+from dray.scheduler.store.core.volume_records import (
+    BackupStatus,
+    BackupTargetRecord,
+    ProtectionRecord,
+)
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
 from dray.views import Silence, Upgrade, User
 
@@ -44,6 +48,7 @@ MIGRATION_TARGET_KEY: Final = KEY_ROOT + "moving"
 MIGRATED_MARKER_KEY: Final = KEY_ROOT + "moved"
 """Replaces the `CLUSTER_KEY` record once the cluster has migrated to another etcd."""
 PROBLEMS_KEY: Final = KEY_ROOT + "status/problems"
+PROTECTION_KEY: Final = KEY_ROOT + "protection"
 PUBLISHED_PORTS_GUARD_KEY: Final = KEY_ROOT + "ports"
 """The last project that published new ports; makes two concurrent such writes conflict."""
 REBALANCING_SETTINGS_KEY: Final = KEY_ROOT + "rebalancing"
@@ -88,6 +93,7 @@ class KeyKind(enum.Enum):
     SYNC = "syncs", 1, records.SyncRecord, "syncs"
     BACKUP_TARGET = "backup-targets", 1, BackupTargetRecord, "backup_targets"
     BACKUP_STATUS = "status/backups", 2, BackupStatus, "backup_statuses", VolumeKey
+    PROTECTION = "protection", 0, ProtectionRecord, "protection"
     ALERT_TARGET = "alert-targets", 1, AlertTargetRecord, "alert_targets"
     SILENCE = "silences", 1, Silence, "silences"
     PROBLEMS = "status/problems", 0, ProblemLog, "problem_log"

@@ -52,7 +52,11 @@ from dray.scheduler.store.core.records import (
     VolumePin,
 )
 from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
-from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
+from dray.scheduler.store.core.volume_records import (
+    BackupStatus,
+    BackupTargetRecord,
+    ProtectionRecord,
+)
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
 from dray.views import Silence, Upgrade, User
 
@@ -124,6 +128,7 @@ class Snapshot:
         syncs: The git branches that projects follow, by project.
         backup_targets: The places for backups, by name.
         backup_statuses: The results of the backup policies of volumes.
+        protection: The defaults for backups, replicas and failover; None: there are none.
         alert_targets: The URLs that are notified of problems, by name.
         silences: The silences, also expired ones, by the last part of their key.
         upgrade: The latest upgrade of dray, or None.
@@ -186,6 +191,7 @@ class Snapshot:
     port_verdicts: Mapping[ServiceKey, PortsVerdict] = field(default_factory=dict)
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
+    protection: ProtectionRecord | None = None
 
     def service_revision(self, key: ServiceKey, revision: ServiceRevision) -> ServiceRecord | None:
         """Return a revision of a service, the newest or an older one; None: it is not kept."""

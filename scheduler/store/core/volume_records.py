@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from dray.cluster.replication import WitnessAddress, WriteLease
 from dray.names import NodeId
-from dray.views import BackupSelection, BackupTargetSpec, RunHistory
+from dray.views import BackupSelection, BackupTargetSpec, ProtectionDefaults, RunHistory
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -165,6 +165,7 @@ class BackupStatus:
         doubted_since_unix_s: While verifications fail: when the first backup that failed one
             began; else 0.
         label: The name under which its backups are tagged; empty: unknown.
+        is_file: A backup has found that the path is no directory, so the default leaves it out.
     """
 
     project: str
@@ -178,3 +179,11 @@ class BackupStatus:
     verified_backup_id: str = ""
     doubted_since_unix_s: float = 0.0
     label: str = ""
+    is_file: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectionRecord:
+    """The defaults for data whose Compose file sets no keys: the cluster's, then by project."""
+
+    defaults: tuple[ProtectionDefaults, ...] = ()

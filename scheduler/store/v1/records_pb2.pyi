@@ -2349,6 +2349,7 @@ class BackupStatus(_message.Message):
     VERIFIED_BACKUP_ID_FIELD_NUMBER: _builtins.int
     DOUBTED_SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     LABEL_FIELD_NUMBER: _builtins.int
+    IS_FILE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -2367,6 +2368,8 @@ class BackupStatus(_message.Message):
     """While verifications fail: when the first backup that failed one began; else 0."""
     label: _builtins.str
     """The name under which its backups are tagged; empty: it is not known."""
+    is_file: _builtins.bool
+    """A backup has found that the path is no directory, so the default leaves it out."""
     @_builtins.property
     def backups(self) -> _backup_pb2.RunHistory:
         """Its backups."""
@@ -2389,10 +2392,11 @@ class BackupStatus(_message.Message):
         verified_backup_id: _builtins.str = ...,
         doubted_since_unix_s: _builtins.float = ...,
         label: _builtins.str = ...,
+        is_file: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "verifications", b"verifications"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "doubted_since_unix_s", b"doubted_since_unix_s", "label", b"label", "project", b"project", "shrinkage", b"shrinkage", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "verified_backup_id", b"verified_backup_id", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "doubted_since_unix_s", b"doubted_since_unix_s", "is_file", b"is_file", "label", b"label", "project", b"project", "shrinkage", b"shrinkage", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "verified_backup_id", b"verified_backup_id", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2429,6 +2433,30 @@ class AlertTargetRecord(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AlertTargetRecord: _TypeAlias = AlertTargetRecord  # noqa: Y015
+
+@_typing.final
+class ProtectionRecord(_message.Message):
+    """The defaults for data whose Compose file sets no keys."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DEFAULTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def defaults(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_pb2.ProtectionDefaults]:
+        """The cluster's first, then by project."""
+
+    def __init__(
+        self,
+        *,
+        defaults: _abc.Iterable[_cluster_pb2.ProtectionDefaults] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["defaults", b"defaults"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProtectionRecord: _TypeAlias = ProtectionRecord  # noqa: Y015
 
 @_typing.final
 class WebRecord(_message.Message):

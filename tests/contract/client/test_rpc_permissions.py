@@ -49,6 +49,8 @@ TABLE = {
         f"{READERS} tenant"
     ),
     "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade CheckDrain": READERS,
+    "GetProtection": READERS,
+    "UpdateProtection": "admin",
     "ApplyProject ApplyLargeProject RemoveProject GetConfig ScaleServices RevertService": (
         f"{WRITERS} admin-task deployer-task"
     ),

@@ -208,6 +208,10 @@ class World:
         )
         self._put(keys.project_key(PROJECT), ProjectRecord(ProjectSpec(PROJECT, volumes=volumes)))
         self._put(keys.service_key(a_key("db")), a_record(service))
+        self.allow_conversions()
+
+    def allow_conversions(self) -> None:
+        """Let failed conversions be tried again, as an apply does."""
         for pin in list(self.checker.pins.values()):
             if pin.replication and pin.replication.conversion_error:
                 state = replace(pin.replication, conversion_error="", problem="")

@@ -91,6 +91,8 @@ def _takes(word: KeySpec) -> str:
             return "a mapping of strings"
         case XDrayValueKind.MAPPING:
             return "a mapping"
+        case XDrayValueKind.FALSE_OR_MAPPING:
+            return "false or a mapping"
         case XDrayValueKind.STRING_OR_MAPPING:
             return "a string or a mapping"
         case XDrayValueKind.BOOLEAN_STRING_OR_MAPPING:

@@ -108,6 +108,8 @@ def _find_mount_problem(kind: str, source: str) -> tuple[str, str] | None:
 
 
 def _convert_policy(volume: str, cursor: ConfigCursor) -> BackupPolicy:
+    if cursor.value in (False, "false"):
+        return BackupPolicy(volume, "", ONLY_BY_HAND)
     schedule, verify, timezone = _convert_schedules(cursor)
     is_consistent = cursor.child("consistent").as_bool(default=True)
     if not is_consistent and cursor.child("pause").is_set:

@@ -132,6 +132,7 @@ def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:
         canary=convert_canary(cursor),
         failover_delay_s=cursor.child("failover_delay").as_optional_duration_s(),
         volume_loss_max_s=0.0 if loss_choice else loss.as_duration_s(),
+        has_explicit_wait=loss.as_str() == "wait",
         member_set=_convert_set(cursor.child("set")),
     )
     _check_consistency(service, cursor, extensions)
@@ -246,6 +247,9 @@ def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
             _check_command(cursor, key_spec)
         case XDrayValueKind.MAPPING:
             validate_keys(cursor, key_spec.nested_keys)
+        case XDrayValueKind.FALSE_OR_MAPPING:
+            if value is not False and value != "false":
+                validate_keys(cursor, key_spec.nested_keys)
         case XDrayValueKind.STRING_OR_MAPPING | XDrayValueKind.BOOLEAN_STRING_OR_MAPPING:
             takes_boolean = key_spec.kind is XDrayValueKind.BOOLEAN_STRING_OR_MAPPING
             if isinstance(value, Mapping):

@@ -129,7 +129,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     ),
     model.IpamPool: _classify("subnet ip_range gateway aux_addresses"),
     model.VolumeSpec: _classify(
-        "key external shared_with replication_interval_s",
+        "key external shared_with replication_interval_s has_explicit_single_copy",
         name=_judge_with("name", values.judge_volume_name),
         driver=_require_each("driver", "volume_driver", "local"),
         driver_opts=_judge_with("driver_opts", values.judge_volume_options),
@@ -283,7 +283,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
         "singleton policy tolerations volume_loss session_affinity schedule schedule_timezone "
         "unavailable_max autoscale rebalance ingress overlap missed run canary failover_delay_s "
         "volume_loss_max_s prefer_same_zone on_unhealthy has_swarm_defaults member_set "
-        "skips_port_check",
+        "skips_port_check has_explicit_wait",
         priority=_require_if("x-dray.priority", "priority", lambda priority: priority > 0),
         preempt=_require("x-dray.preempt", "preempt"),
         affinities=_judge_with("x-dray.affinity", values.judge_affinities),

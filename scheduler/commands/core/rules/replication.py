@@ -69,7 +69,10 @@ def _keep_replication(older: VolumeSpec, current: VolumeSpec | None) -> VolumeSp
     if current.copies > 1 and find_replication_obstacle(older):
         return current
     return replace(
-        older, copies=current.copies, replication_interval_s=current.replication_interval_s
+        older,
+        copies=current.copies,
+        replication_interval_s=current.replication_interval_s,
+        has_explicit_single_copy=current.has_explicit_single_copy,
     )
 
 

@@ -122,10 +122,11 @@ def _will_fail_over(base: Baseline, loss: Loss, slot: SlotKey) -> bool:
     """Return whether a previewed service asks for a failover, and its replicas are yet to come."""
     spec = base.snapshot.services[slot.service_key].spec
     is_new = base.facts.is_preview and not loss.no_leader
+    pins = base.list_pins(slot)
     return (
         is_new
-        and spec.dray.volume_loss_max_s > 0
-        and not all(pin.replication and pin.replication.leases for pin in base.list_pins(slot))
+        and (spec.dray.volume_loss_max_s > 0 or fixes.is_protected_by_default(base, pins, spec))
+        and not all(pin.replication and pin.replication.leases for pin in pins)
     )
 
 
@@ -152,7 +153,7 @@ def _explain_down(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str, 
             cause += f"; it would not fail over: {obstacle}"
             fix = "remove that obstacle, until `dray volume ls` shows `failover`"
         elif not record.spec.dray.volume_loss_max_s:
-            fix = fixes.suggest_replication(base, pins, slot.service)
+            fix = fixes.suggest_replication(base, pins, record.spec)
         if loss.no_leader:
             fix = "; then ".join(filter(None, (fixes.suggest_managers(base, loss), fix)))
         return "volume", cause, fix or "x-dray: {volume_loss: 1m} on all services that write to it"
@@ -219,7 +220,9 @@ def _describe_lost_data(
         paths = [path for node, path in base.anonymous_data.get(slot, ()) if node in loss.nodes]
         if emptied := [pin for pin in pins if _get_key(pin) not in loss.failovers]:
             effect = f"{name} restarts empty: {_describe_copies(base, loss, emptied)}"
-            fix = fixes.suggest_replication(base, emptied, slot.service)
+            fix = fixes.suggest_replication(
+                base, emptied, base.snapshot.services[slot.service_key].spec
+            )
         elif paths:
             effect = f"{name} restarts without the data of its anonymous volume at {min(paths)}"
             fix = "mount a replicated volume there, or a tmpfs if the data may be lost"
@@ -241,7 +244,9 @@ def _describe_idle_volume(base: Baseline, loss: Loss, pin: VolumePin) -> Risk | 
     if base.facts.replica_ages_s.get(_get_key(pin), {}).keys() - loss.nodes:
         return None
     effect = f"{pin.project}: the idle {_describe_copies(base, loss, [pin])}"
-    fix = fixes.suggest_replication(base, [pin], "") or "dray volume ls shows why it has no replica"
+    fix = (
+        fixes.suggest_replication(base, [pin], None) or "dray volume ls shows why it has no replica"
+    )
     return Risk(loss.name, DEGRADED, "volume", effect, fix, pin.project)
 
 

@@ -6,10 +6,16 @@ from collections.abc import Sequence
 from typing import Final
 
 from dray.compose.checks.replication import find_replication_obstacle
-from dray.model import SlotKey, VolumeSpec
+from dray.model import ServiceSpec, SlotKey, VolumeSpec
 from dray.scheduler.features.risks.core.losses import Baseline, Loss
 from dray.scheduler.planning.placement import RefusalReason
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
+from dray.scheduler.planning.reconcile.data.protection import (
+    explain_tenant,
+    get_own_defaults,
+    resolve_defaults,
+    with_default_copies,
+)
 from dray.scheduler.planning.reconcile.members import suggest_separation
 from dray.scheduler.store.core.records import VolumePin
 from dray.units import format_bytes, format_cpus
@@ -43,9 +49,28 @@ def find_volume_spec(base: Baseline, pin: VolumePin) -> VolumeSpec | None:
     return next((volume for volume in volumes if volume.name == pin.volume), None)
 
 
-def suggest_replication(base: Baseline, pins: Sequence[VolumePin], service: str) -> str:
+def is_protected_by_default(
+    base: Baseline, pins: Sequence[VolumePin], service: ServiceSpec | None
+) -> bool:
+    """Return whether the defaults ask for replicas of some volumes, and for a failover."""
+    for pin in pins:
+        spec = find_volume_spec(base, pin)
+        if spec is None or with_default_copies(base.snapshot, pin.project, spec).copies == 1:
+            return False
+    if service is None or not pins:
+        return bool(pins)
+    has_loss = bool(resolve_defaults(base.snapshot, pins[0].project).volume_loss_max_s)
+    return has_loss and not service.dray.has_explicit_wait
+
+
+def suggest_replication(
+    base: Baseline, pins: Sequence[VolumePin], service: ServiceSpec | None
+) -> str:
     """Return what lets a service's data outlive its node, and the service fail over."""
-    unreplicated = []
+    project, unreplicated = pins[0].project, []
+    if service is not None and is_protected_by_default(base, pins, service):
+        return f"dray cluster protect -p {project} shows why the defaults do not protect it yet"
+    follows_defaults = service is None or not service.dray.has_explicit_wait
     for pin in pins:
         if pin.volume.startswith("/"):
             path = pin.volume.partition("//")[0]
@@ -53,11 +78,20 @@ def suggest_replication(base: Baseline, pins: Sequence[VolumePin], service: str)
         spec = find_volume_spec(base, pin)
         if spec is None or find_replication_obstacle(spec):
             return "dray cannot replicate this volume; run three members that replicate each other"
-        if spec.copies == 1:
+        if with_default_copies(base.snapshot, project, spec).copies == 1:
             unreplicated.append(spec.key)
+            follows_defaults &= not spec.has_explicit_single_copy
     steps = [f"x-dray: {{copies: 2}} on volume {', '.join(unreplicated)}"] if unreplicated else []
-    steps += [f"x-dray: {{volume_loss: 1m}} on {service}"] if service else []
-    return ", and ".join(steps)
+    steps += [f"x-dray: {{volume_loss: 1m}} on {service.name}"] if service else []
+    keys = ", and ".join(steps)
+    if not keys or not follows_defaults:
+        return keys
+    own = get_own_defaults(base.snapshot, project)
+    is_named = own.project or explain_tenant(base.snapshot, project, None)
+    flags = [f"-p {project}"] if is_named else []
+    flags += ["--copies 2"] if unreplicated else []
+    flags += ["--volume-loss 1m"] if service else []
+    return f"dray cluster protect {' '.join(flags)}; or {keys}"
 
 
 def suggest_capacity(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str]:

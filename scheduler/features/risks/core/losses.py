@@ -117,6 +117,10 @@ class Baseline:
         yield from pending.settle()
         self.settled = context if pending.evicted else pending.build_context()
         self.volume_groups = list_groups(self.snapshot)
+        # With those that only read a volume, or rely on the cluster's default.
+        self.failover_services = {
+            key for group in self.volume_groups if group.loss_max_s for key in group.services
+        }
         for pin in local_volume_pins(context, self.snapshot.volume_pins):
             self.pins_by_node[pin.node_id].append(pin)
         for node_id, node in context.observed.nodes.items():
@@ -306,7 +310,7 @@ def _restart_in_headroom(base: Baseline, loss: Loss) -> bool:
             movable.append(slot)
             continue
         options = base.snapshot.services[key].spec.dray
-        may_move = options.volume_loss is VolumeLoss.ACCEPT or options.volume_loss_max_s
+        may_move = options.volume_loss is VolumeLoss.ACCEPT or key in base.failover_services
         if may_move or not any(pin.node_id in loss.nodes for pin in base.list_pins(slot)):
             return False
     if not all(_can_get_image(base, key, None, loss.nodes) for key in groups):
@@ -329,7 +333,7 @@ def _plan_failover(base: Baseline, loss: Loss) -> Steps[None]:
         delays_s.add(SINGLETON_FAILOVER_WAIT_S if options.singleton else delay_s)
         if options.volume_loss is VolumeLoss.ACCEPT:
             delays_s.add(delay_s + VOLUME_LOSS_GRACE_S)
-        elif options.volume_loss_max_s:
+        elif key in base.failover_services:
             delays_s.add(max(delay_s, WRITE_LEASE_S))
     groups = [g for g in base.volume_groups if g.node_id in loss.nodes and g.loss_max_s]
     for delay_s in sorted(delays_s)[-_PHASES_MAX:]:

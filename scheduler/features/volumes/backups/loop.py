@@ -119,6 +119,9 @@ class BackupLoop:
         gone = snapshot.backup_statuses.keys() - {volume.key for volume in volumes}
         # The backups of data that outlives its project still count after the next `up`.
         gone = {k for k in gone if k.project in snapshot.projects or k not in snapshot.volume_pins}
+        if snapshot.protection is not None:  # the default would try these again
+            statuses = snapshot.backup_statuses
+            gone = {k for k in gone if not (statuses[k].is_file and list_services(snapshot, k))}
         changes: list[Operation] = [
             Delete(backup_status_key(key.project, key.volume)) for key in sorted(gone)
         ]

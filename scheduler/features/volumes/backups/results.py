@@ -60,14 +60,16 @@ class ResultStore:
         def change(status: BackupStatus) -> tuple[BackupStatus, list[EventDraft]]:
             history, events = self._advance(status.backups, outcome, volume.display_name, "backup")
             if isinstance(outcome, DrayError):
-                return replace(status, backups=history), events
+                is_file = outcome.context.get("file") == volume.name_on_node
+                return replace(status, backups=history, is_file=is_file), events
             shrinkage = describe_shrinkage(parse_tags(tags))
             if shrinkage and not status.shrinkage:
                 name, level = volume.display_name, EventLevel.WARNING
                 events.append(
                     EventDraft(EventKind.VOLUME, level, name, shrinkage, "backup suspect")
                 )
-            return replace(status, backups=history, warning=warning, shrinkage=shrinkage), events
+            status = replace(status, backups=history, warning=warning, shrinkage=shrinkage)
+            return replace(status, is_file=False), events
 
         await self._update_status(volume, url, change)
 

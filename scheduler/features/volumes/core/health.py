@@ -290,6 +290,7 @@ def describe_volumes(
             activity or ("waiting for its conversion" if volume.needs_conversion else ""),
             volume.state.problem,
             obstacle[:_PROBLEM_CHARS_MAX],
+            is_plain=not volume.state.is_pooled,
         )
 
 

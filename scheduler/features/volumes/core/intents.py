@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from dray.errors import FailedPrecondition, NotFound
+from dray.machine.core.capabilities import Use
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core import promotion
 from dray.scheduler.features.volumes.core.operations import Postponed
@@ -115,3 +116,27 @@ def explain_failed_conversion(group: VolumeGroup) -> str:
 def may_convert(snapshot: Snapshot, group: VolumeGroup) -> bool:
     """Return whether a conversion stops no services unasked."""
     return not explain_failed_conversion(group) or not list_group_tasks(snapshot, group)
+
+
+def is_conversion_by_default(group: VolumeGroup) -> bool:
+    """Return whether no file asks for replicas of the volumes that a group has to convert."""
+    return all(volume.has_default_copies for volume in group.volumes if volume.needs_conversion)
+
+
+def explain_premature_conversion(view: ReplicationView, group: VolumeGroup) -> str:
+    """Return why a default would stop a group's services without giving it a replica."""
+    if not is_conversion_by_default(group) or all(v.state.is_pooled for v in group.volumes):
+        return ""
+    if gap := view.explain_gap(group.node_id, Use.REPLICATION):
+        return gap
+    reasons = []
+    for node_id in (node_id for node_id in view.snapshot.nodes if node_id != group.node_id):
+        reason = (
+            view.explain_unavailable(node_id)
+            or view.explain_ineligible(group, node_id)
+            or view.explain_gap(node_id, Use.REPLICATION)
+        )
+        if not reason:
+            return ""
+        reasons.append(reason)
+    return f"it waits for a node that can hold a replica: {'; '.join(reasons[:3])}"

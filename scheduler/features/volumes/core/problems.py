@@ -18,9 +18,11 @@ from dray.scheduler.features.volumes.core.operations import Kind, describe
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
 from dray.scheduler.planning.reconcile.data.database_servers import list_server_conflicts
+from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Problem
 
@@ -100,12 +102,21 @@ def _describe_delay(schedule: str, timezone: str, last_unix_s: float, now_unix_s
 def list_replication_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
     """Yield the volumes that are less protected than they should be; that has lasted already."""
     for pin in snapshot.volume_pins.values():
-        if pin.replication and pin.replication.problem and pin.project in snapshot.projects:
+        if pin.replication and pin.replication.problem and _is_replication_wanted(snapshot, pin):
             name, step = volume_display_name(snapshot, pin), f"dray volume ls -p {pin.project}"
             problem = Problem(
                 "replication", name, pin.project, "", "", pin.replication.problem, step
             )
             yield Symptom("replication", 0.0, problem)
+
+
+def _is_replication_wanted(snapshot: Snapshot, pin: VolumePin) -> bool:
+    """Return False for a plain volume whose problem is left from a default that has ended."""
+    record = snapshot.projects.get(pin.project)
+    if record is None or (pin.replication and pin.replication.is_pooled):
+        return record is not None
+    specs = (spec for spec in record.spec.volumes if spec.name == pin.volume)
+    return all(with_default_copies(snapshot, pin.project, spec).copies > 1 for spec in specs)
 
 
 def list_server_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:

@@ -20,6 +20,7 @@ from dray.scheduler.features.volumes.core.operations import Kind, begin
 from dray.scheduler.features.volumes.core.promotion import PROMOTIONS_MAX
 from dray.scheduler.features.volumes.core.snapshots import RELEASE_PREFIX, find_in_report
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
+from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.planning.reconcile.stale_guard import is_task_undone, waits_for_reverted_data
 from dray.scheduler.planning.replication.groups import VolumeGroup, lineage_of, list_groups
@@ -44,9 +45,11 @@ _PLAIN_REVERT_HINT: Final = (
 
 
 def has_replicated_volumes(snapshot: Snapshot, project: str) -> bool:
-    """Return whether a project's stored file asks for replicas."""
+    """Return whether a project's stored file or its defaults ask for replicas."""
     record = snapshot.projects.get(project)
-    return record is not None and any(spec.copies > 1 for spec in record.spec.volumes)
+    return record is not None and any(
+        with_default_copies(snapshot, project, spec).copies > 1 for spec in record.spec.volumes
+    )
 
 
 def list_project_groups(groups: Sequence[VolumeGroup], project: str) -> list[VolumeGroup]:

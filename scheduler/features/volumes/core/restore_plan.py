@@ -39,6 +39,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     stale_copy_on,
 )
 from dray.scheduler.planning.reconcile.data.member_sets import list_peer_nodes
+from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.users import (
     find_owner_slots,
     list_services,
@@ -90,6 +91,7 @@ def describe_destination(
         )
     if not _VOLUME_NAME.fullmatch(name):
         raise InvalidRequest(f"{volume.label[:100]!r} is not a valid name of a volume")
+    spec = spec and with_default_copies(snapshot, project, spec)
     made = replace(spec, name=name) if spec else VolumeSpec(volume.label, name)
     is_adopted = volume.pin is not None and volume.pin.is_adopted
     return VolumeTarget("", name, project, made=made, is_adopted=is_adopted)

@@ -36,6 +36,7 @@ from dray.scheduler.features.volumes.handlers.calls import (
     draft_operation,
 )
 from dray.scheduler.planning.reconcile.data.copies import is_node_lost, pinned_node_name
+from dray.scheduler.planning.reconcile.data.protection import list_backup_policies
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -77,8 +78,7 @@ class VolumeBackupHandlers(VolumeHandlers):
         """List the backups of a volume, or of all volumes of a project."""
         snapshot, project = self._states.current().snapshot, check_project_name(request.project)
         volume = self._find_volume(request, project, request.volume) if request.volume else None
-        record = snapshot.projects.get(project)
-        policies = [volume.policy] if volume else record.spec.backups if record else ()
+        policies = [volume.policy] if volume else list_backup_policies(snapshot, project)
         names = [request.target] if request.target else sorted({item.target for item in policies})
         for name in names or [""]:
             target = find_target(snapshot, name)

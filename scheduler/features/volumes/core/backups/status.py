@@ -9,6 +9,7 @@ from dataclasses import replace
 from dray.model import EventKind, EventLevel, ProjectSpec
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
+from dray.scheduler.planning.reconcile.data.protection import list_backup_policies
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus
@@ -65,15 +66,15 @@ def describe_targets(snapshot: Snapshot) -> Iterator[BackupTarget]:
 def list_missing_target_warnings(snapshot: Snapshot, project: ProjectSpec) -> Iterator[str]:
     """Yield a warning for each policy of a project that names no existing target."""
     for policy in project.backups:
-        if policy.target not in snapshot.backup_targets:
+        if policy.target not in snapshot.backup_targets and not policy.is_opt_out:
             cause = _describe_missing_target(policy.target)
             yield f"{project.name}/{policy.volume} is not backed up: {cause}"
 
 
 def list_missing_target_events(snapshot: Snapshot) -> Iterator[EventDraft]:
     """Yield a warning event for each policy that names no existing target."""
-    for project, record in snapshot.projects.items():
-        for policy in record.spec.backups:
+    for project in snapshot.projects:
+        for policy in list_backup_policies(snapshot, project):
             if policy.target not in snapshot.backup_targets:
                 yield EventDraft(
                     EventKind.VOLUME,

@@ -127,6 +127,13 @@ def remove_target(snapshot: Snapshot, name: str, call: WriteContext, *, force: b
         raise InvalidRequest("the backup target needs a name")
     if backup_target_key(name) not in snapshot.damaged:
         find_target(snapshot, name)
+    defaults = snapshot.protection.defaults if snapshot.protection else ()
+    for project in (item.project for item in defaults if item.backup_target == name and not force):
+        scope = f"project {project}" if project else "the cluster"
+        raise FailedPrecondition(
+            f"{name} is the default backup target of {scope}",
+            hint="change that with `dray cluster protect`, or pass --force: backups then fail",
+        )
     users = [
         item.display_name for item in list_policy_volumes(snapshot) if item.policy.target == name
     ]

@@ -16,6 +16,7 @@ from dray.model import (
     is_everywhere,
 )
 from dray.scheduler.features.volumes.core.inventory.unowned import locate_external
+from dray.scheduler.planning.reconcile.data.protection import list_backup_policies
 from dray.scheduler.planning.reconcile.data.users import (
     list_data_mounts,
     list_tasks,
@@ -74,20 +75,21 @@ class VolumeUser:
 
 def list_policy_volumes(snapshot: Snapshot, project: str = "") -> list[PolicyVolume]:
     """Return the volumes that have a policy, of one project or of all, in order."""
-    specs = {
-        name: record.spec
+    policies = {
+        name: in_force
         for name, record in snapshot.projects.items()
-        if record.spec.backups and project in ("", name)
+        if (record.spec.backups or snapshot.protection) and project in ("", name)
+        if (in_force := list_backup_policies(snapshot, name))
     }
-    pins: dict[str, list[VolumePin]] = {name: [] for name in specs}
-    for pin in snapshot.volume_pins.values() if specs else ():
+    pins: dict[str, list[VolumePin]] = {name: [] for name in policies}
+    for pin in snapshot.volume_pins.values() if policies else ():
         if pin.project in pins:
             pins[pin.project].append(pin)
     volumes = (
         volume
-        for name, spec in specs.items()
-        for policy in spec.backups
-        for volume in _resolve_policy(spec, policy, pins[name])
+        for name, in_force in policies.items()
+        for policy in in_force
+        for volume in _resolve_policy(snapshot.projects[name].spec, policy, pins[name])
     )
     return sorted(volumes, key=lambda volume: (volume.key.project, volume.label))
 
@@ -99,7 +101,7 @@ def _resolve_policy(
     matches = [pin for pin in pins if could_expand_to(name, strip_slot_suffix(pin.volume))]
     for pin in matches:
         label = policy.volume if pin.volume == name else pin.volume
-        has_data = not pin.is_removed and (pin.is_made or name.startswith("/"))
+        has_data = not pin.is_removed and (pin.is_made or pin.is_external or name.startswith("/"))
         yield PolicyVolume(
             VolumeKey(spec.name, pin.volume), label, policy, pin if has_data else None
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.api.v1 import spec_pb2
+from dray.cluster.revisions import build_rollback_spec
 from dray.compose import Loaded
 from dray.compose.canonical.yaml_output import dump_config_yaml
 from dray.compose.changes.diff import ServiceEffect, diff_projects
@@ -139,3 +140,24 @@ def test_only_turning_replication_on_or_off_notes_a_service_stop(check_text):
     assert "3" not in list_replication_notes(two, three, is_confidential=True)[0]
     assert list_replication_notes(None, two) == list_replication_notes(two, two) == []
     assert "has no backup" in list_backup_notes(None, two, ())[0]
+
+
+def test_opting_out_of_the_clusters_defaults_is_stored_and_replaces_nothing():
+    """`copies: 1`, `backup: false` and `volume_loss: wait` differ from leaving the keys out."""
+    project = load_project(build_file("copies: 1, backup: false", "wait"))
+    assert project.volumes[0].has_explicit_single_copy
+    assert project.services[1].dray.has_explicit_wait
+    assert [policy.is_opt_out for policy in project.backups] == [True]
+    config = export_project(project)
+    assert load_project(dump_config_yaml(config)) == project
+    assert not list(violations(config, compose_schema()))
+    silent = load_project(build_file("", "wait").replace("volume_loss: wait", ""))
+    diff = diff_projects(silent, project)
+    assert [service.effect for service in diff.services] == [ServiceEffect.UPDATED]
+    assert [change.after for change in (*diff.services[0].changes, *diff.changes)] == [
+        "wait",
+        "1",
+        "false",
+    ]
+    reverted = build_rollback_spec(silent.services[1], project.services[1])
+    assert reverted.dray.has_explicit_wait

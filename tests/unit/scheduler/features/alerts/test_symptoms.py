@@ -161,7 +161,7 @@ def roll_out(state):
         (back_up(RunHistory(NOW_S - 6 * 3_600)), {}),
         (back_up(RunHistory(NOW_S - 3 * 86_400)), {"backup": 120}),
         (back_up(RunHistory(NOW_S, NOW_S, 1, "full")), {"backup": 120}),
-        (back_up(RunHistory(NOW_S), VolumeReplication(problem="old")), {"replication": 0}),
+        (back_up(RunHistory(NOW_S), VolumeReplication(True, problem="old")), {"replication": 0}),
     ],
 )
 def test_each_bad_state_gives_exactly_its_symptoms(given, expected):

@@ -51,7 +51,10 @@ def test_losing_the_only_manager_is_an_outage_for_singletons_elsewhere():
 
 def test_a_local_volume_is_an_outage_or_data_loss_risk():
     """A service waits for its data, or starts without it."""
-    assert "copies: 2" in Cluster().run("db", 1, data=True).predict()["n1 outage volume"]
+    fix = Cluster().run("db", 1, data=True).predict()["n1 outage volume"]
+    assert fix.startswith(
+        "dray cluster protect --copies 2 --volume-loss 1m; or x-dray: {copies: 2}"
+    )
     accepting = ServiceExtensions(volume_loss=VolumeLoss.ACCEPT)
     assert "n1 data-loss volume" in Cluster().run("db", 1, data=True, dray=accepting).predict()
 

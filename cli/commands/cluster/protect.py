@@ -1,0 +1,147 @@
+"""Back up, replicate and fail over all data whose Compose file has no keys for that.
+
+The defaults also apply to projects that are deployed later. A file's own keys win. Without a
+setting, this shows the defaults and what they cover.
+"""
+
+from __future__ import annotations
+
+import argparse
+from typing import TYPE_CHECKING
+
+from dray.cli.base.arguments import add_format_flag, parse_duration_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import DrayError, ErrorCode
+
+if TYPE_CHECKING:
+    from dray.cli.views.protection import ProtectionView
+    from dray.client import Client
+    from dray.views import ProtectionChange
+
+EXAMPLES = {
+    "dray cluster protect": "show the defaults, and the data that they leave out",
+    "dray cluster protect --copies 2 --volume-loss 1m": "survive the loss of a node",
+    "dray cluster protect --backup-to offsite": "back up all data daily",
+    "dray cluster protect -p ci --copies 1 --no-backup": "exempt one project",
+}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the command's arguments."""
+    parser.add_argument(
+        "-p",
+        "--project-name",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="only this project; may be repeated (default: the cluster)",
+    )
+    parser.add_argument("--copies", type=int, metavar="N", help="how many nodes hold each volume")
+    parser.add_argument(
+        "--volume-loss",
+        type=_parse_volume_loss_s,
+        metavar="DURATION",
+        help="fail over to a replica if at most this much is lost, such as 1m; or wait",
+    )
+    backup = parser.add_mutually_exclusive_group()
+    backup.add_argument("--backup-to", type=_parse_target, metavar="TARGET", help="a backup target")
+    backup.add_argument(
+        "--no-backup", action="store_const", const="", dest="backup_to", help="make no backups"
+    )
+    parser.add_argument(
+        "--backup-schedule", metavar="CRON", help="when backups start, in UTC (default: @daily)"
+    )
+    parser.add_argument(
+        "--backup-keep", type=int, metavar="N", help="backups to keep of a volume (default: 14)"
+    )
+    parser.add_argument(
+        "--reset", action="store_true", help="remove the defaults; data and backups stay"
+    )
+    parser.add_argument("--dry-run", action="store_true", help="only show what would happen")
+    parser.add_argument("-y", "--yes", action="store_true", help="do not ask")
+    add_format_flag(parser)
+
+
+def _parse_volume_loss_s(text: str) -> float:
+    if text == "accept":
+        raise argparse.ArgumentTypeError(
+            "accept cannot be a default, because it starts services on empty volumes; "
+            "set it in the file of a service whose data may be lost"
+        )
+    if text == "wait":
+        return 0.0
+    if not (duration_s := parse_duration_s(text)):
+        raise argparse.ArgumentTypeError("write wait, or a duration above zero, such as 1m")
+    return duration_s
+
+
+def _parse_target(text: str) -> str:
+    if not text:  # an unset shell variable must not switch backups off
+        raise argparse.ArgumentTypeError("name a backup target, or pass --no-backup")
+    return text
+
+
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
+    """Show the defaults; or show what a change does, ask, and store it."""
+    from dray.cli.terminal.confirm import require_confirmation
+    from dray.client import Write
+
+    change = _read_change(args)
+    try:
+        view = context.call(lambda client: _fetch_view(client, args.project_name, change))
+    except DrayError as error:
+        if error.code is ErrorCode.UNIMPLEMENTED:
+            error.hint = "upgrade all managers"
+        raise
+    if not context.is_table or view.reply.data:
+        context.print_result(view)
+    notes_stream = context.out if context.is_table else context.err
+    for note in view.list_notes() if context.is_table or change else ():
+        print(note, file=notes_stream)
+    if change is None or args.dry_run:
+        return ExitCode.CONVERGED
+    context.out.flush()
+    require_confirmation(args, context, "Change the defaults?")
+    write = Write(if_revision=view.reply.revision)
+    context.call(lambda client: client.update_protection(change, write))
+    print("The defaults are stored. `dray volume ls` shows what is protected.", file=notes_stream)
+    return ExitCode.CONVERGED
+
+
+def _read_change(args: argparse.Namespace) -> ProtectionChange | None:
+    from dray.views import ProtectionChange, ProtectionDefaults
+
+    values = ProtectionDefaults(
+        copies=args.copies,
+        volume_loss_max_s=args.volume_loss,
+        backup_target=args.backup_to,
+        backup_schedule=args.backup_schedule,
+        backup_keep=args.backup_keep,
+    )
+    if values == ProtectionDefaults() and not args.reset:
+        return None
+    return ProtectionChange(tuple(args.project_name), values, args.reset)
+
+
+async def _fetch_view(
+    client: Client, projects: list[str], change: ProtectionChange | None
+) -> ProtectionView:
+    from dray.cli.views.protection import ProtectionView
+    from dray.cli.workflows.storage.inventory import fetch_inventory
+
+    reply = await client.get_protection(projects, change=change)
+    changed = {
+        data.node for data in reply.data if change and (data.is_changed or data.needs_conversion)
+    }
+    known = {node.record.name for node in (await client.list_nodes()).nodes} if changed else set()
+    sizes_bytes: dict[tuple[str, str], int] = {}
+    if nodes := changed & known:  # measuring reads all files of a node's volumes
+        inventory = await fetch_inventory(client, nodes, with_sizes=True)
+        sizes_bytes = {
+            (node, volume.name): volume.size_bytes
+            for node, storage in inventory.storage_by_node.items()
+            for volume in storage.volumes
+            if volume.size_bytes is not None
+        }
+    return ProtectionView(reply, tuple(projects), sizes_bytes, change)

@@ -1,0 +1,1 @@
+"""Protection defaults: backups, replicas and failover for data whose file sets no keys."""

@@ -1,0 +1,1 @@
+"""Changes the protection defaults, and describes their effects. Pure."""

@@ -1,0 +1,149 @@
+"""Describes how all data is protected, what a change would do to it, and what is left out."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
+
+from dray.compose.checks.backups import normalize_volume
+from dray.machine.core.capabilities import Use
+from dray.model import BackupPolicy, VolumeSpec
+from dray.scheduler.features.volumes.core.health import explain_lost_quorum
+from dray.scheduler.features.volumes.core.intents import explain_premature_conversion
+from dray.scheduler.planning.reconcile.data import protection
+from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
+from dray.scheduler.planning.reconcile.data.protection import DataSource
+from dray.scheduler.planning.replication.drains import explain_anonymous_data
+from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.views import DataProtection, ProtectionDefaults
+
+
+def describe_change(
+    view: ReplicationView, after: Snapshot, projects: Collection[str]
+) -> list[DataProtection]:
+    """Return the data of some projects, or of all, as it is protected after a change."""
+    now = list(_describe_all(view, projects))
+    if after is view.snapshot:
+        return now
+    then = _describe_all(replace(view, snapshot=after), projects)
+    return [
+        replace(new, is_changed=_get_settings(old) != _get_settings(new))
+        for old, new in zip(now, then, strict=True)
+    ]
+
+
+def _get_settings(data: DataProtection) -> DataProtection:
+    return replace(data, gaps=(), paused_services=())
+
+
+def _describe_all(view: ReplicationView, projects: Collection[str]) -> Iterator[DataProtection]:
+    snapshot = view.snapshot
+    groups = {
+        volume.key: group
+        for group in list_groups(snapshot, is_preview=True)
+        for volume in group.volumes
+    }
+    for project in sorted(snapshot.projects.keys() & (projects or snapshot.projects)):
+        defaults = protection.resolve_defaults(snapshot, project)
+        in_force = protection.list_backup_policies(snapshot, project)
+        stored = snapshot.projects[project].spec.backups
+        policies = {normalize_volume(policy.volume): policy for policy in (*stored, *in_force)}
+        for data in protection.list_data_sources(snapshot, project):
+            yield _describe(view, data, defaults, groups.get(data.key), policies)
+
+
+def _describe(
+    view: ReplicationView,
+    data: DataSource,
+    defaults: ProtectionDefaults,
+    group: VolumeGroup | None,
+    policies: Mapping[str, BackupPolicy],
+) -> DataProtection:
+    snapshot, pin = view.snapshot, view.snapshot.volume_pins.get(data.key)
+    volume = data.volume and protection.with_default_copies(snapshot, data.project, data.volume)
+    policy = policies.get(normalize_volume(data.source))
+    gaps = {
+        "no replica": _explain_no_replica(view, data, volume, defaults, group),
+        "no failover": _explain_no_failover(view, group, defaults) if group else "",
+        "no backup": _explain_no_backup(view, data, policy, defaults),
+    }
+    result = DataProtection(
+        data.project,
+        data.source,
+        data.key.volume,
+        pinned_node_name(snapshot, pin) if pin else "",
+        copies=volume.copies if volume else 1,
+        gaps=tuple(f"{kind}: {reason}" for kind, reason in gaps.items() if reason),
+    )
+    if policy is not None and not policy.is_opt_out:
+        result = replace(
+            result,
+            backup_target=policy.target,
+            backup_schedule=policy.schedule,
+            backup_keep=policy.keep,
+        )
+    return _add_group(result, data.key, group) if group else result
+
+
+def _add_group(result: DataProtection, key: VolumeKey, group: VolumeGroup) -> DataProtection:
+    needs_conversion = any(v.key == key and v.needs_conversion for v in group.volumes)
+    paused = group.running_services if needs_conversion else ()
+    return replace(
+        result,
+        volume_loss_max_s=group.loss_max_s if result.copies > 1 else 0.0,
+        needs_conversion=needs_conversion,
+        paused_services=tuple(f"{service.project}/{service.service}" for service in paused),
+    )
+
+
+def _explain_no_replica(
+    view: ReplicationView,
+    data: DataSource,
+    volume: VolumeSpec | None,
+    defaults: ProtectionDefaults,
+    group: VolumeGroup | None,
+) -> str:
+    if volume is not None and volume.copies > 1:
+        return explain_premature_conversion(view, group) if group else ""
+    if (defaults.copies or 1) == 1:
+        return ""
+    if volume is None:
+        return "dray cannot replicate a host path; use a named volume or a relative path"
+    if volume.has_explicit_single_copy:
+        return "its file has `copies: 1`"
+    return protection.explain_no_copies(view.snapshot, data.project, volume)
+
+
+def _explain_no_failover(
+    view: ReplicationView, group: VolumeGroup, defaults: ProtectionDefaults
+) -> str:
+    if group.copies == 1:
+        return ""
+    if group.loss_max_s:
+        return explain_anonymous_data(group, view) or explain_lost_quorum(view, group.node_id)
+    if not defaults.volume_loss_max_s:
+        return ""
+    specs = (volume.spec for volume in group.volumes)
+    return protection.explain_no_default_loss(
+        view.snapshot, group.key.project, specs, group.services, group.other_data
+    )
+
+
+def _explain_no_backup(
+    view: ReplicationView,
+    data: DataSource,
+    policy: BackupPolicy | None,
+    defaults: ProtectionDefaults,
+) -> str:
+    if policy is not None and not policy.is_opt_out:
+        if policy.target not in view.snapshot.backup_targets:
+            return f"there is no backup target {policy.target}"
+        pin = view.snapshot.volume_pins.get(data.key)
+        return view.explain_gap(pin.node_id, Use.BACKUPS) if pin else ""
+    if not defaults.backup_target:
+        return ""
+    if policy is not None:
+        return "its file has `backup: false`"
+    return protection.explain_no_backup(view.snapshot, data)

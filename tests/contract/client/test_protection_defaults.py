@@ -1,0 +1,57 @@
+"""`dray cluster protect` shows its costs, asks, and leaves the stored projects as they are."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from dray.client import Write
+from dray.errors import RevisionConflict
+from dray.model import Mount, MountKind, VolumeSpec
+from dray.scheduler.store.core import keys
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.interface import Put, Txn
+from dray.views import ChangeKind, ProtectionChange
+from tests.contract.client.commands import dray, run_command
+from tests.contract.client.rig import cluster, project_of
+from tests.support.builders import a_container, a_node, a_service, node_id
+
+PROTECT = ("cluster", "protect", "--copies", "2", "--volume-loss", "1m")
+
+
+async def test_defaults_are_previewed_confirmed_kept_across_applies_and_removed():
+    """Nothing changes before the answer, and the same file applies without a change after it."""
+    container = replace(a_container(), mounts=(Mount(MountKind.VOLUME, "data", "/data"),))
+    project = project_of(a_service("db", container=container))
+    project = replace(project, volumes=(VolumeSpec("data", "shop_data"),))
+    pin = VolumePin("shop", "shop_data", node_id(1), is_made=True)
+    async with cluster() as made, made.client() as client:
+        await made.register(a_node(1), a_node(2))
+        put = Put(keys.volume_key("shop", "shop_data"), encode(pin))
+        await made.first.environment.store.commit(Txn((), (put,)))
+        applied = await client.apply_project(project)
+        status, out, _ = await run_command(made, *PROTECT, "--dry-run")
+        assert status == 0
+        for cost in ("Pauses: shop/db.", "Disk space:", "half as fast", "up to 1m of acknowledged"):
+            assert cost in out
+        status, _, err = await run_command(made, *PROTECT)
+        assert status != 0
+        assert "--yes" in err
+        assert not (await client.list_replicated_volumes()).volumes
+
+        assert (await run_command(made, *PROTECT, "--yes"))[0] == 0
+        again = await client.apply_project(project)
+        assert again.revision == applied.revision
+        assert [change.kind for change in again.services] == [ChangeKind.UNCHANGED]
+        [volume] = (await client.list_replicated_volumes()).volumes
+        assert (volume.copies, volume.is_plain) == (2, True)
+        shown = json.loads((await dray(made, "cluster", "protect", "--format", "json"))[1])
+        assert (shown["defaults"][0]["copies"], shown["data"][0]["copies"]) == (2, 2)
+        with pytest.raises(RevisionConflict):
+            await client.update_protection(ProtectionChange(resets=True), Write(if_revision=0))
+
+        assert (await run_command(made, "cluster", "protect", "--reset", "--yes"))[0] == 0
+        assert not (await client.list_replicated_volumes()).volumes

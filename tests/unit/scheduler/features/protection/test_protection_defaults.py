@@ -1,0 +1,238 @@
+"""Which data the protection defaults reach, what they leave out and why, and how they change."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.errors import FailedPrecondition, InvalidRequest, NotFound
+from dray.model import (
+    BackupPolicy,
+    Mount,
+    MountKind,
+    ProjectSpec,
+    ServiceMode,
+    ServiceModeKind,
+    SetOptions,
+    VolumeSpec,
+)
+from dray.scheduler.features.protection.core.changes import apply_change
+from dray.scheduler.features.protection.core.coverage import describe_change
+from dray.scheduler.features.volumes.core.backups.volumes import list_policy_volumes
+from dray.scheduler.features.volumes.core.intents import explain_premature_conversion
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
+from dray.scheduler.planning.replication.groups import list_groups
+from dray.scheduler.store.core.keys import PROTECTION_KEY
+from dray.scheduler.store.core.records import ProjectRecord, SchedulerRecord, VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
+from dray.views import BackupTargetSpec, ProtectionChange, ProtectionDefaults, Role, User
+from tests.support.builders import a_slot, a_task, an_id
+from tests.unit.scheduler.features.volumes.builders import (
+    DATA,
+    N1,
+    N2,
+    also_mounting,
+    cluster,
+    declare,
+    group_of,
+    service,
+    with_extensions,
+    with_managers,
+    with_node,
+    with_state,
+    with_store,
+)
+
+PLAIN, WAL = VolumeSpec("data", "shop_data"), VolumeSpec("wal", "shop_wal")
+DB = service(loss_max_s=0.0)
+ALL = {"copies": 2, "volume_loss_max_s": 60.0, "backup_target": "s3"}
+HOST_PATH = Mount(MountKind.BIND, "/srv/files", "/files")
+
+
+def plain(*services, volumes=(PLAIN,), zones="aaa", tasks=None):
+    """Return a cluster whose file has no keys, and whose volumes are plain ones on n1."""
+    view = declare(cluster(*services or [DB], zones=zones, tasks=tasks), *volumes)
+    pins = {key: replace(pin, replication=None) for key, pin in view.snapshot.volume_pins.items()}
+    targets = {"s3": BackupTargetRecord("s3", BackupTargetSpec("s3://bucket"))}
+    return with_store(view, volume_pins=pins, backup_targets=targets)
+
+
+def converted(view):
+    """Let shop/data be in its pool."""
+    pin = replace(view.snapshot.volume_pins[DATA], replication=group_of(cluster()).volumes[0].state)
+    return with_store(view, volume_pins={DATA: pin})
+
+
+def protect(view, *projects, resets=False, **values):
+    """Change the defaults."""
+    change = ProtectionChange(projects, ProtectionDefaults(**values), resets)
+    return replace(view, snapshot=apply_change(view.snapshot, change))
+
+
+def preview(view, *projects, **values):
+    """Return the data after a change, by name; without values, all defaults are set."""
+    after = protect(view, *projects, **values or ALL).snapshot
+    return {data.volume: data for data in describe_change(view, after, ())}
+
+
+def summarize(data):
+    """Return copies, volume_loss and backup target."""
+    return data.copies, data.volume_loss_max_s, data.backup_target
+
+
+def test_nothing_is_protected_without_defaults():
+    """An upgrade switches nothing on."""
+    snapshot = plain().snapshot
+    assert (list_groups(snapshot), list_policy_volumes(snapshot)) == ([], [])
+
+
+def test_defaults_protect_a_plain_volume_and_name_the_services_that_pause():
+    """A service that only reads the volume pauses too."""
+    reader = also_mounting(service("web", (), 0.0), Mount(MountKind.VOLUME, "data", "/d", True))
+    data = preview(plain(DB, reader, service("cache", (), 0.0)))["data"]
+    assert (summarize(data), data.gaps, data.is_changed) == ((2, 60.0, "s3"), (), True)
+    assert data.paused_services == ("shop/db", "shop/web")
+
+
+def test_a_volume_fails_over_only_once_it_is_converted_and_also_with_readers_alone():
+    """Until then it has no replica to wait for."""
+    reader = also_mounting(service("web", (), 0.0), Mount(MountKind.VOLUME, "data", "/d", True))
+    for user in (DB, reader):
+        view = protect(plain(user), **ALL)
+        assert (group_of(view).loss_max_s, group_of(converted(view)).loss_max_s) == (0.0, 60.0)
+
+
+def test_a_node_creates_a_new_volume_as_a_replicated_one():
+    """So a later project never pauses."""
+    view = protect(plain(tasks={1: [a_task(1, a_slot(1, "db"))]}), **ALL)
+    [parts] = build_assignment_push(view.snapshot, N1).projects
+    assert [volume.copies for volume in parts.volumes] == [2]
+
+
+def test_the_keys_of_a_file_win():
+    """Also those that ask for less."""
+    single = replace(PLAIN, has_explicit_single_copy=True)
+    assert summarize(preview(plain(volumes=(single,)))["data"]) == (1, 0.0, "s3")
+    waiting = with_extensions(DB, has_explicit_wait=True)
+    assert summarize(preview(plain(waiting))["data"]) == (2, 0.0, "s3")
+    view = plain(service(loss_max_s=300.0), volumes=(replace(PLAIN, copies=3),))
+    assert summarize(preview(view)["data"]) == (3, 300.0, "s3")
+    for policy in (BackupPolicy("data", "other"), BackupPolicy("data", "", "never")):
+        record = ProjectRecord(ProjectSpec("shop", volumes=(PLAIN,), backups=(policy,)))
+        view = protect(with_store(plain(), projects={"shop": record}), **ALL)
+        targets = [volume.policy.target for volume in list_policy_volumes(view.snapshot)]
+        assert targets == (["other"] if policy.target else [])
+
+
+MEMBER = with_extensions(DB, member_set=SetOptions("pg"))
+PEER = with_extensions(service("db2", ("wal",), 0.0), member_set=SetOptions("pg"))
+LEFT_OUT = {
+    "has one node": (plain(zones="a"), (1, 0.0, "s3")),
+    "replicate each other": (plain(MEMBER, PEER, volumes=(PLAIN, WAL)), (1, 0.0, "s3")),
+    "global service": (plain(replace(DB, mode=ServiceMode(ServiceModeKind.GLOBAL))), (1, 0.0, "")),
+    "driver nfs": (plain(volumes=(replace(PLAIN, driver="nfs"),)), (1, 0.0, "")),
+    "placeholders": (plain(volumes=(replace(PLAIN, name="d{{.Task.Slot}}"),)), (1, 0.0, "s3")),
+    "also need /srv/files": (plain(also_mounting(DB, HOST_PATH)), (2, 0.0, "s3")),
+    "5m15s or more": (
+        plain(volumes=(replace(PLAIN, copies=2, replication_interval_s=300.0),)),
+        (2, 0.0, "s3"),
+    ),
+    "the only manager": (with_managers(plain(), N1), (2, 60.0, "s3")),
+}
+
+
+@pytest.mark.parametrize("reason", LEFT_OUT)
+def test_a_default_that_does_not_suit_a_volume_is_skipped_with_a_reason(reason):
+    """The other defaults still apply to it."""
+    view, expected = LEFT_OUT[reason]
+    data = preview(view)["data"]
+    assert summarize(data) == expected
+    assert reason in " ".join(data.gaps)
+
+
+@pytest.mark.parametrize("node", [N1, N2])
+def test_no_service_pauses_unless_two_nodes_have_btrfs(node):
+    """The conversion would give it no replica."""
+    view = protect(plain(zones="aa"), **ALL)
+    assert not explain_premature_conversion(view, group_of(view))
+    info = replace(view.observed.nodes[node].info, missing_capabilities=("btrfs",))
+    view = with_node(view, node, info=info)
+    assert "missing: btrfs" in explain_premature_conversion(view, group_of(view))
+
+
+def test_written_host_directories_and_external_volumes_are_backed_up():
+    """Read-only paths, system paths and single files are not."""
+    others = Mount(MountKind.BIND, "/srv/conf", "/c", True), Mount(MountKind.BIND, "/run/x", "/x")
+    view = plain(also_mounting(DB, HOST_PATH, *others), volumes=(replace(PLAIN, external=True),))
+    assert {name: d.backup_target for name, d in preview(view).items()} == {
+        "/srv/files": "s3",
+        "data": "",  # its owner backs it up
+    }
+    found = VolumePin("shop", "shop_data", N1, is_external=True)
+    view = protect(with_store(view, volume_pins={DATA: found}), **ALL)
+    assert [volume.pin for volume in list_policy_volumes(view.snapshot)] == [None, found]
+    status = BackupStatus("shop", "/srv/files", "s3://bucket", is_file=True)
+    view = with_store(view, backup_statuses={VolumeKey("shop", "/srv/files"): status})
+    assert [volume.label for volume in list_policy_volumes(view.snapshot)] == ["data"]
+
+
+def test_a_tenant_gets_only_what_its_file_could_ask_for_unless_its_project_is_named():
+    """That is the backup of its named volumes."""
+    view = plain(DB, also_mounting(service("web", (), 0.0), HOST_PATH))
+    view = with_store(view, users={"ann": User("ann", Role.TENANT, ("sh*",))})
+    assert list(map(summarize, preview(view).values())) == [(1, 0.0, ""), (1, 0.0, "s3")]
+    named = preview(view, "shop")
+    assert list(map(summarize, named.values())) == [(1, 0.0, "s3"), (2, 60.0, "s3")]
+
+
+def test_a_replicated_volume_is_converted_back_only_when_an_admin_or_its_file_asks():
+    """Other changes of the cluster are no reason to stop its services."""
+
+    def is_converted_back(view):
+        return group_of(view).volumes[0].needs_conversion
+
+    view = converted(protect(plain(), **ALL))
+    assert not is_converted_back(converted(protect(plain(zones="a"), **ALL)))
+    assert not is_converted_back(with_store(view, users={"a": User("a", Role.TENANT, ("*",))}))
+    unreadable = with_store(view, protection=None, damaged={PROTECTION_KEY: "bad"})
+    assert not is_converted_back(with_state(unreadable, holders=(N2,)))
+    assert is_converted_back(protect(view, resets=True))
+    assert is_converted_back(protect(view, "shop", copies=1))
+
+
+def test_a_project_inherits_what_it_does_not_set():
+    """Resetting it leaves the other defaults."""
+    view = protect(protect(plain(), **ALL), "shop", "blog", copies=3, backup_target="")
+    assert summarize(preview(view, backup_keep=3)["data"]) == (3, 60.0, "")
+    view = protect(view, "shop", resets=True)
+    assert [defaults.project for defaults in view.snapshot.protection.defaults] == ["", "blog"]
+    assert protect(protect(view, "blog", resets=True), resets=True).snapshot.protection is None
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"copies": 0},
+        {"copies": 6},
+        {"volume_loss_max_s": 29.0},
+        {"volume_loss_max_s": float("inf")},
+        {"volume_loss_max_s": float("nan")},
+        {"backup_keep": 0},
+        {"backup_schedule": ""},
+        {"backup_schedule": "61 * * * *"},
+        {"backup_target": "unknown"},
+    ],
+)
+def test_invalid_defaults_are_refused(values):
+    """The API has the limits of the keys in a file."""
+    with pytest.raises((InvalidRequest, NotFound)):
+        protect(plain(), **values)
+
+
+def test_defaults_wait_for_the_end_of_an_upgrade():
+    """An older leader would not know them."""
+    schedulers = {an_id(n): SchedulerRecord(an_id(n), "a:1", f"1.{n}") for n in (1, 2)}
+    with pytest.raises(FailedPrecondition, match="different releases"):
+        protect(with_store(plain(), schedulers=schedulers), **ALL)
