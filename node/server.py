@@ -26,6 +26,7 @@ from dray.node.daemon.host import Host, join_cluster
 from dray.node.daemon.node import Node
 from dray.node.daemon.shutdown import shut_down
 from dray.node.features.containers.feature import declare_containers
+from dray.node.features.directories.feature import declare_directories
 from dray.node.features.identity.feature import declare_identity, make_clone_detector
 from dray.node.features.images.feature import declare_images
 from dray.node.features.ingress.feature import AccessLogTailer, declare_ingress
@@ -113,6 +114,7 @@ async def _run_features(node: Node) -> None:
     features = (
         declare_identity(node),
         declare_volumes(node),
+        declare_directories(node),
         declare_networking(node),
         declare_ingress(node, requests),
         declare_monitoring(node, requests.route_counts),

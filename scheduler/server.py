@@ -45,6 +45,7 @@ from dray.scheduler.features.cluster_backups.feature import (
 )
 from dray.scheduler.features.containers.feature import CONTAINERS
 from dray.scheduler.features.credentials.feature import CREDENTIALS
+from dray.scheduler.features.directories.feature import DIRECTORIES
 from dray.scheduler.features.images.feature import IMAGES
 from dray.scheduler.features.ingress.feature import INGRESS
 from dray.scheduler.features.monitoring.feature import MonitoringService
@@ -114,6 +115,7 @@ FEATURES: Final = (
     INGRESS,
     WEB,
     IMAGES,
+    DIRECTORIES,
     CONTAINERS,
     AUTOSCALING,
     REBALANCING,

@@ -86,6 +86,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         ("--force-recreate", "replace the tasks of the named services, or of all, even unchanged"),
         ("--always-recreate-deps", "replace the tasks of the named services' dependencies"),
         ("--no-recreate", "only create and scale services; deployed ones keep their settings"),
+        ("--send-data", "also send the files of local directories that look like databases"),
         ("--quiet-build", "hide the output of builds, unless they fail"),
     ):
         parser.add_argument(flag, action="store_true", help=text)
@@ -191,6 +192,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         dry_run=args.dry_run,
         remove_orphans=args.remove_orphans,
         force_recreate=args.force_recreate,
+        send_data=args.send_data,
         timeout_s=args.timeout,
         stop_grace_s=read_stop_grace_s(args, context.warn),
         recreate_deps=args.always_recreate_deps,

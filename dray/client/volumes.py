@@ -9,18 +9,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Sequence
 from typing import Any, Final, TypeVar
 
 from dray import views
-from dray.api.v1 import backup_pb2, cluster_pb2
+from dray.api.v1 import backup_pb2, cluster_pb2, directories_pb2, spec_pb2
 from dray.client.streams import StreamCalls
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
-from dray.convert import to_proto
+from dray.convert import from_proto, to_proto
 from dray.errors import DrayError, ErrorCode
+from dray.model import VolumeSpec
 
 _V = TypeVar("_V")
 _RESUME_ATTEMPTS_MAX: Final = 30  # a second apart; an election takes about ten
+_DIRECTORY_S: Final = 600.0  # for copying and comparing files
 
 
 class VolumeCalls(StreamCalls, UnaryCalls):
@@ -222,6 +224,34 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         request = cluster_pb2.InspectDataRequest(nodes=nodes)
         request.query.names.extend(names)
         return await self._call(request, views.InspectDataResponse)
+
+    async def locate_directories(
+        self, project: str, claims: Sequence[views.DirectoryClaim] = (), *, dry_run: bool = False
+    ) -> views.LocateDirectoriesResponse:
+        """List the volumes of local directories, and give new ones the data that nodes have."""
+        request = cluster_pb2.LocateDirectoriesRequest(
+            project=project,
+            claims=[to_proto(claim, directories_pb2.DirectoryClaim) for claim in claims],
+            dry_run=dry_run,
+        )
+        return await self._call(request, views.LocateDirectoriesResponse, extra_s=_DIRECTORY_S)
+
+    async def send_directory(
+        self, project: str, digest: str, archive: AsyncIterable[bytes], *, node: str = ""
+    ) -> views.SendDirectoryResponse:
+        """Upload files of a local directory, as `up` does; the response lists missing ones."""
+        opened = cluster_pb2.SendDirectoryOpen(project=project, digest=digest, node=node)
+        reply = await self._send_archive("SendDirectory", opened, archive)
+        return from_proto(reply, views.SendDirectoryResponse)
+
+    async def update_directory(
+        self, project: str, volume: VolumeSpec, *, dry_run: bool = False
+    ) -> views.UpdateDirectoryResponse:
+        """Bring uploaded edits into the volume of a local directory; `up` does that."""
+        request = cluster_pb2.UpdateDirectoryRequest(
+            project=project, volume=to_proto(volume, spec_pb2.VolumeSpec), dry_run=dry_run
+        )
+        return await self._call(request, views.UpdateDirectoryResponse, extra_s=_DIRECTORY_S)
 
     async def snapshot_project(self, project: str) -> views.SnapshotProjectResponse:
         """Take a snapshot of a project's replicated volumes; a revert uses only an apply's own."""

@@ -39,6 +39,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, TaskId
+from dray.views.directories import DirectoryCommand
 from dray.views.images import ImageFetch, ImageIdentity, ImageLookup, ImageQuery
 from dray.views.nodes import Orphan
 from dray.views.storage import DataQuery, SecondServer, StorageQuery, StorageRemoval
@@ -750,6 +751,7 @@ class OpenRelay:
         transfer: The relay's `archive` pieces are for or from another node. None: they are the
             leader's.
         inspect_data: Report what some volumes and host paths contain.
+        directory: Work on a local directory of a project.
     """
 
     relay_id: bytes = b""
@@ -780,6 +782,7 @@ class OpenRelay:
     tunnel_connection: TunnelConnection | None = None
     transfer: TransferGrant | None = None
     inspect_data: DataQuery | None = None
+    directory: DirectoryCommand | None = None
 
 
 @dataclass(frozen=True, slots=True)

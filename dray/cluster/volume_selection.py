@@ -20,7 +20,7 @@ def list_unselected_volumes(
         stored: The keys of its volumes on the nodes.
         is_complete: Every node has reported its volumes.
     """
-    keys = {volume.key for volume in spec.volumes if not volume.external}
+    keys = {volume.key for volume in spec.volumes if not (volume.external or volume.local)}
     owners = {key.service for key in map(parse_anonymous_key, stored) if key}
     if is_complete:
         keys.intersection_update(stored)

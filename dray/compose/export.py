@@ -20,6 +20,7 @@ from dray.model import (
     JOB_KINDS,
     Affinity,
     BackupPolicy,
+    BindOptions,
     BlkioLimits,
     ConfigSpec,
     ConstraintOp,
@@ -92,10 +93,13 @@ _COMPOSE_KEYS_BY_FIELD: Final = {
 
 def export_project(project: ProjectSpec) -> _Config:
     """Return a project as a Compose config in long syntax; dollar signs are not escaped."""
+    project = _restore_local_paths(project)
     services = {service.name: _export_service(service) for service in project.services}
     sections = {
         "networks": {network.key: _export_network(network) for network in project.networks},
-        "volumes": {volume.key: _export_volume(volume) for volume in project.volumes},
+        "volumes": {
+            volume.key: _export_volume(volume) for volume in project.volumes if not volume.local
+        },
         "configs": _export_configs_or_secrets(project.configs),
         "secrets": _export_configs_or_secrets(project.secrets),
     }
@@ -104,6 +108,27 @@ def export_project(project: ProjectSpec) -> _Config:
         _add_backup(policy, services, sections["volumes"])
     sections["x-dray"] = extensions
     return {"name": project.name, "services": services, **_drop_empty(sections)}
+
+
+def _restore_local_paths(project: ProjectSpec) -> ProjectSpec:
+    """Return a project with bind mounts in place of the volumes of local directories."""
+    is_file = {volume.key: volume.local.is_file for volume in project.volumes if volume.local}
+
+    def restore(mount: Mount) -> Mount:
+        if mount.kind is not MountKind.VOLUME or mount.source not in is_file:
+            return mount
+        part = mount.volume.subpath if mount.volume and not is_file[mount.source] else ""
+        source = f"{mount.source.rstrip('/')}/{part}" if part else mount.source
+        bind = mount.bind or BindOptions()
+        return Mount(MountKind.BIND, source, mount.target, mount.read_only, bind=bind)
+
+    services = []
+    for service in project.services if is_file else ():
+        container = service.task.container
+        container = dataclasses.replace(container, mounts=tuple(map(restore, container.mounts)))
+        task = dataclasses.replace(service.task, container=container)
+        services.append(dataclasses.replace(service, task=task))
+    return dataclasses.replace(project, services=tuple(services)) if services else project
 
 
 def hide_sensitive_values(config: _Config) -> int:
@@ -284,7 +309,7 @@ def _export_image(image: ImageOptions) -> _Config:
 
 
 def _export_mount(mount: Mount) -> _Config:
-    exported = _export_fields(mount, "image_subpath")
+    exported = _export_fields(mount, "image_subpath", "files_digest")
     if mount.image_subpath:
         exported["image"] = {"subpath": mount.image_subpath}
     if mount.bind and mount.kind is MountKind.BIND:  # the long syntax has another default

@@ -42,6 +42,7 @@ class ComposeClient(Client):
         wait: bool = True,
         timeout_s: float = 300.0,
         progress: TextIO | None = None,
+        send_data: bool = False,
     ) -> UpResult:
         """Deploy Compose files as `dray up` does, and wait until their services run.
 
@@ -62,6 +63,7 @@ class ComposeClient(Client):
             wait: False: return when the cluster has accepted the project.
             timeout_s: How long to wait for the services, after images are built and pulled.
             progress: Receives progress and the output of builds, for example `sys.stderr`.
+            send_data: Also send the files of local directories that look like databases.
 
         Raises:
             InvalidCompose: The files have errors. Nothing was changed.
@@ -83,7 +85,7 @@ class ComposeClient(Client):
         options = DeployOptions(
             services=_to_list(services), no_deps=no_deps, scale=scale or {}, build=bool(build),
             no_build=build is False, pull=pull or "", dry_run=dry_run, timeout_s=timeout_s,
-            remove_orphans=remove_orphans, force_recreate=force_recreate,
+            remove_orphans=remove_orphans, force_recreate=force_recreate, send_data=send_data,
         )  # fmt: skip
         return await deploy_project(
             self, selection, options, variables=variables or {}, wait=wait, progress=progress

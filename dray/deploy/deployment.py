@@ -57,6 +57,7 @@ from dray.names import pre_start_name
 from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange
 
 if TYPE_CHECKING:
+    from dray.deploy.directories.checkout import CheckoutDirectories
     from dray.deploy.images.building import Targets
     from dray.deploy.images.docker_client import LocalImage
     from dray.deploy.options import DeployOutput
@@ -121,6 +122,8 @@ class Deployment:
         self._deployed: ProjectSpec | None = None
         self._built_images: dict[str, LocalImage] = {}  # by reference
         self._targets: Targets = {}
+        self._directories: CheckoutDirectories | None = None
+        self._kept_sources: set[str] = set()  # local paths that become no volumes
 
     async def prepare(self, client: Client) -> str:
         """Read the deployed project, and add copies of the local files that nodes lack.
@@ -138,7 +141,7 @@ class Deployment:
             if response.project is not None and not response.project.is_removing:
                 old_source = response.project.source
         self._use_stored_secrets()
-        loaded = await resolve_local_mounts(
+        loaded, self._directories = await resolve_local_mounts(
             client,
             self._output,
             self.loaded,
@@ -146,6 +149,8 @@ class Deployment:
             self.directory,
             self._selected_services,
             is_recreated=self._recreates_all,
+            options=self._options,
+            kept_sources=self._kept_sources,
         )
         if loaded.refusals:
             raise _build_compose_error(loaded.refusals)
@@ -260,7 +265,12 @@ class Deployment:
             await warn_about_overwritten_changes(
                 client, output, name, changes, read_ago_s, is_confidential=is_confidential
             )
+        await self._update_directories(client, self.loaded.project)
         return dataclasses.replace(response, services=tuple(changes))
+
+    async def _update_directories(self, client: Client, applied: ProjectSpec) -> None:
+        if self._directories is not None:
+            await self._directories.update(client, applied)
 
     async def check_if_overwritten(self, client: Client, response: ApplyProjectResponse) -> bool:
         """Return whether others have changed the services since `apply`, and warn if so."""
@@ -310,7 +320,7 @@ class Deployment:
         self.loaded = dataclasses.replace(self.loaded, project=project)
 
     async def _send_images(self, client: Client) -> tuple[ProjectSpec, Mapping[str, bytes]]:
-        """Get the images to the nodes; return the project with their pins, and the logins."""
+        """Send images and directories; return the project with pinned images, and the logins."""
         options, output, project = self._options, self._output, self.loaded.project
         registries = {registry_of(spec.task.container.image.reference) for spec in project.services}
         credentials = await asyncio.to_thread(
@@ -335,6 +345,8 @@ class Deployment:
             is_hurried = options.timeout_s < DeployOptions().timeout_s
             timeout_s = options.timeout_s if is_hurried else None
             await prepull_images(client, output, project, credentials, timeout_s)
+        if self._directories is not None:
+            await self._directories.send(client)
         return project, credentials
 
     async def _send_project(self, client: Client) -> ApplyProjectResponse:

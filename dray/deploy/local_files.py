@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
+from dray.compose.mounts.directory_plan import plan_directories
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_BYTES_MAX,
     COPIED_DIRECTORY_FILES_MAX,
@@ -23,14 +24,15 @@ from dray.compose.mounts.local_mounts import (
 )
 from dray.compose.mounts.mount_plan import ClusterFacts, plan_mounts
 from dray.convert.wire import CONTENT_BYTES_MAX
-from dray.errors import DrayError, Unimplemented
+from dray.errors import DrayError, ErrorCode, Unimplemented
 from dray.files import DiskFiles
 from dray.machine.local_addresses import parse_local_addresses
 
 if TYPE_CHECKING:
     from dray.client import Client
     from dray.compose import Loaded
-    from dray.deploy.options import DeployOutput
+    from dray.deploy.directories.checkout import CheckoutDirectories
+    from dray.deploy.options import DeployOptions, DeployOutput
     from dray.model import ProjectSpec
     from dray.views import Node
 
@@ -146,21 +148,66 @@ async def resolve_local_mounts(
     services: frozenset[str],
     *,
     is_recreated: bool,
-) -> Loaded:
-    """Return the project with copies of this host's files, or with refusals of its mounts.
+    options: DeployOptions,
+    kept_sources: Collection[str] = (),
+) -> tuple[Loaded, CheckoutDirectories | None]:
+    """Return the project with this host's files or with refusals, and the directories to ship.
 
     Args:
         deployed: The project as the cluster has it.
         is_recreated: All tasks are replaced anyway.
+        kept_sources: They do not become volumes of the project.
     """
     project = loaded.project
-    files = LocalMountSources(directory, read_mount_source, loaded.local_sources)
+    files = LocalMountSources(directory, read_mount_source, loaded.local_sources, os.path.islink)
     mounts = (mount for service in project.services for mount in service.task.container.mounts)
     if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
-        return loaded
+        return loaded, None
     cluster = await fetch_cluster_facts(client, deployed)
-    return await asyncio.to_thread(
-        _apply_mount_plan, output, loaded, files, cluster, services, is_recreated=is_recreated
+    cluster = await _add_directory_facts(client, project.name, cluster, options)
+    plan = await asyncio.to_thread(plan_directories, project, files, cluster, kept_sources)
+    loaded = await asyncio.to_thread(
+        _apply_mount_plan,
+        output,
+        dataclasses.replace(loaded, project=plan.project),
+        files,
+        cluster,
+        services,
+        is_recreated=is_recreated,
+    )
+    if loaded.refusals or not plan.paths:
+        return loaded, None
+    from dray.deploy.directories.checkout import CheckoutDirectories
+
+    directories = CheckoutDirectories(plan, files, cluster, options, output)
+    project = await directories.prepare(client, loaded.project, services)
+    return dataclasses.replace(loaded, project=project), directories
+
+
+async def _add_directory_facts(
+    client: Client, project: str, cluster: ClusterFacts, options: DeployOptions
+) -> ClusterFacts:
+    is_takeover = options.existing_directory is not None
+    deployed = cluster.deployed_project.volumes if cluster.deployed_project else ()
+    is_needed = is_takeover or any(volume.local for volume in deployed)
+    addresses = cluster.local_node_identifiers[2:]
+    if cluster.is_only_this_host and all(map(is_loopback, addresses)) and not is_needed:
+        return cluster  # `dray dev`, which no node can join
+    try:
+        response = await client.locate_directories(project)
+    except DrayError as error:
+        if error.code is ErrorCode.UNIMPLEMENTED and not is_needed:
+            return cluster
+        raise
+    if response.older_nodes and not is_needed:
+        return cluster
+    return dataclasses.replace(
+        cluster,
+        is_only_this_host=cluster.is_only_this_host and not is_takeover,
+        has_directories=True,
+        stored_volumes=frozenset(response.volumes),
+        is_tenant=response.is_tenant,
+        is_takeover=is_takeover,
     )
 
 

@@ -12,6 +12,14 @@ DEFAULT_TIMEOUT_S = 300.0
 
 
 @dataclass(frozen=True, slots=True)
+class ExistingDirectory:
+    """The project directory of a Compose project on a node, whose data a deployment takes over."""
+
+    node: str
+    path: str
+
+
+@dataclass(frozen=True, slots=True)
 class DeployOptions:
     """The flags of `dray up` that decide what is applied; `client.up` describes them."""
 
@@ -29,6 +37,8 @@ class DeployOptions:
     no_recreate: bool = False
     quiet_build: bool = False
     stop_grace_s: float | None = None
+    send_data: bool = False
+    existing_directory: ExistingDirectory | None = None
 
     def __post_init__(self) -> None:
         """Refuse options that contradict each other."""

@@ -9,6 +9,7 @@ from typing import Final
 
 from dray.client import Client, Write
 from dray.compose.mounts.local_mounts import MountSourceKind
+from dray.compose.mounts.mount_plan import iter_bind_mounts
 from dray.deploy.deployment import Deployment, add_source_position
 from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
 from dray.deploy.notes import list_lifecycle_notes
@@ -49,6 +50,8 @@ class RunDeployment(Deployment):
         run = overrides.apply(services[name], parsed)
         mounts = parsed.project.services[0].task.container.mounts
         binds = [mount for mount in mounts if mount.kind is MountKind.BIND]
+        declared = {bind.mount.source for bind in iter_bind_mounts(project)}
+        self._kept_sources = {mount.source for mount in binds} - declared
         node: tuple[str, ...] = ()
         if await asyncio.to_thread(any, map(_needs_this_host, binds)):
             node = (await fetch_cluster_facts(client, None)).local_node_identifiers
@@ -120,6 +123,7 @@ class RunDeployment(Deployment):
                 self._output.warn(f"note: {spec.name} keeps its number of replicas as deployed")
         for note in list_lifecycle_notes(self._deployed, plan.project, self.loaded.config):
             self._output.warn(note)
+        await self._update_directories(client, plan.project)
         return plan.service, response.services
 
     async def _hold_dependencies(

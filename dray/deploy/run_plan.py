@@ -58,6 +58,8 @@ def plan_run(
         needed, own = _list_used(services, section), _list_used([run], section)
         frozen = _list_used(kept, section)
         entries, applied = getattr(project, section), (needed | own) - frozen
+        if section == "volumes":  # as in Compose, a run sees the edits of a local directory
+            applied |= {entry.key for entry in entries if entry.local and entry.key in own}
         shared = {entry.key: entry for entry in entries if entry.key in own & frozen}
         sections[section] = tuple(entry for entry in entries if entry.key in applied)
         if section in _FILE_SECTIONS:

@@ -91,6 +91,7 @@ from .ports import PublishedPort as PublishedPort
 from .ports import PublishMode as PublishMode
 from .project import ConfigSpec as ConfigSpec
 from .project import IpamPool as IpamPool
+from .project import LocalDirectory as LocalDirectory
 from .project import NetworkSpec as NetworkSpec
 from .project import ProjectSource as ProjectSource
 from .project import ProjectSpec as ProjectSpec

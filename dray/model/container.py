@@ -131,6 +131,8 @@ class Mount:
         volume: Options of VOLUME.
         tmpfs: Options of TMPFS.
         image_subpath: Path inside the image of IMAGE.
+        files_digest: The version of a local path. TMPFS: its files take the place of the tmpfs,
+            read-only. VOLUME: that of a single file, so that an edit replaces the container.
     """
 
     kind: MountKind
@@ -142,6 +144,12 @@ class Mount:
     volume: VolumeOptions | None = None
     tmpfs: TmpfsOptions | None = None
     image_subpath: str = ""
+    files_digest: str = ""
+
+    @property
+    def is_shipped(self) -> bool:
+        """Whether it has a local directory's files; no key of a named volume has a slash."""
+        return bool(self.files_digest) or (self.kind is MountKind.VOLUME and "/" in self.source)
 
 
 @dataclass(frozen=True, slots=True)

@@ -193,6 +193,11 @@ class NodeInfo:
         """Whether it publishes all ports of a range; older releases publish only the first."""
         return self.wire_minor >= 16
 
+    @property
+    def knows_directories(self) -> bool:
+        """Whether it fills local directories; older releases would mount empty ones."""
+        return self.wire_minor >= 17
+
 
 @dataclass(frozen=True, slots=True)
 class NodeRecord:

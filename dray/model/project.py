@@ -14,6 +14,7 @@ from dray.model.values import StringMap
 __all__ = [
     "ConfigSpec",
     "IpamPool",
+    "LocalDirectory",
     "NetworkSpec",
     "ProjectSource",
     "ProjectSpec",
@@ -122,6 +123,19 @@ def is_in_engine(driver: str, driver_opts: StringMap) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
+class LocalDirectory:
+    """What a volume has from a path beside the Compose file.
+
+    Attributes:
+        digest: The SHA-256 of the manifest of the files that were last shipped; empty: none were.
+        is_file: The path is a file, which the volume holds under its base name.
+    """
+
+    digest: str = ""
+    is_file: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class VolumeSpec:
     """A named volume of the project.
 
@@ -138,6 +152,7 @@ class VolumeSpec:
         copies: Number of nodes that hold its data, including the one that uses it, 1 to 5.
         replication_interval_s: How often a snapshot is sent to the replicas, 5 s to 24 h.
         has_explicit_single_copy: The file says `copies: 1`, so no default applies.
+        local: It stands for a path beside the Compose file, which is its key: "./data".
     """
 
     key: str
@@ -150,6 +165,7 @@ class VolumeSpec:
     copies: int = 1
     replication_interval_s: float = 15.0
     has_explicit_single_copy: bool = False
+    local: LocalDirectory | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,6 +52,13 @@ from .deploy_keys import ListDeployKeysResponse as ListDeployKeysResponse
 from .deploy_keys import OidcProvider as OidcProvider
 from .deploy_keys import OidcRule as OidcRule
 from .deploy_keys import RemoveDeployKeyResponse as RemoveDeployKeyResponse
+from .directories import DirectoryAction as DirectoryAction
+from .directories import DirectoryClaim as DirectoryClaim
+from .directories import DirectoryCommand as DirectoryCommand
+from .directories import DirectoryReport as DirectoryReport
+from .directories import LocateDirectoriesResponse as LocateDirectoriesResponse
+from .directories import SendDirectoryResponse as SendDirectoryResponse
+from .directories import UpdateDirectoryResponse as UpdateDirectoryResponse
 from .explanations import ExplainServiceResponse as ExplainServiceResponse
 from .explanations import RestartExplanation as RestartExplanation
 from .header import NO_HEADER as NO_HEADER

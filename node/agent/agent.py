@@ -105,6 +105,7 @@ from dray.node.runtime.interface import (
 from dray.node.system.signals import ChangeSignal
 from dray.node.volumes.capture import PauseRegistry
 from dray.node.volumes.keeping import VolumeKeeping
+from dray.node.volumes.local.directories import LocalDirectories
 from dray.utils.backoff import Backoff
 from dray.views import LogQuery
 
@@ -166,6 +167,7 @@ class AgentDependencies:
     """None: the node has no storage pool."""
     has_stalled: Callable[[], bool] = bool
     memory_kills: MemoryKills | None = None
+    directories: LocalDirectories | None = None
     port_probe: PortProbe | None = None
 
 
@@ -214,6 +216,7 @@ class Agent:
             parts.prepare_volumes,
             self.volume_keeping.mark_used,
             parts.memory_kills,
+            parts.directories,
         )
         self.singletons = SingletonLeaseManager(
             self.tasks, parts.singleton_guard, self.get_attempt_spec, parts.clock, parts.log

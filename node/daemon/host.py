@@ -37,6 +37,7 @@ from dray.node.session.reports import StatusReporter
 from dray.node.session.stream import Session, SessionDependencies, SessionSettings
 from dray.node.settings import NodeSettings
 from dray.node.system.faults import FaultRegistry
+from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.pool.pool import Pool
 
 
@@ -92,6 +93,7 @@ def make_agent(
     dns: NodeDns | None = None,
     fence: Fence | None = None,
     prepare_volumes: VolumePreparer | None = None,
+    directories: LocalDirectories | None = None,
 ) -> Agent:
     """Build the agent; one that only joins does without the optional parts."""
     settings = host.settings
@@ -110,6 +112,7 @@ def make_agent(
         wait_for_dns=None if dns is None else dns.wait_for_handover,
         fence=fence or NullFence(),
         prepare_volumes=prepare_volumes,
+        directories=directories,
         has_stalled=host.faults.has_stalled,
         memory_kills=host.memory_kills,
         port_probe=SocketProbe(),

@@ -44,6 +44,7 @@ from dray.node.session.relays import Relay, RelayServer
 from dray.node.session.reports import ReportLoop, SendToLeader, StatusReporter
 from dray.node.session.stream import Session, SessionDependencies
 from dray.node.transfer.transport import Transport
+from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.pool.store import ReplicaStore
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.utils.timeouts import cancel_and_wait
@@ -114,6 +115,7 @@ class Node:
             settings.data_dir, settings.run_dir, identity.node_id, settings.advertise, clock, log
         )
         self.peer_images = PeerImages(lambda: self.session)
+        self.directories = LocalDirectories(runtime, host.settings.data_dir / "directories", log)
         self.agent: Agent = make_agent(
             host,
             identity,
@@ -124,6 +126,7 @@ class Node:
             self.dns,
             self.fence,
             lambda *volumes: self.replicas.prepare_for_task(*volumes),
+            self.directories,
         )
         agent = self.agent
         self.host_monitor = make_host_monitor(

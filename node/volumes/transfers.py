@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.cluster.directories import is_directory_key
 from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
@@ -22,6 +23,7 @@ from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_PROJECT,
     build_adoption_labels,
     build_volume_request,
+    find_in_place_directory,
 )
 from dray.node.runtime.interface import Runtime
 from dray.node.volumes.capture import list_directory_users
@@ -242,6 +244,9 @@ class VolumeTransfers:
                 await self._remove_staging_directories(location)
             raise
         await self._keep_old_data_if_mounted(name, staging)
+        volume = None if name.startswith("/") else await self._runtime.find_volume(name)
+        if volume is not None and find_in_place_directory(volume):  # it was the user's own
+            await asyncio.to_thread(os.rename, staging, _name_replaced_data(staging))
         await self._remove_staging_directories(location)
 
     async def _keep_old_data_if_mounted(self, name: str, old: str) -> None:
@@ -250,7 +255,7 @@ class VolumeTransfers:
         with contextlib.suppress(DrayError):  # an engine that is down starts none
             users = await self._list_mounting_containers(name)
         if users:
-            kept = old.replace(".dray-staging-", ".before-restore-")
+            kept = _name_replaced_data(old)
             await asyncio.to_thread(os.rename, old, kept)
             raise FailedPrecondition(
                 f"volume {name} was replaced, but {', '.join(users)} started at that moment and "
@@ -313,12 +318,21 @@ class VolumeTransfers:
             users = await list_directory_users(self._runtime, directory, writers_only=False)
             return tuple(user.name for user in users)
         volumes = (await self._runtime.list_storage(with_sizes=False)).volumes
-        return next((volume.users for volume in volumes if volume.name == name), ())
+        volume = next((volume for volume in volumes if volume.name == name), None)
+        if volume is not None and not volume.users and is_directory_key(volume.key):
+            # Before Docker 26, containers have its parts as bind mounts.
+            directory = await self._runtime.find_volume_directory(name)
+            return await self._list_mounting_containers(directory) if directory else ()
+        return volume.users if volume else ()
 
     async def check_unused(self, name: str) -> None:
         """Raise `FailedPrecondition` if a container mounts a volume or a directory."""
         if users := await self._list_mounting_containers(name):
             raise FailedPrecondition(f"{', '.join(users)} uses volume {name}", hint="stop it first")
+
+
+def _name_replaced_data(staging: str) -> str:
+    return staging.replace(".dray-staging-", ".before-restore-")
 
 
 async def copy_directory(source: str, target: str) -> None:

@@ -28,6 +28,7 @@ from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.state.core.interfaces import RelayInput, RelayOutput
 from dray.views import (
     DataInventory,
+    DirectoryReport,
     DnsAnswer,
     ExecOutput,
     ImageInfo,
@@ -259,6 +260,8 @@ def _decode_output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOut
             return from_proto(request.storage, StorageAnswer, name="storage")
         case "inventory":
             return from_proto(request.inventory, DataInventory, name="inventory")
+        case "directory":
+            return from_proto(request.directory, DirectoryReport, name="directory")
         case "removed":
             return from_proto(request.removed, StorageRemoved, name="removed")
         case "usage":

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from dray.client.large import split_into_apply_requests
 from dray.compose import LoadRequest, Problem
+from dray.compose.mounts.directory_plan import plan_directories
 from dray.compose.mounts.local_mounts import LocalMountSources
 from dray.compose.mounts.mount_plan import ClusterFacts, plan_mounts
 from dray.deploy.local_files import read_mount_source
@@ -34,4 +35,6 @@ def find_mount_problems(
     """Return the bind mounts that a first `dray up` to a remote cluster refuses."""
     directory = request.project_directory or posixpath.dirname(request.files[0])
     files = LocalMountSources(directory, read_mount_source, canonical.local_sources)
-    return plan_mounts(project, canonical.config, files, ClusterFacts()).refusals
+    cluster = ClusterFacts(has_directories=True)
+    project = plan_directories(project, files, cluster).project
+    return plan_mounts(project, canonical.config, files, cluster).refusals

@@ -21,6 +21,7 @@ Rules
 
 from collections import abc as _abc
 from dray.api.v1 import backup_pb2 as _backup_pb2
+from dray.api.v1 import directories_pb2 as _directories_pb2
 from dray.api.v1 import node_pb2 as _node_pb2
 from dray.api.v1 import spec_pb2 as _spec_pb2
 from dray.api.v1 import state_pb2 as _state_pb2
@@ -7355,6 +7356,261 @@ class InspectDataResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___InspectDataResponse: _TypeAlias = InspectDataResponse  # noqa: Y015
+
+@_typing.final
+class LocateDirectoriesRequest(_message.Message):
+    """python module: dray.views.directories
+
+    Asks where the data of a project's local directories is.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    CLAIMS_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project, which need not exist."""
+    dry_run: _builtins.bool
+    """Change nothing."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def claims(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryClaim]:
+        """At most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+        claims: _abc.Iterable[_directories_pb2.DirectoryClaim] | None = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "dry_run", b"dry_run", "header", b"header", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LocateDirectoriesRequest: _TypeAlias = LocateDirectoriesRequest  # noqa: Y015
+
+@_typing.final
+class LocateDirectoriesResponse(_message.Message):
+    """Where the data of a project's local directories is."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    LOCATIONS_FIELD_NUMBER: _builtins.int
+    IS_TENANT_FIELD_NUMBER: _builtins.int
+    OLDER_NODES_FIELD_NUMBER: _builtins.int
+    is_tenant: _builtins.bool
+    """The caller is a tenant, for whom no path on a node is used."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Docker's names of the project's volumes that have a node, also after the project's removal."""
+
+    @_builtins.property
+    def locations(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryReport]:
+        """One for each claim. Its `node` has the volume; empty: none has."""
+
+    @_builtins.property
+    def older_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Nodes with a release that knows no local directories."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
+        locations: _abc.Iterable[_directories_pb2.DirectoryReport] | None = ...,
+        is_tenant: _builtins.bool = ...,
+        older_nodes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_tenant", b"is_tenant", "locations", b"locations", "older_nodes", b"older_nodes", "volumes", b"volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LocateDirectoriesResponse: _TypeAlias = LocateDirectoriesResponse  # noqa: Y015
+
+@_typing.final
+class SendDirectoryRequest(_message.Message):
+    """A piece of an upload."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OPEN_FIELD_NUMBER: _builtins.int
+    ARCHIVE_FIELD_NUMBER: _builtins.int
+    archive: _builtins.bytes
+    """At most 64 KiB of the files: each is its SHA-256, its size in 8 bytes, and its content."""
+    @_builtins.property
+    def open(self) -> Global___SendDirectoryOpen:
+        """First message, once."""
+
+    def __init__(
+        self,
+        *,
+        open: Global___SendDirectoryOpen | None = ...,
+        archive: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "message", b"message", "open", b"open"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "message", b"message", "open", b"open"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["open", "archive"]  # noqa: Y015
+    _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
+
+Global___SendDirectoryRequest: _TypeAlias = SendDirectoryRequest  # noqa: Y015
+
+@_typing.final
+class SendDirectoryOpen(_message.Message):
+    """Begins an upload. The manifest comes first, unless the node has it.
+    python: skip
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project, which need not exist."""
+    digest: _builtins.str
+    """The version: the SHA-256 of its manifest, in hex."""
+    node: _builtins.str
+    """The node that an earlier response named; empty: the leader chooses."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+        digest: _builtins.str = ...,
+        node: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "header", b"header", "node", b"node", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SendDirectoryOpen: _TypeAlias = SendDirectoryOpen  # noqa: Y015
+
+@_typing.final
+class SendDirectoryResponse(_message.Message):
+    """What an upload still lacks.
+    python: required=header,report
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REPORT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def report(self) -> _directories_pb2.DirectoryReport:
+        """From the node that has received it."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        report: _directories_pb2.DirectoryReport | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "report", b"report"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "report", b"report"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SendDirectoryResponse: _TypeAlias = SendDirectoryResponse  # noqa: Y015
+
+@_typing.final
+class UpdateDirectoryRequest(_message.Message):
+    """Asks for the edits of a version to be brought into a volume."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    dry_run: _builtins.bool
+    """Change nothing. Only the manifest must have been uploaded."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def volume(self) -> _spec_pb2.VolumeSpec:
+        """The volume, with the version. Except in a dry run, the project must have both."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+        volume: _spec_pb2.VolumeSpec | None = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "volume", b"volume"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "header", b"header", "project", b"project", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateDirectoryRequest: _TypeAlias = UpdateDirectoryRequest  # noqa: Y015
+
+@_typing.final
+class UpdateDirectoryResponse(_message.Message):
+    """What was changed in a volume."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REPORTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def reports(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryReport]:
+        """One for each node that has the volume."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        reports: _abc.Iterable[_directories_pb2.DirectoryReport] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "reports", b"reports"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateDirectoryResponse: _TypeAlias = UpdateDirectoryResponse  # noqa: Y015
 
 @_typing.final
 class OidcRule(_message.Message):

@@ -500,6 +500,21 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataResponse.FromString,
                 _registered_method=True)
+        self.LocateDirectories = channel.unary_unary(
+                '/dray.api.v1.ClusterService/LocateDirectories',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.LocateDirectoriesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.LocateDirectoriesResponse.FromString,
+                _registered_method=True)
+        self.SendDirectory = channel.stream_unary(
+                '/dray.api.v1.ClusterService/SendDirectory',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SendDirectoryRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SendDirectoryResponse.FromString,
+                _registered_method=True)
+        self.UpdateDirectory = channel.unary_unary(
+                '/dray.api.v1.ClusterService/UpdateDirectory',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryResponse.FromString,
+                _registered_method=True)
         self.RemoveStorage = channel.unary_stream(
                 '/dray.api.v1.ClusterService/RemoveStorage',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveStorageRequest.SerializeToString,
@@ -1308,6 +1323,27 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def LocateDirectories(self, request, context):
+        """Lists the volumes of a project's local directories, and gives new ones the data that nodes have.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SendDirectory(self, request_iterator, context):
+        """Uploads a version of a local directory, which a project may then refer to.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateDirectory(self, request, context):
+        """Brings the edits of an uploaded version into the volume of a local directory.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveStorage(self, request, context):
         """Removes images, volumes and what is kept for builds from a node's engine.
         """
@@ -1971,6 +2007,21 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.InspectData,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataResponse.SerializeToString,
+            ),
+            'LocateDirectories': grpc.unary_unary_rpc_method_handler(
+                    servicer.LocateDirectories,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.LocateDirectoriesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.LocateDirectoriesResponse.SerializeToString,
+            ),
+            'SendDirectory': grpc.stream_unary_rpc_method_handler(
+                    servicer.SendDirectory,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SendDirectoryRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SendDirectoryResponse.SerializeToString,
+            ),
+            'UpdateDirectory': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateDirectory,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryResponse.SerializeToString,
             ),
             'RemoveStorage': grpc.unary_stream_rpc_method_handler(
                     servicer.RemoveStorage,
@@ -4625,6 +4676,87 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/InspectData',
             dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def LocateDirectories(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/LocateDirectories',
+            dray_dot_api_dot_v1_dot_cluster__pb2.LocateDirectoriesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.LocateDirectoriesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SendDirectory(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_unary(
+            request_iterator,
+            target,
+            '/dray.api.v1.ClusterService/SendDirectory',
+            dray_dot_api_dot_v1_dot_cluster__pb2.SendDirectoryRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.SendDirectoryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateDirectory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/UpdateDirectory',
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -257,6 +257,12 @@ class ClusterServiceStub:
     """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
     InspectData: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.InspectDataRequest, _cluster_pb2.InspectDataResponse]
     """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
+    LocateDirectories: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.LocateDirectoriesRequest, _cluster_pb2.LocateDirectoriesResponse]
+    """Lists the volumes of a project's local directories, and gives new ones the data that nodes have."""
+    SendDirectory: _grpc.StreamUnaryMultiCallable[_cluster_pb2.SendDirectoryRequest, _cluster_pb2.SendDirectoryResponse]
+    """Uploads a version of a local directory, which a project may then refer to."""
+    UpdateDirectory: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateDirectoryRequest, _cluster_pb2.UpdateDirectoryResponse]
+    """Brings the edits of an uploaded version into the volume of a local directory."""
     RemoveStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]
@@ -527,6 +533,12 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
     InspectData: _aio.UnaryUnaryMultiCallable[_cluster_pb2.InspectDataRequest, _cluster_pb2.InspectDataResponse]  # type: ignore[assignment]
     """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
+    LocateDirectories: _aio.UnaryUnaryMultiCallable[_cluster_pb2.LocateDirectoriesRequest, _cluster_pb2.LocateDirectoriesResponse]  # type: ignore[assignment]
+    """Lists the volumes of a project's local directories, and gives new ones the data that nodes have."""
+    SendDirectory: _aio.StreamUnaryMultiCallable[_cluster_pb2.SendDirectoryRequest, _cluster_pb2.SendDirectoryResponse]  # type: ignore[assignment]
+    """Uploads a version of a local directory, which a project may then refer to."""
+    UpdateDirectory: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateDirectoryRequest, _cluster_pb2.UpdateDirectoryResponse]  # type: ignore[assignment]
+    """Brings the edits of an uploaded version into the volume of a local directory."""
     RemoveStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]  # type: ignore[assignment]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _aio.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]  # type: ignore[assignment]
@@ -1352,6 +1364,30 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.InspectDataResponse, _abc.Awaitable[_cluster_pb2.InspectDataResponse]]:
         """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
+
+    @_abc_1.abstractmethod
+    def LocateDirectories(
+        self,
+        request: _cluster_pb2.LocateDirectoriesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.LocateDirectoriesResponse, _abc.Awaitable[_cluster_pb2.LocateDirectoriesResponse]]:
+        """Lists the volumes of a project's local directories, and gives new ones the data that nodes have."""
+
+    @_abc_1.abstractmethod
+    def SendDirectory(
+        self,
+        request_iterator: _MaybeAsyncIterator[_cluster_pb2.SendDirectoryRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.SendDirectoryResponse, _abc.Awaitable[_cluster_pb2.SendDirectoryResponse]]:
+        """Uploads a version of a local directory, which a project may then refer to."""
+
+    @_abc_1.abstractmethod
+    def UpdateDirectory(
+        self,
+        request: _cluster_pb2.UpdateDirectoryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.UpdateDirectoryResponse, _abc.Awaitable[_cluster_pb2.UpdateDirectoryResponse]]:
+        """Brings the edits of an uploaded version into the volume of a local directory."""
 
     @_abc_1.abstractmethod
     def RemoveStorage(

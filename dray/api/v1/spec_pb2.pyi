@@ -1960,6 +1960,7 @@ class Mount(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     TMPFS_FIELD_NUMBER: _builtins.int
     IMAGE_SUBPATH_FIELD_NUMBER: _builtins.int
+    FILES_DIGEST_FIELD_NUMBER: _builtins.int
     kind: Global___MountKind.ValueType
     """What it is. Refused when absent."""
     source: _builtins.str
@@ -1974,6 +1975,10 @@ class Mount(_message.Message):
     """Compose's `consistency`, which Docker on Linux ignores."""
     image_subpath: _builtins.str
     """Path inside the image of IMAGE."""
+    files_digest: _builtins.str
+    """The version of a local path. TMPFS: its files take the place of the tmpfs, read-only. VOLUME:
+    that of a single file, so that an edit replaces the container. Since wire minor 17.
+    """
     @_builtins.property
     def bind(self) -> Global___BindOptions:
         """Options of BIND."""
@@ -1998,10 +2003,11 @@ class Mount(_message.Message):
         volume: Global___VolumeOptions | None = ...,
         tmpfs: Global___TmpfsOptions | None = ...,
         image_subpath: _builtins.str = ...,
+        files_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["bind", b"bind", "tmpfs", b"tmpfs", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind", b"bind", "consistency", b"consistency", "image_subpath", b"image_subpath", "kind", b"kind", "read_only", b"read_only", "source", b"source", "target", b"target", "tmpfs", b"tmpfs", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind", b"bind", "consistency", b"consistency", "files_digest", b"files_digest", "image_subpath", b"image_subpath", "kind", b"kind", "read_only", b"read_only", "source", b"source", "target", b"target", "tmpfs", b"tmpfs", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3283,6 +3289,7 @@ class VolumeSpec(_message.Message):
     COPIES_FIELD_NUMBER: _builtins.int
     REPLICATION_INTERVAL_S_FIELD_NUMBER: _builtins.int
     HAS_EXPLICIT_SINGLE_COPY_FIELD_NUMBER: _builtins.int
+    LOCAL_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The key under `volumes:`."""
     name: _builtins.str
@@ -3311,6 +3318,10 @@ class VolumeSpec(_message.Message):
     def shared_with(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Patterns of the other projects that may use it, at most 64."""
 
+    @_builtins.property
+    def local(self) -> Global___LocalDirectory:
+        """It stands for a path beside the Compose file, which is its key. Since wire minor 17."""
+
     def __init__(
         self,
         *,
@@ -3324,10 +3335,11 @@ class VolumeSpec(_message.Message):
         copies: _builtins.int | None = ...,
         replication_interval_s: _builtins.float | None = ...,
         has_explicit_single_copy: _builtins.bool = ...,
+        local: Global___LocalDirectory | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "replication_interval_s", b"replication_interval_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "local", b"local", "replication_interval_s", b"replication_interval_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "has_explicit_single_copy", b"has_explicit_single_copy", "key", b"key", "labels", b"labels", "name", b"name", "replication_interval_s", b"replication_interval_s", "shared_with", b"shared_with"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "has_explicit_single_copy", b"has_explicit_single_copy", "key", b"key", "labels", b"labels", "local", b"local", "name", b"name", "replication_interval_s", b"replication_interval_s", "shared_with", b"shared_with"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copies: _TypeAlias = _typing.Literal["copies"]  # noqa: Y015
     _WhichOneofArgType__copies: _TypeAlias = _typing.Literal["_copies", b"_copies"]  # noqa: Y015
@@ -3339,6 +3351,32 @@ class VolumeSpec(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__replication_interval_s) -> _WhichOneofReturnType__replication_interval_s | None: ...
 
 Global___VolumeSpec: _TypeAlias = VolumeSpec  # noqa: Y015
+
+@_typing.final
+class LocalDirectory(_message.Message):
+    """What a volume has from a path beside the Compose file."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIGEST_FIELD_NUMBER: _builtins.int
+    IS_FILE_FIELD_NUMBER: _builtins.int
+    digest: _builtins.str
+    """The SHA-256 of the manifest of the files that were last shipped, in hex; empty: none were."""
+    is_file: _builtins.bool
+    """The path is a file, which the volume holds under its base name."""
+    def __init__(
+        self,
+        *,
+        digest: _builtins.str = ...,
+        is_file: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "is_file", b"is_file"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LocalDirectory: _TypeAlias = LocalDirectory  # noqa: Y015
 
 @_typing.final
 class ConfigSpec(_message.Message):

@@ -150,6 +150,9 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "volumes.driver_opts": _FIXED_AT_VOLUME_CREATION,
     "volumes.shared_with": _APPLIES_TO_OTHER_PROJECTS,
     "volumes.labels": _FIXED_AT_VOLUME_CREATION,
+    "volumes.local": ChangeRule(
+        TaskImpact.IN_PLACE, "containers see the edited files of a local directory at once"
+    ),
     "volumes.copies": ChangeRule(
         TaskImpact.IN_PLACE, "from 1 to more or back, they stop later while the data is copied"
     ),

@@ -1,5 +1,8 @@
 """Decides whether each bind mount of a local path is copied to the nodes, kept, or refused.
 
+These are the mounts that `directory_plan` has left: small read-only sources, paths that are
+deployed already, and all of them in a cluster that cannot ship directories.
+
 A kept bind mount refers to the path on the task's node, and Docker creates an empty directory if
 the node lacks it. So a mount is kept only if the local source is empty too, if the service runs on
 this host, or if the mount is already deployed: then the node may hold data that containers wrote,
@@ -18,13 +21,10 @@ from typing import Final, NamedTuple
 
 from dray.compose import Position, Problem
 from dray.compose.checks.databases import find_database_mounts
-from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
+from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind, is_data_file
 from dray.compose.parse.tree import mark_at
 from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec, ServiceSpec
 
-_SQLITE_MAGIC: Final = b"SQLite format 3\0"
-_BOLTDB_MAGIC: Final = b"\xed\xda\x0c\xed"  # from byte 16 on
-_DATA_FILE_NAMES: Final = frozenset({"acme.json"})  # Traefik keeps its certificates there
 _NODE_IDENTITY_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id", "node.ip"})
 _CONFIG_FILE_NAME_PATTERN: Final = re.compile(
     r".*\.(cfg|cnf|conf|crt|env|ini|js|json|key|pem|properties|py|sh|sql|toml|xml|ya?ml)|Caddyfile"
@@ -42,12 +42,21 @@ class ClusterFacts:
             none.
         has_one_node: The cluster has at most one node.
         is_only_this_host: The cluster is this host alone, as with `dray dev`: files are not copied.
+        has_directories: Local paths may become volumes and trees; not with `dray dev`, nor while a
+            scheduler or a node runs an earlier release.
+        stored_volumes: Docker's names of the project's volumes that have a node.
+        is_tenant: The caller may use no path of a node.
+        is_takeover: The project starts on the directories of a Compose project on a node.
     """
 
     deployed_project: ProjectSpec | None = None
     local_node_identifiers: tuple[str, ...] = ()
     has_one_node: bool = False
     is_only_this_host: bool = False
+    has_directories: bool = False
+    stored_volumes: frozenset[str] = frozenset()
+    is_tenant: bool = False
+    is_takeover: bool = False
 
 
 @dataclass(slots=True)
@@ -153,7 +162,7 @@ class _MountPlanner:
             (bind.service.name, bind.mount.target): bind for bind in deployed
         }
         self._deployed_paths = {bind.path for bind in deployed}
-        self._deployed_copies = _get_config_and_secret_targets(cluster.deployed_project)
+        self._deployed_copies = get_config_and_secret_targets(cluster.deployed_project)
         # To add `:ro` to a mount is how a user asks for a copy of it.
         read_only = {
             (bind.service.name, bind.path) for bind in self.local_binds if bind.mount.read_only
@@ -168,7 +177,7 @@ class _MountPlanner:
         writing += [
             bind
             for bind in self.local_binds
-            if not bind.mount.read_only and not self._looks_like_config_file(bind)
+            if not bind.mount.read_only and not looks_like_config_file(self._sources, bind.path)
         ]
         self._writable_binds_by_path: dict[str, ServiceBindMount] = {}  # by path
         self._writable_binds_by_ancestor: dict[
@@ -177,13 +186,15 @@ class _MountPlanner:
         for bind in writing:
             if files.is_local_bind_mount(bind.mount):
                 self._writable_binds_by_path.setdefault(bind.path, bind)
-                for parent in _list_parent_directories(bind.path):
+                for parent in list_parent_directories(bind.path):
                     self._writable_binds_by_ancestor.setdefault(parent, bind)
 
     def is_copied(self, bind: ServiceBindMount) -> bool:
         """Return whether a read-only copy takes the place of a mount."""
         source = self._sources.read_source(bind.mount.source)
-        if source.files is None or not (bind.mount.read_only or self._looks_like_config_file(bind)):
+        if source.files is None or not (
+            bind.mount.read_only or looks_like_config_file(self._sources, bind.path)
+        ):
             return False
         if self._cluster_facts.is_only_this_host and not (
             bind.mount.read_only and _runs_on_new_nodes(bind.service)
@@ -211,7 +222,7 @@ class _MountPlanner:
                 "this project directory is another one",
                 f"write {previous_path} as the source, or run `dray up` from where it ran before",
             )
-        if self._runs_on_this_host(bind.service):
+        if runs_on_this_host(self._cluster_facts, bind.service):
             return None
         if source.has_content:
             cause, fix = self._explain_not_copied(bind)
@@ -222,7 +233,7 @@ class _MountPlanner:
         writer = self._find_overlapping_writable_bind(bind)
         if writer is None or (writer.service is bind.service and writer.path == bind.path):
             if source.kind is MountSourceKind.MISSING and (
-                mount.read_only or _has_config_file_name(mount)
+                mount.read_only or has_config_file_name(mount)
             ):
                 cause = "does not exist; on a node it would be an empty directory"
                 return cause, self._build_refusal_hint(bind, "create it or correct the path")
@@ -237,7 +248,9 @@ class _MountPlanner:
 
     def find_warning(self, bind: ServiceBindMount) -> str:
         """Return a warning about a mount that is kept; empty if none is needed."""
-        if self._runs_on_this_host(bind.service) or not _creates_missing_source(bind.mount):
+        if runs_on_this_host(self._cluster_facts, bind.service) or not _creates_missing_source(
+            bind.mount
+        ):
             return ""
         source = self._sources.read_source(bind.mount.source)
         if bind.path not in self._deployed_paths:
@@ -253,16 +266,9 @@ class _MountPlanner:
             note += " (--force-recreate copies it)"
         return note
 
-    def _looks_like_config_file(self, bind: ServiceBindMount) -> bool:
-        """Return whether a source is a small file that services do not seem to keep data in."""
-        file = (self._sources.read_source(bind.mount.source).files or {}).get("")
-        if file is None or not file.content or posixpath.basename(bind.path) in _DATA_FILE_NAMES:
-            return False
-        return not file.content.startswith(_SQLITE_MAGIC) and file.content[16:20] != _BOLTDB_MAGIC
-
     def _find_overlapping_writable_bind(self, bind: ServiceBindMount) -> ServiceBindMount | None:
         """Return a writable mount above a source, of the source itself, or inside it."""
-        paths = (*_list_parent_directories(bind.path), bind.path)
+        paths = (*list_parent_directories(bind.path), bind.path)
         above = next(
             (
                 self._writable_binds_by_path[path]
@@ -276,25 +282,15 @@ class _MountPlanner:
     def _find_deployed_source_path(self, bind: ServiceBindMount) -> str:
         """Return where the deployed service has the same relative source, if it writes to it."""
         before = self._deployed_binds_by_target.get((bind.service.name, bind.mount.target))
-        if before is None or before.mount.read_only:
-            return ""
-        relative = posixpath.relpath(bind.path, self._sources.project_directory)
-        tail = "/" + "/".join(part for part in relative.split("/") if part != "..")
-        return before.path if before.path.endswith(tail) else ""
-
-    def _runs_on_this_host(self, service: ServiceSpec) -> bool:
-        cluster = self._cluster_facts
-        if cluster.is_only_this_host or (cluster.has_one_node and cluster.local_node_identifiers):
-            return True
-        return not _get_pinned_nodes(service).isdisjoint(
-            name.lower() for name in cluster.local_node_identifiers
+        return find_deployed_source_path(
+            bind, before.mount if before else None, self._sources.project_directory
         )
 
     def _always_share_node(self, one: ServiceSpec, other: ServiceSpec) -> bool:
         """Return whether two services always share a node."""
         if one.name == other.name or self._cluster_facts.has_one_node:
             return True
-        if _get_pinned_nodes(one) & _get_pinned_nodes(other):
+        if get_pinned_nodes(one) & get_pinned_nodes(other):
             return True
         return not self._get_node_local_sources(one).isdisjoint(self._get_node_local_sources(other))
 
@@ -342,6 +338,29 @@ class _MountPlanner:
         return f"{hint}; if the nodes have this path, set `bind.create_host_path: false`"
 
 
+def looks_like_config_file(files: LocalMountSources, path: str) -> bool:
+    """Return whether a source is a small file that services do not seem to keep data in."""
+    file = (files.read_source(path).files or {}).get("")
+    return bool(file and file.content and not is_data_file(posixpath.basename(path), file.content))
+
+
+def runs_on_this_host(cluster: ClusterFacts, service: ServiceSpec) -> bool:
+    """Return whether this host is the only node that a service can run on."""
+    if cluster.is_only_this_host or (cluster.has_one_node and cluster.local_node_identifiers):
+        return True
+    here = (name.lower() for name in cluster.local_node_identifiers)
+    return not get_pinned_nodes(service).isdisjoint(here)
+
+
+def find_deployed_source_path(bind: ServiceBindMount, old: Mount | None, directory: str) -> str:
+    """Return where a deployed mount has the same relative source, if it is a written path."""
+    if old is None or old.read_only or old.kind is not MountKind.BIND:
+        return ""
+    relative, path = posixpath.relpath(bind.path, directory), posixpath.normpath(old.source)
+    tail = "/" + "/".join(part for part in relative.split("/") if part != "..")
+    return path if path.endswith(tail) else ""
+
+
 def iter_bind_mounts(project: ProjectSpec) -> Iterator[ServiceBindMount]:
     """Yield the bind mounts of all services."""
     for service in project.services:
@@ -350,7 +369,7 @@ def iter_bind_mounts(project: ProjectSpec) -> Iterator[ServiceBindMount]:
                 yield ServiceBindMount(service, mount)
 
 
-def _get_config_and_secret_targets(project: ProjectSpec | None) -> set[tuple[str, str]]:
+def get_config_and_secret_targets(project: ProjectSpec | None) -> set[tuple[str, str]]:
     """Return (service, target) of every config and secret that a project mounts."""
     return {
         (service.name, file.target)
@@ -359,7 +378,7 @@ def _get_config_and_secret_targets(project: ProjectSpec | None) -> set[tuple[str
     }
 
 
-def _list_parent_directories(path: str) -> list[str]:
+def list_parent_directories(path: str) -> list[str]:
     """Return the directories above a path, outermost first, without the root."""
     return [path[:index] for index in range(1, len(path)) if path[index] == "/"]
 
@@ -369,7 +388,7 @@ def _creates_missing_source(mount: Mount) -> bool:
     return mount.bind is None or mount.bind.create_host_path
 
 
-def _has_config_file_name(mount: Mount) -> bool:
+def has_config_file_name(mount: Mount) -> bool:
     """Return whether both ends of a mount are named like a configuration file or a script."""
     ends = (mount.source, mount.target)
     return all(_CONFIG_FILE_NAME_PATTERN.fullmatch(posixpath.basename(path)) for path in ends)
@@ -381,7 +400,7 @@ def _runs_on_new_nodes(service: ServiceSpec) -> bool:
     return service.mode.kind in GLOBAL_KINDS or 0 < per_node < service.mode.replicas
 
 
-def _get_pinned_nodes(service: ServiceSpec) -> set[str]:
+def get_pinned_nodes(service: ServiceSpec) -> set[str]:
     """Return the names, ids and addresses by which constraints tie a service to one node."""
     return {
         constraint.value.lower()

@@ -88,6 +88,7 @@ from dray.node.runtime.interface import (
 )
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.keeping import VolumeKeeping
+from dray.node.volumes.local.directories import LocalDirectories
 from dray.templates.swarm import expand_file_content
 from dray.utils.polling import poll
 from dray.utils.secret_text import hide_command
@@ -226,6 +227,7 @@ class TaskStepExecutor:
         prepare_volumes: VolumePreparer | None = None,
         on_volumes_used: Callable[[list[str]], None] = lambda _: None,
         memory_kills: MemoryKills | None = None,
+        directories: LocalDirectories | None = None,
     ) -> None:
         """Make the steps.
 
@@ -240,7 +242,9 @@ class TaskStepExecutor:
             write_leases: Those of replicated volumes; None: no volume is fenced.
             prepare_volumes: Creates replicated volumes; None: all are plain.
             on_volumes_used: Called with the named volumes of each new container.
+            directories: Fills local directories; None: their mounts are left as they are.
         """
+        self._directories = directories
         self.attach_gate = AttachGate(clock)
         self._data_inspector = DataInspector(runtime)
         self._on_volumes_used = on_volumes_used
@@ -460,7 +464,20 @@ class TaskStepExecutor:
             self._on_volume_created()
         if names:
             self._on_volumes_used(names)
-        return plan
+        return await self._prepare_directories(work, plan)
+
+    async def _prepare_directories(
+        self, work: AttemptSpec, plan: VolumePlan
+    ) -> VolumePlan | Refused:
+        if self._directories is None:
+            return plan
+        confinement = work.spec_entry.confinement
+        mounts = await self._directories.prepare_mounts(
+            plan.mounts,
+            work.project_parts,
+            is_tenant=bool(confinement and confinement.is_by_tenant),
+        )
+        return mounts if isinstance(mounts, Refused) else replace(plan, mounts=mounts)
 
     async def _attach_network(
         self, work: AttemptSpec, shared: dict[ServiceKey, str]
@@ -498,6 +515,11 @@ class TaskStepExecutor:
         if isinstance(image, Refused):
             return image
         volumes = plan_volumes(spec.mounts, filled.project_parts, filled.cluster_id)
+        if not isinstance(volumes, Refused):  # the caller decides what the copy gets of volumes
+            without_volumes = replace(filled.project_parts, volumes=())
+            volumes = await self._prepare_directories(
+                replace(filled, project_parts=without_volumes), volumes
+            )
         if isinstance(volumes, Refused):
             return volumes
         requests = list_file_requests(filled)

@@ -27,6 +27,7 @@ LABEL_VOLUME_PROJECT: Final = "dray.project"
 LABEL_VOLUME_KEY: Final = "dray.volume"
 LABEL_VOLUME_ADOPTED: Final = "dray.adopted"  # the project did not create its data
 ADOPTED_COPY: Final = "copy"  # its value on a volume that was created with it, and cannot lose it
+LABEL_VOLUME_IN_PLACE: Final = "dray.in-place"  # the host's directory that is its data
 LABEL_VOLUME_LAST_USED: Final = "dray.last-used"  # of anonymous volumes; Unix seconds
 
 _LABEL_STACK: Final = "com.docker.stack.namespace"
@@ -136,6 +137,7 @@ def build_volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) 
         LABEL_VOLUME_KEY: spec.key,
     }
     labels.pop(LABEL_VOLUME_ADOPTED, None)
+    labels.pop(LABEL_VOLUME_IN_PLACE, None)
     return VolumeRequest(spec.name, spec.driver or "local", spec.driver_opts, string_map(labels))
 
 
@@ -155,6 +157,15 @@ def is_foreign(volume: Volume, project: str, cluster_id: ClusterId) -> bool:
 def is_adopted(volume: Volume) -> bool:
     """Return whether a volume's project has only taken it over, and so must not delete it."""
     return LABEL_VOLUME_ADOPTED in dict(volume.labels)
+
+
+def find_in_place_directory(volume: Volume) -> str:
+    """Return the host's directory that a local directory's volume uses as it is; empty: none.
+
+    dray never deletes or renames that directory.
+    """
+    path = dict(volume.labels).get(LABEL_VOLUME_IN_PLACE, "")
+    return path if dict(volume.options).get("device") == path else ""
 
 
 def is_releasable(volume: Volume) -> bool:

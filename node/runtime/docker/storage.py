@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import is_in_engine
-from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
+from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER, find_in_place_directory
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
 from dray.node.runtime.docker.core.answers import EngineJson, volume_from_json
 from dray.node.runtime.docker.core.create_request import LABEL_CLUSTER_ID, JsonObject
@@ -97,7 +97,9 @@ async def find_volume_directory(client: EngineClient, name: str) -> str:
     """Return the directory of a volume's files; see `Runtime.find_volume_directory`."""
     details = await _inspect_volume(client, name)
     volume = volume_from_json(details)
-    return str(details["Mountpoint"]) if is_in_engine(volume.driver, volume.options) else ""
+    if is_in_engine(volume.driver, volume.options):
+        return str(details["Mountpoint"])
+    return find_in_place_directory(volume)
 
 
 class MountLister:

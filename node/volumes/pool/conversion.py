@@ -15,6 +15,7 @@ from typing import Final
 
 from dray.errors import FailedPrecondition, ResourceExhausted
 from dray.machine.disk_space import free_bytes_min
+from dray.node.runtime.core.volumes import find_in_place_directory
 from dray.node.runtime.interface import Runtime, Volume
 from dray.node.volumes.directories import new_staging_path, resolve_volume_directory
 from dray.node.volumes.pool import btrfs, records
@@ -71,7 +72,8 @@ class Conversions:
         name, directory = volume.name, await self.locate(volume.name)
         await self._check_unused(name, directory)
         await self.make_space_in_pool([volume])
-        change = Change(ChangeKind.COPY_IN, name, dict(volume.labels), plain_directory=directory)
+        replaced = "" if find_in_place_directory(volume) else directory  # a user's own one stays
+        change = Change(ChangeKind.COPY_IN, name, dict(volume.labels), plain_directory=replaced)
         incoming = self._replacements.get_incoming(name)
         await self._pool.discard(incoming)
         async with self._pool.stage() as staging:
@@ -81,8 +83,9 @@ class Conversions:
             change = await self._replacements.plan_keeping(change, change.labels, ORPHAN_SUFFIX, ())
             await call(records.write_change, self._pool, change)
             await call(self._replacements.move, staging / "new", incoming)
-        await call(_rename, directory, directory + _MOVED_SUFFIX)
-        await self._check_unused(name, directory + _MOVED_SUFFIX)
+        if replaced:
+            await call(_rename, directory, directory + _MOVED_SUFFIX)
+        await self._check_unused(name, directory + _MOVED_SUFFIX if replaced else directory)
         change = replace(change, kind=ChangeKind.MOVE_IN)
         await call(records.write_change, self._pool, change)
         await self._finish_move_in(change)
@@ -112,7 +115,9 @@ class Conversions:
         if change.kind is ChangeKind.MOVE_IN:
             await self._finish_move_in(change)
         elif change.kind is ChangeKind.COPY_IN:
-            if await call(os.path.exists, moved := change.plain_directory + _MOVED_SUFFIX):
+            moved = change.plain_directory + _MOVED_SUFFIX
+            is_moved = await call(os.path.exists, moved)
+            if change.plain_directory and is_moved:
                 await call(_rename, moved, change.plain_directory)
             await self._pool.discard(self._replacements.get_incoming(change.name))
             await call(records.remove_change, self._pool, change.name)
@@ -123,7 +128,9 @@ class Conversions:
 
     async def _finish_move_in(self, change: Change) -> None:
         volume = await self._runtime.find_volume(change.name)
-        if not self._engine.is_pooled(volume):
+        if volume is not None and find_in_place_directory(volume):
+            await self._engine.remove(change.name)
+        elif change.plain_directory and not self._engine.is_pooled(volume):
             await remove_directory(change.plain_directory + _MOVED_SUFFIX)
             # One with files was created after an interruption; `finish` reports it.
             if volume is not None and not await call(_has_files, change.plain_directory):

@@ -580,6 +580,9 @@ def remove_project(
         record = dataclasses.replace(record, spec=spec, kept_volume_owners=tuple(sorted(owners)))
     elif remove_volumes:
         record = dataclasses.replace(record, kept_volume_owners=())
+    if remove_volumes:  # as in Compose, local directories stay
+        named = tuple(volume for volume in record.spec.volumes if volume.local is None)
+        record = dataclasses.replace(record, spec=dataclasses.replace(record.spec, volumes=named))
     after = dataclasses.replace(
         record, is_removing=True, undo=None, remove_volumes=remove_volumes or record.remove_volumes
     )

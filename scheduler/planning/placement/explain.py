@@ -291,6 +291,8 @@ def _describe_failed_condition(
                 lacks = "attach to a run"
             if any(port.target_end for port in group.spec.ports):
                 lacks = "publish so many ports"
+            if any(mount.is_shipped for mount in group.spec.task.container.mounts):
+                lacks = "mount local directories"
             return f"it runs an older release, which cannot {lacks}; upgrade dray there"
         case RefusalReason.PINNED_ELSEWHERE if group.spec.mode.kind in GLOBAL_KINDS:
             return "this task of a global service belongs to another node"

@@ -101,6 +101,7 @@ class PlacementNode:
         supports_singletons: It stops singletons before their lease expires.
         supports_attach: It waits for the client of an attached run.
         supports_port_ranges: It publishes all ports of a range.
+        supports_directories: It fills local directories.
         availability: Whether an operator has paused or drained it; only for explanations.
         not_ready_reason: What else keeps new tasks away, such as "it is down"; only for
             explanations.
@@ -124,6 +125,7 @@ class PlacementNode:
     not_ready_reason: str = ""
     host_load: HostLoad = NO_HOST_LOAD
     supports_port_ranges: bool = True
+    supports_directories: bool = True
 
     @property
     def spare_memory_bytes(self) -> int:

@@ -22,6 +22,7 @@ from functools import partial
 from typing import Final
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.cluster.directories import is_directory_key
 from dray.cluster.node_messages import KeptVolumeReport, NodeVolume
 from dray.model import NodeCondition, ServiceKey
 from dray.names import NodeId
@@ -247,7 +248,9 @@ class VolumeClaims:
     templates: frozenset[str] = frozenset()
 
     def covers(self, volume: NodeVolume) -> bool:
-        """Return whether a deployed project has the volume."""
+        """Return whether a deployed project has the volume; Compose never prunes a directory."""
+        if is_directory_key(volume.key):
+            return True
         return not self.labels.isdisjoint(_list_labels(volume)) or any(
             could_expand_to(template, volume.name) for template in self.templates
         )

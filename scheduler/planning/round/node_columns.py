@@ -314,6 +314,7 @@ def _build_placement_node(
         supports_singletons=info is None or info.guards_singletons,
         supports_attach=info is None or info.knows_attach,
         supports_port_ranges=info is None or info.knows_port_ranges,
+        supports_directories=info is None or info.knows_directories,
         availability=inputs.record.availability,
         not_ready_reason=inputs.not_ready_reason,
         host_load=inputs.host_load,

@@ -31,6 +31,7 @@ from dray.scheduler.planning.reconcile import ObservedState, TaskIndex
 from dray.scheduler.state.core.traffic import TrafficRates
 from dray.views import (
     DataInventory,
+    DirectoryReport,
     DnsAnswer,
     ExecInput,
     ExecOutput,
@@ -147,6 +148,7 @@ RelayOutput: TypeAlias = (
     | ExecOutput
     | MembersAnswer
     | DataInventory
+    | DirectoryReport
     | DnsAnswer
     | ImageInfo
     | PullProgress

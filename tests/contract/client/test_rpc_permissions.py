@@ -59,6 +59,7 @@ TABLE = {
     "RunSync RemoveSync Exec ForwardPort CopyToTask CopyFromTask LoadImage FetchImage "
     "InspectImages MoveVolume RecoverVolume CopyVolume ListBackups BackUpVolume RestoreVolume "
     "VerifyBackup": WRITERS,
+    "LocateDirectories SendDirectory UpdateDirectory": WRITERS,
     "TransferVolume CancelVolumeOperation "
     "PromoteReplica ForkVolume SnapshotProject RevertProjectData": WRITERS,
     "SetSync": "admin deployer tenant",

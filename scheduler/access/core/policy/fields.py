@@ -128,8 +128,9 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
         labels=_LABELS,
     ),
     model.IpamPool: _classify("subnet ip_range gateway aux_addresses"),
+    model.LocalDirectory: _classify("digest is_file"),
     model.VolumeSpec: _classify(
-        "key external shared_with replication_interval_s has_explicit_single_copy",
+        "key local external shared_with replication_interval_s has_explicit_single_copy",
         name=_judge_with("name", values.judge_volume_name),
         driver=_require_each("driver", "volume_driver", "local"),
         driver_opts=_judge_with("driver_opts", values.judge_volume_options),
@@ -207,7 +208,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.ImageOptions: _classify("reference platform pull_policy pull_refresh_after_s"),
     model.EnvVar: _classify("name value"),
     model.Mount: _classify(
-        "kind source target read_only bind volume tmpfs",  # see `ContainerSpec.mounts`
+        "kind source target read_only bind volume tmpfs files_digest",  # see `ContainerSpec.mounts`
         consistency=_require_each("volumes", "mount_option", "default|consistent|cached|delegated"),
         image_subpath=_SUBPATH,
     ),

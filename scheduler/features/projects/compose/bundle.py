@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import posixpath
-from collections.abc import Mapping, Sequence
+import stat
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from dray.compose import Position
+from dray.deploy.directories.scan import Status
+from dray.deploy.directories.versions import Shipment
 from dray.errors import InvalidRequest
 from dray.model import ProjectSource, ProjectSpec
 from dray.views import ProjectFile
@@ -33,6 +37,9 @@ class ComposeBundle:
         omitted: Paths that exist but are not in `files`, each with a reason such as "is a link".
             Using one is an error, also as part of a mounted directory.
         age_key: Decrypts SOPS files by running `sops`; empty: they are refused.
+        has_directories: Local paths may become volumes and trees.
+        stored_volumes: Docker's names of the volumes of local directories that have a node.
+        is_tenant: The caller is a tenant.
     """
 
     files: Sequence[ProjectFile]
@@ -47,6 +54,9 @@ class ComposeBundle:
     pull: str = ""
     omitted: Mapping[str, str] = field(default_factory=dict)
     age_key: str = field(default="", repr=False)
+    has_directories: bool = False
+    stored_volumes: frozenset[str] = frozenset()
+    is_tenant: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +69,8 @@ class LoadedBundle:
         warnings: For the user.
         positions: Where its fields were written, by path: "services.web.ports".
         orphans: The deployed services that the files do not have.
+        shipments: The versions of its local directories.
+        bundle: Has their files; set after the load.
     """
 
     project: ProjectSpec
@@ -67,10 +79,12 @@ class LoadedBundle:
     positions: Mapping[str, Position]
     pull: str
     orphans: tuple[str, ...] = ()
+    shipments: tuple[Shipment, ...] = ()
+    bundle: ComposeBundle | None = field(default=None, repr=False)
 
 
 class BundleFiles:
-    """A bundle's files below `ROOT` (`dray.compose.FileSystem`); nothing else exists.
+    """A bundle's files below `ROOT` (`FileSystem` and `SourceFiles`); nothing else exists.
 
     Attributes:
         files: By absolute path.
@@ -114,6 +128,31 @@ class BundleFiles:
         normal = posixpath.normpath(path)
         is_file = normal in self.files or normal in self.omitted or normal == "/dev/null"
         return normal in self.paths_by_directory or (is_file and not path.endswith("/."))
+
+    def read_status(self, path: str, *, follows_links: bool = False) -> Status:
+        """Return a file's type, mode, size and owner; a bundle has no links."""
+        if path in self.paths_by_directory:
+            return Status(stat.S_IFDIR | 0o755)
+        if path in self.omitted:
+            raise OSError(errno.EIO, f"it {self.omitted[path]}", path)
+        if (file := self.files.get(path)) is None:
+            raise FileNotFoundError(errno.ENOENT, "it is not among the project's files", path)
+        owner = (file.uid or 0, file.gid or 0) if file.uid or file.gid else None
+        mode = 0o644 if file.mode is None else file.mode & 0o7777 | stat.S_IWUSR
+        return Status(stat.S_IFREG | mode, len(file.content), owner)
+
+    def list_names(self, path: str) -> list[str]:
+        """Return the names in a directory."""
+        below = (other[len(path) + 1 :] for other in self.paths_by_directory[path])
+        return list({name.partition("/")[0] for name in below})
+
+    def read_link(self, path: str) -> str:
+        """Fail: a bundle has no links."""
+        raise OSError(errno.EINVAL, "it is no link", path)
+
+    def read_pieces(self, path: str) -> Iterator[bytes]:
+        """Yield a file's content."""
+        yield self.files[path].content
 
 
 def strip_root(text: str) -> str:

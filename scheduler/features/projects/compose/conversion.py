@@ -79,8 +79,8 @@ def convert_bundle(
     loaded, notes = use_stored_secrets(loaded, deployed, loaded.project.services)
     if loaded.refusals:
         raise _build_error(loaded.refusals)
-    loaded = resolve_bundle_mounts(
-        loaded, files, directory, deployed, is_recreated=bundle.force_replace
+    loaded, shipments = resolve_bundle_mounts(
+        loaded, files, directory, deployed, is_recreated=bundle.force_replace, bundle=bundle
     )
     if loaded.refusals:
         raise _build_error(loaded.refusals)
@@ -96,6 +96,7 @@ def convert_bundle(
         dict(_list_positions(loaded.config, ())),
         bundle.pull,
         loaded.list_orphans(deployed),
+        shipments,
     )
 
 

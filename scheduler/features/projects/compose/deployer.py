@@ -9,20 +9,25 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from dray import views
+from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, spec_pb2, stream_pb2, types_pb2
+from dray.cluster.directories import may_be_directory_volume
 from dray.convert import from_proto, refuse_unknown_fields, to_proto
+from dray.deploy.directories.shipping import Shipping
 from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.prepull import prepull_images
 from dray.errors import DrayError, InvalidRequest
 from dray.model import ProjectSpec
 from dray.scheduler.access.core.permissions import Right, Rule
+from dray.scheduler.access.core.policy.enforcement import find_tenant
 from dray.scheduler.application.feature import Application, Handlers
 from dray.scheduler.application.rpc import CURRENT_CALL, Routing, Rpc
 from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.writer import request_id_of
 from dray.scheduler.features.cluster.nodes import NodeHandlers
 from dray.scheduler.features.images.feature import ImageHandlers
-from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
+from dray.scheduler.features.projects.compose.bundle import BundleFiles, ComposeBundle, LoadedBundle
+from dray.scheduler.features.projects.compose.directories import SchedulerDirectoryCalls
 from dray.scheduler.features.projects.compose.loader import BundleLoader
 from dray.scheduler.features.projects.reads import ProjectReadHandlers
 from dray.scheduler.features.projects.writes import ApplyDrafter, ProjectWriteHandlers
@@ -86,7 +91,16 @@ class ComposeDeployer(Handlers):
             snapshot = self._environment.mirror.snapshot
             return project_spec(snapshot, name) if name in snapshot.projects else ProjectSpec(name)
 
-        return await self._loader.load(bundle, caller, get_deployed)
+        snapshot = self._environment.mirror.snapshot
+        pins = (pin for pin in snapshot.volume_pins.values() if not pin.is_removed)
+        bundle = dataclasses.replace(
+            bundle,
+            has_directories=True,
+            stored_volumes=frozenset(p.volume for p in pins if may_be_directory_volume(p.volume)),
+            is_tenant=find_tenant(snapshot, parse_user_name(caller)) is not None,
+        )
+        loaded = await self._loader.load(bundle, caller, get_deployed)
+        return dataclasses.replace(loaded, bundle=bundle if loaded.shipments else None)
 
     async def apply(
         self,
@@ -113,17 +127,28 @@ class ComposeDeployer(Handlers):
         if not request.HasField("source"):
             request.source.CopyFrom(to_proto(loaded.source, spec_pb2.ProjectSource))
         image_warnings: list[str] = []
+        notes: list[str] = []
+        calls, is_dry_run = (
+            SchedulerDirectoryCalls(self._app, request.header),
+            request.write.dry_run,
+        )
+        files = await asyncio.to_thread(BundleFiles, loaded.bundle or ComposeBundle(()))
+        shipping = Shipping(loaded.project.name, loaded.shipments, files, notes.append)
         try:
             # A retry must get the first result, even if the registry is down by now.
             result = None if request.write.dry_run else await self._writer.find_result(intent)
             if result is None:
                 project = await self._prepare_images(loaded, request, image_warnings)
+                await shipping.send(calls, is_dry_run=is_dry_run)
                 authorize(project.name)
                 result = await self._apply_project(request, project, intent, draft_apply)
+            if not is_dry_run:
+                await shipping.update(calls, loaded.project.volumes)
         except DrayError as error:
             _add_position(error, loaded)
             raise
-        warnings = (*result.warnings, *loaded.warnings, *image_warnings)
+        notes = [note.removeprefix("warning: ") for note in notes]
+        warnings = (*result.warnings, *loaded.warnings, *image_warnings, *notes)
         return dataclasses.replace(result, warnings=warnings)
 
     async def _prepare_images(

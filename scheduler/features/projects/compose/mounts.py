@@ -1,7 +1,7 @@
 """Resolves a bundle's relative bind mounts by the rules of `dray up`.
 
-One thing differs: `dray up` can keep `./data` as a path on the nodes, because it knows the project
-directory. A bundle has none, so such a mount keeps the path that is deployed, or is refused.
+One thing differs: a bundle has no project directory that a node could have too. So a mount that
+becomes no volume, tree or copy keeps the path that is deployed, or is refused.
 """
 
 from __future__ import annotations
@@ -9,8 +9,11 @@ from __future__ import annotations
 import dataclasses
 import posixpath
 from collections.abc import Iterator, Mapping
+from typing import Final
 
-from dray.compose import Loaded
+from dray.cluster.directories import make_directory_key
+from dray.compose import Loaded, Problem
+from dray.compose.mounts.directory_plan import ShippedPath, plan_directories
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_BYTES_MAX,
     COPIED_DIRECTORY_FILES_MAX,
@@ -29,8 +32,14 @@ from dray.compose.mounts.mount_plan import (
     plan_mounts,
 )
 from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
+from dray.deploy.directories.scan import LocalVersion, ScanOptions, read_version
+from dray.deploy.directories.versions import Shipment, attach_versions
+from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import FileMount, ProjectSpec, ServiceSpec
-from dray.scheduler.features.projects.compose.bundle import ROOT, BundleFiles
+from dray.scheduler.features.projects.compose.bundle import ROOT, BundleFiles, ComposeBundle
+
+_ORIGIN: Final = "bundle"  # all bundles count as one checkout
+_DATA_PATHS_MAX: Final = 5  # named for one directory
 
 
 def resolve_bundle_mounts(
@@ -40,8 +49,9 @@ def resolve_bundle_mounts(
     deployed: ProjectSpec,
     *,
     is_recreated: bool,
-) -> Loaded:
-    """Return the project with copies of its mounted files, or with refusals.
+    bundle: ComposeBundle,
+) -> tuple[Loaded, tuple[Shipment, ...]]:
+    """Return the project with its mounted files or with refusals, and the directories to ship.
 
     Args:
         directory: The project directory among them.
@@ -58,8 +68,15 @@ def resolve_bundle_mounts(
     node_paths = dict(_match_deployed_paths(binds, directory, deployed))
     # The planner must recognize the deployed mounts, or a copy could hide a node's data.
     cluster = ClusterFacts(
-        _replace_sources(deployed, {node: path for path, node in node_paths.items()})
+        _replace_sources(deployed, {node: path for path, node in node_paths.items()}),
+        has_directories=bundle.has_directories,
+        stored_volumes=bundle.stored_volumes,
+        is_tenant=bundle.is_tenant,
     )
+    directories = plan_directories(loaded.project, sources, cluster, node_paths)
+    loaded = dataclasses.replace(loaded, project=directories.project)
+    left = {(bind.service.name, bind.mount.target) for bind in iter_bind_mounts(loaded.project)}
+    binds = [bind for bind in binds if (bind.service.name, bind.mount.target) in left]
     plan = plan_mounts(loaded.project, loaded.config, sources, cluster, is_recreated=is_recreated)
     refusals, warnings = [], list(loaded.warnings)
     for bind in binds:
@@ -74,12 +91,30 @@ def resolve_bundle_mounts(
             text = f"{bind.path} is not copied: the node's {node_paths[bind.mount.source]} stays"
             warnings.append(make_mount_problem(loaded.config, bind, f"{text} mounted", ""))
     project = replace_mounts_with_copies(loaded.project, sources, plan.copied_mounts)
-    return dataclasses.replace(
+
+    def label(path: str) -> str:
+        return make_directory_key(path, directory)
+
+    def read(path: ShippedPath) -> LocalVersion | None:
+        if path.key and not files.exists(path.path):
+            return None
+        try:
+            version = read_version(files, path, ScanOptions(directory, _ORIGIN))
+        except FailedPrecondition as error:
+            raise InvalidRequest(f"{label(path.path)} {error.message}", hint=error.hint) from None
+        for data in version.data_paths[:_DATA_PATHS_MAX]:
+            text = f"{label(data)} looks like data, and is not sent"
+            warnings.append(Problem(None, "", text, "`dray up --send-data` sends it"))
+        return version
+
+    project, shipments = attach_versions(directories, project, deployed, None, read, label)
+    loaded = dataclasses.replace(
         loaded,
         project=_replace_sources(project, node_paths),
         refusals=tuple(refusals),
         warnings=tuple(warnings),
     )
+    return loaded, tuple(shipments)
 
 
 def _match_deployed_paths(

@@ -383,6 +383,7 @@ def _attribute_fingerprint(node: PlacementNode) -> tuple[object, ...]:
         node.supports_singletons,
         node.supports_attach,
         node.supports_port_ranges,
+        node.supports_directories,
         node.availability,
     )
 

@@ -80,6 +80,9 @@ def _compute_condition_masks(
     if any(port.target_end for port in spec.ports):
         publishing = attributes.cached_node_mask("ranges", lambda node: node.supports_port_ranges)
         masks.append((RefusalReason.OUTDATED_NODE_VERSION, publishing))
+    if any(mount.is_shipped for mount in spec.task.container.mounts):
+        filling = attributes.cached_node_mask("directories", lambda node: node.supports_directories)
+        masks.append((RefusalReason.OUTDATED_NODE_VERSION, filling))
     if not attributes.cached_node_mask("untainted", lambda node: not node.taints).all():
         tolerations = spec.dray.tolerations
         tolerated = attributes.cached_node_mask(

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster.directories import is_directory_key
 from dray.compose.checks.databases import find_database_mounts, has_database_files
 from dray.model import GLOBAL_KINDS, Mount, MountKind, ServiceRecord, is_everywhere, is_in_engine
 from dray.names import NodeId
@@ -130,6 +131,7 @@ def plan_search(before: Snapshot, after: Snapshot, project: str) -> DataSearch |
         and (
             use.pin is None
             or (name in starting and is_database_mount(use.mount))
+            or (name not in old and is_directory_key(use.mount.mount.source))
             or _is_excluded(after, use)
         )
     ]

@@ -1,0 +1,362 @@
+"""Turns bind mounts of local paths into volumes of the project, or into read-only trees.
+
+A path that a container may write to becomes a volume, and the mounts inside it become parts of that
+volume. A read-only path that is too large for configs becomes a tree, which any node can have.
+Volumes inside either are mounted over it. All other mounts are left to `mount_plan`.
+
+Pure, except for the reads of `LocalMountSources`.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from dray.cluster.directories import make_directory_key, make_directory_volume_name
+from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
+from dray.compose.mounts.mount_plan import (
+    ClusterFacts,
+    ServiceBindMount,
+    find_deployed_source_path,
+    get_config_and_secret_targets,
+    has_config_file_name,
+    iter_bind_mounts,
+    list_parent_directories,
+    looks_like_config_file,
+    runs_on_this_host,
+)
+from dray.compose.project.rewrites.placeholders import (
+    flag_templated_services,
+    with_per_replica_volumes,
+)
+from dray.model import (
+    GLOBAL_KINDS,
+    BackupPolicy,
+    BindOptions,
+    LocalDirectory,
+    Mount,
+    MountKind,
+    ProjectSpec,
+    ServiceSpec,
+    TmpfsOptions,
+    VolumeLoss,
+    VolumeOptions,
+    VolumeSpec,
+)
+
+_EMPTY_DIRECTORY: Final = TmpfsOptions(mode=0o755)
+
+
+@dataclass(slots=True)
+class ShippedPath:
+    """A local path whose files are sent to the nodes.
+
+    Attributes:
+        key: That of its volume; empty: it is a read-only tree.
+        services: Those that mount it, or a part of it, by name.
+        mounts: Those of the path itself, as (service, target).
+        parts: The relative paths inside it that are mounted too.
+        volumes: Those that are volumes of their own, each with whether it is a file.
+    """
+
+    path: str
+    key: str = ""
+    is_file: bool = False
+    services: dict[str, ServiceSpec] = field(default_factory=dict)
+    mounts: set[tuple[str, str]] = field(default_factory=set)
+    parts: set[str] = field(default_factory=set)
+    volumes: dict[str, bool] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryPlan:
+    """A project with volumes and trees in place of bind mounts; they have no versions yet."""
+
+    project: ProjectSpec
+    paths: tuple[ShippedPath, ...] = ()
+
+
+def plan_directories(
+    project: ProjectSpec,
+    files: LocalMountSources,
+    cluster: ClusterFacts,
+    excluded: Collection[str] = (),
+) -> DirectoryPlan:
+    """Return a project's volumes and trees; the `excluded` sources become neither."""
+    if not cluster.has_directories:
+        return DirectoryPlan(project)
+    return _DirectoryPlanner(project, files, cluster, excluded).plan()
+
+
+class _DirectoryPlanner:
+    def __init__(
+        self,
+        project: ProjectSpec,
+        files: LocalMountSources,
+        cluster: ClusterFacts,
+        excluded: Collection[str],
+    ) -> None:
+        self._project, self._files, self._cluster = project, files, cluster
+        deployed = cluster.deployed_project or ProjectSpec(project.name)
+        self._deployed_mounts = {
+            (service.name, mount.target): mount
+            for service in deployed.services
+            for mount in service.task.container.mounts
+        }
+        self._deployed_copies = get_config_and_secret_targets(deployed)
+        self._known_names = {*cluster.stored_volumes}
+        self._known_names |= {volume.name.partition("{{")[0] for volume in deployed.volumes}
+        self._is_replicated = any(volume.copies > 1 for volume in project.volumes)
+        self._roots: dict[str, ShippedPath] = {}
+        self._trees: dict[str, ShippedPath] = {}
+        local = [
+            bind for bind in iter_bind_mounts(project) if files.is_local_bind_mount(bind.mount)
+        ]
+        self._binds = [b for b in local if _is_plain(b.mount) and b.mount.source not in excluded]
+        self._on_nodes = _PathSet(
+            bind.path
+            for bind in iter_bind_mounts(deployed)
+            if files.is_local_bind_mount(bind.mount)
+        )
+        self._written_on_nodes = _PathSet(
+            bind.path
+            for bind in iter_bind_mounts(deployed)
+            if files.is_local_bind_mount(bind.mount) and not bind.mount.read_only
+        )
+        for bind in local:
+            old = self._deployed_mounts.get((bind.service.name, bind.mount.target))
+            if find_deployed_source_path(bind, old, files.project_directory):
+                self._on_nodes.add(bind.path)
+                self._written_on_nodes.add(bind.path)
+
+    def plan(self) -> DirectoryPlan:
+        self._find_known_roots()
+        copied = {bind.path for bind in self._binds if self._prefers_copy(bind)}
+        wanted = {b.path for b in self._binds if b.path not in copied and self._needs_volume(b)}
+        for path in sorted(wanted):  # parents first
+            if self._find_root(path) is None and not self._on_nodes.overlaps(path):
+                is_file = self._files.read_source(path).kind is MountSourceKind.FILE
+                self._roots[path] = ShippedPath(path, self._make_key(path), is_file)
+        self._roots_by_parent: dict[str, list[ShippedPath]] = {}
+        for root in self._roots.values():
+            for parent in filter(
+                lambda p: self._contains(p, root.path), list_parent_directories(root.path)
+            ):
+                self._roots_by_parent.setdefault(parent, []).append(root)
+        replaced = {(b.service.name, b.mount.target): self._convert(b) for b in self._binds}
+        roots = [root for _, root in sorted(self._roots.items()) if root.services]
+        project = replace(
+            self._project,
+            services=tuple(_replace_mounts(spec, replaced) for spec in self._project.services),
+        )
+        return DirectoryPlan(self._add_volumes(project, roots), (*roots, *self._trees.values()))
+
+    def _find_known_roots(self) -> None:
+        """Find the volumes that exist: whatever is mounted around them now, their data stays."""
+        for bind in self._binds:
+            old = self._deployed_mounts.get((bind.service.name, bind.mount.target))
+            for path in (*list_parent_directories(bind.path), bind.path):
+                keys = [self._make_key(path)]
+                # The way from a checkout to `~/data` depends on where the checkout is.
+                if path == bind.path and old is not None and _is_same_outside_path(old, keys[0]):
+                    keys.insert(0, old.source)
+                for key, is_file in ((key, is_file) for key in keys for is_file in (False, True)):
+                    name = make_directory_volume_name(self._project.name, key, is_file=is_file)
+                    if name in self._known_names and self._may_be(path, is_file=is_file):
+                        self._roots.setdefault(path, ShippedPath(path, key, is_file))
+
+    def _may_be(self, path: str, *, is_file: bool) -> bool:
+        kind = self._files.read_source(path).kind
+        return kind is MountSourceKind.MISSING or is_file == (kind is MountSourceKind.FILE)
+
+    def _prefers_copy(self, bind: ServiceBindMount) -> bool:
+        """Return whether a writable file is better a read-only copy, which ties down no service."""
+        service = bind.service
+        if bind.mount.read_only or not looks_like_config_file(self._files, bind.path):
+            return False
+        is_mobile = service.replicas_most > 1 or service.mode.kind in GLOBAL_KINDS
+        is_mobile |= self._is_replicated or service.dray.volume_loss is VolumeLoss.ACCEPT
+        is_copy = (service.name, bind.mount.target) in self._deployed_copies
+        return is_mobile or is_copy or self._cluster.is_tenant
+
+    def _needs_volume(self, bind: ServiceBindMount) -> bool:
+        source = self._files.read_source(bind.path)
+        if source.kind is MountSourceKind.OTHER or self._is_missing_file(bind):
+            return False
+        if not bind.mount.read_only:
+            return True
+        # On its server, such a directory is filled by others: use it where it is.
+        is_here = self._cluster.is_takeover or runs_on_this_host(self._cluster, bind.service)
+        is_large = source.files is None and source.kind is not MountSourceKind.FILE
+        return is_here and is_large and not (self._was_shipped(bind) or _is_global(bind))
+
+    def _is_missing_file(self, bind: ServiceBindMount) -> bool:
+        is_missing = self._files.read_source(bind.path).kind is MountSourceKind.MISSING
+        return is_missing and has_config_file_name(bind.mount)
+
+    def _was_shipped(self, bind: ServiceBindMount) -> bool:
+        """Return whether the deployed service has a read-only copy of some files at the target."""
+        name, target = bind.service.name, bind.mount.target
+        old = self._deployed_mounts.get((name, target))
+        if old is None or old.kind is not MountKind.TMPFS:
+            return (name, target) in self._deployed_copies
+        inside = (path for owner, path in self._deployed_copies if owner == name)
+        return bool(old.files_digest) or any(p.startswith(f"{target.rstrip('/')}/") for p in inside)
+
+    def _make_key(self, path: str) -> str:
+        return make_directory_key(path, self._files.project_directory)
+
+    def _contains(self, parent: str, path: str) -> bool:
+        """Return whether a path is a part of a directory above it, and not behind a link."""
+        between = (item for item in (*list_parent_directories(path), path) if item > parent)
+        return not any(map(self._files.is_link, between))
+
+    def _find_root(self, path: str) -> ShippedPath | None:
+        above = reversed((*list_parent_directories(path), path))
+        root = next((self._roots[item] for item in above if item in self._roots), None)
+        return root if root is not None and self._contains(root.path, path) else None
+
+    def _convert(self, bind: ServiceBindMount) -> list[Mount]:
+        """Return the mounts that take the place of one."""
+        mount, source = bind.mount, self._files.read_source(bind.path)
+        nested = self._roots_by_parent.get(bind.path, [])
+        is_copy = (bind.service.name, mount.target) in self._deployed_copies
+        if bind.path in self._on_nodes or (is_copy and source.files is not None):
+            return [mount]
+        if (shipped := self._find_root(bind.path)) is not None:
+            part = posixpath.relpath(bind.path, shipped.path)
+            shipped.parts |= {part} - {"."}
+            first = _mount_volume(shipped, bind, mount.target, part)
+        elif not mount.read_only or self._written_on_nodes.overlaps(bind.path):
+            return [mount]
+        elif source.kind is MountSourceKind.MISSING and not nested:
+            if self._is_missing_file(bind) or self._was_shipped(bind):
+                return [mount]  # it is refused
+            return [Mount(MountKind.TMPFS, "", mount.target, True, tmpfs=_EMPTY_DIRECTORY)]
+        elif nested or (source.files is None and source.kind is not MountSourceKind.OTHER):
+            is_file = source.kind is MountSourceKind.FILE
+            shipped = self._trees.setdefault(bind.path, ShippedPath(bind.path, "", is_file))
+            shipped.services[bind.service.name] = bind.service
+            shipped.mounts.add((bind.service.name, mount.target))
+            first = Mount(MountKind.TMPFS, "", mount.target, True)
+        else:
+            return [mount]
+        return [first, *self._mount_nested(bind, shipped, nested)]
+
+    def _mount_nested(
+        self, bind: ServiceBindMount, outer: ShippedPath, roots: list[ShippedPath]
+    ) -> Iterator[Mount]:
+        targets = {posixpath.normpath(m.target) for m in bind.service.task.container.mounts}
+        top = posixpath.normpath(bind.mount.target)
+        for root in roots:
+            outer.volumes[posixpath.relpath(root.path, outer.path)] = root.is_file
+            target = posixpath.join(top, posixpath.relpath(root.path, bind.path))
+            covering = (path for path in (*list_parent_directories(target), target) if path > top)
+            if targets.isdisjoint(covering):
+                yield _mount_volume(root, bind, target, ".")
+
+    def _add_volumes(self, project: ProjectSpec, roots: list[ShippedPath]) -> ProjectSpec:
+        if not roots:
+            return project
+        volumes = tuple(
+            VolumeSpec(
+                root.key,
+                make_directory_volume_name(project.name, root.key, is_file=root.is_file),
+                local=LocalDirectory(is_file=root.is_file),
+            )
+            for root in roots
+        )
+        volumes = with_per_replica_volumes(replace(project, volumes=volumes)).volumes
+        policies: dict[str, BackupPolicy] = {}
+        for policy in project.backups:
+            root = self._find_root(posixpath.normpath(policy.volume)) if policy.is_bind else None
+            key = root.key if root is not None and root.services else policy.volume
+            policies.setdefault(key, replace(policy, volume=key))
+        return flag_templated_services(
+            replace(
+                project,
+                volumes=tuple(sorted((*project.volumes, *volumes), key=lambda v: v.key)),
+                backups=tuple(policy for _, policy in sorted(policies.items())),
+            )
+        )
+
+
+class _PathSet:
+    """Paths, and the directories above them."""
+
+    def __init__(self, paths: Iterator[str]) -> None:
+        self._paths: set[str] = set()
+        self._parents: set[str] = set()
+        for path in paths:
+            self.add(path)
+
+    def __contains__(self, path: str) -> bool:
+        return path in self._paths
+
+    def add(self, path: str) -> None:
+        self._paths.add(path)
+        self._parents.update(list_parent_directories(path))
+
+    def overlaps(self, path: str) -> bool:
+        above = (*list_parent_directories(path), path)
+        return path in self._parents or not self._paths.isdisjoint(above)
+
+
+def _is_plain(mount: Mount) -> bool:
+    """Return whether a mount has no option that only a path of the node can have."""
+    bind = mount.bind or BindOptions()
+    is_default = bind.propagation in ("", "rprivate", "private") and bind.recursive in (
+        "",
+        "enabled",
+    )
+    is_text = mount.source.isprintable() and "{{" not in mount.source
+    return is_default and is_text and bind.create_host_path
+
+
+def _is_global(bind: ServiceBindMount) -> bool:
+    return bind.service.mode.kind in GLOBAL_KINDS
+
+
+def _is_same_outside_path(old: Mount, key: str) -> bool:
+    is_outside = old.kind is MountKind.VOLUME and old.source[:3] == key[:3] == "../"
+    tails = sorted(("/" + path.replace("../", "") for path in (old.source, key)), key=len)
+    return is_outside and tails[0] != "/" and tails[1].endswith(tails[0])
+
+
+def _mount_volume(root: ShippedPath, bind: ServiceBindMount, target: str, part: str) -> Mount:
+    root.services[bind.service.name] = bind.service
+    if part == ".":
+        root.mounts.add((bind.service.name, target))
+        part = posixpath.basename(root.key) if root.is_file else ""
+    selinux = bind.mount.bind.selinux if bind.mount.bind else ""
+    return Mount(
+        MountKind.VOLUME,
+        root.key,
+        target,
+        bind.mount.read_only,
+        bind=BindOptions(selinux=selinux) if selinux else None,
+        volume=VolumeOptions(nocopy=True, subpath=part),
+    )
+
+
+def _replace_mounts(
+    service: ServiceSpec, replaced: Mapping[tuple[str, str], list[Mount]]
+) -> ServiceSpec:
+    container = service.task.container
+    mounts = tuple(
+        new for old in container.mounts for new in replaced.get((service.name, old.target), [old])
+    )
+    return replace(service, task=replace(service.task, container=replace(container, mounts=mounts)))
+
+
+def set_mount_versions(project: ProjectSpec, digests: Mapping[tuple[str, str], str]) -> ProjectSpec:
+    """Return a project whose mounts have these `files_digest`s, by service and target."""
+    replaced = {
+        (service.name, mount.target): [replace(mount, files_digest=digest)]
+        for service in project.services
+        for mount in service.task.container.mounts
+        if (digest := digests.get((service.name, mount.target)))
+    }
+    return replace(project, services=tuple(_replace_mounts(s, replaced) for s in project.services))

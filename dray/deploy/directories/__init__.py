@@ -1,0 +1,1 @@
+"""Sends the local directories of a project to the nodes."""

@@ -1,0 +1,209 @@
+"""Deploys the local directories of this host: uses data where a node has it, and ships the rest."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import posixpath
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from dray.cluster.directories import make_directory_key
+from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath
+from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
+from dray.compose.mounts.mount_plan import (
+    ClusterFacts,
+    get_pinned_nodes,
+    looks_like_config_file,
+    runs_on_this_host,
+)
+from dray.deploy.directories.scan import DiskSource, LocalVersion, ScanOptions, read_version
+from dray.deploy.directories.shipping import Shipping
+from dray.deploy.directories.versions import attach_versions
+from dray.deploy.images.transfers import TransferDisplay
+from dray.errors import FailedPrecondition
+from dray.model import GLOBAL_KINDS, ProjectSpec, VolumeSpec
+from dray.units import format_size
+from dray.views import DirectoryClaim, DirectoryReport
+from dray.views.text import join_truncated
+
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.deploy.options import DeployOptions, DeployOutput
+
+_PATHS_SHOWN_MAX: Final = 5
+_ANNOUNCED_BYTES_MIN: Final = 1_000_000  # smaller uploads take no time
+
+
+class CheckoutDirectories:
+    """The local directories of one deployment: call `prepare`, `send`, and later `update`."""
+
+    def __init__(
+        self,
+        plan: DirectoryPlan,
+        files: LocalMountSources,
+        cluster: ClusterFacts,
+        options: DeployOptions,
+        output: DeployOutput,
+    ) -> None:
+        """Read nothing yet."""
+        self._plan, self._files, self._cluster = plan, files, cluster
+        self._options, self._output = options, output
+        self._project, self._source = plan.project.name, DiskSource()
+        origin = hashlib.sha256(os.fsencode(files.project_directory)).hexdigest()[:12]
+        self._scan_options = ScanOptions(files.project_directory, origin, options.send_data)
+        self._scans: dict[tuple[str, ScanOptions], LocalVersion] = {}
+        self._claims: list[DirectoryClaim] = []
+        self._locations: dict[str, DirectoryReport] = {}
+        self._shipping = Shipping(self._project, (), self._source, output.warn)
+
+    async def prepare(
+        self, client: Client, project: ProjectSpec, services: Collection[str]
+    ) -> ProjectSpec:
+        """Return the project with the versions of some services' directories; nothing changes.
+
+        Raises:
+            FailedPrecondition: A directory cannot be read, or its data cannot be located.
+        """
+        volumes = {volume.key: volume for volume in project.volumes}
+        paths = [
+            p for p in self._plan.paths if p.key and not p.services.keys().isdisjoint(services)
+        ]
+        claims = await asyncio.to_thread(lambda: [self._claim(p, volumes[p.key]) for p in paths])
+        self._claims = [claim for claim in claims if claim is not None]
+        if self._claims:
+            found = await client.locate_directories(self._project, self._claims, dry_run=True)
+            keys = (claim.volume.key for claim in self._claims)
+            self._locations = dict(zip(keys, found.locations, strict=True))
+        deployed = self._cluster.deployed_project
+        project, shipments = await asyncio.to_thread(
+            attach_versions, self._plan, project, deployed, services, self._read, self._label
+        )
+        self._shipping = Shipping(self._project, shipments, self._source, self._output.warn)
+        self._describe_new(paths, volumes)
+        data = [self._label(path) for item in shipments for path in item.version.data_paths]
+        if data and not self._cluster.is_takeover:
+            self._output.warn(
+                "warning: not sent, because it looks like data (--send-data sends it): "
+                + join_truncated(data, _PATHS_SHOWN_MAX)
+            )
+        return project
+
+    async def send(self, client: Client) -> None:
+        """Upload the files that the cluster lacks, and claim the data that nodes have.
+
+        Raises:
+            FailedPrecondition: A file has changed both here and in its volume.
+        """
+        is_dry_run = self._options.dry_run
+        if not is_dry_run and (claims := self._list_adoptions()):
+            await client.locate_directories(self._project, claims)
+        with TransferDisplay(self._output.err, is_color=self._output.is_color) as display:
+            announced = set()
+
+            def show(label: str, node: str, done_bytes: int, total_bytes: int) -> None:
+                if total_bytes < _ANNOUNCED_BYTES_MIN:
+                    return
+                if label not in announced:
+                    announced.add(label)
+                    text = f"sending {label} to {node}: {format_size(total_bytes)}"
+                    display.print_line(text, is_progress=True)
+                display.record_progress("sending", label, node, done_bytes, total_bytes)
+                if done_bytes == total_bytes:
+                    display.mark_finished(label, node)
+
+            await self._shipping.send(client, is_dry_run=is_dry_run, progress=show)
+
+    async def update(self, client: Client, applied: ProjectSpec) -> None:
+        """Bring the edits to the running containers of the volumes that were applied."""
+        if not self._options.dry_run:
+            await self._shipping.update(client, applied.volumes)
+
+    def _list_adoptions(self) -> list[DirectoryClaim]:
+        """Return the claims that were granted; their nodes are final, as scans depend on them."""
+        return [
+            replace(claim, nodes=(location.node,), is_required=True)
+            for claim in self._claims
+            if (location := self._locations[claim.volume.key]).is_in_place
+            and claim.volume.name not in self._cluster.stored_volumes
+        ]
+
+    def _claim(self, path: ShippedPath, volume: VolumeSpec) -> DirectoryClaim | None:
+        """Return where a node may have a volume's data; None: it is no volume of a single node."""
+        cluster, services = self._cluster, path.services.values()
+        is_spread = "{{" in volume.name or any(s.mode.kind in GLOBAL_KINDS for s in services)
+        if cluster.is_tenant or (is_spread and not cluster.is_takeover):
+            return None
+        if (existing := self._options.existing_directory) is not None:
+            relative = posixpath.relpath(path.path, self._files.project_directory)
+            there = posixpath.normpath(posixpath.join(existing.path, relative))
+            plain = replace(volume, name=volume.name.partition("{{")[0])
+            return DirectoryClaim(plain, there, (existing.node,), is_required=True)
+        if looks_like_config_file(self._files, path.path) and cluster.local_node_identifiers:
+            return None  # editors replace a file, which a link to it would not follow
+        pinned = sorted({name for service in services for name in get_pinned_nodes(service)})
+        here = [name.lower() for name in cluster.local_node_identifiers]
+        has_content = self._files.read_source(path.path).has_content
+        prefers_here = any(runs_on_this_host(cluster, service) for service in services)
+        if here and has_content and not (pinned or prefers_here):
+            prefers_here = volume.name not in cluster.stored_volumes and self._has_data(path)
+        return DirectoryClaim(
+            volume,
+            path.path,
+            tuple(pinned),
+            caller_node=cluster.local_node_identifiers[1] if here else "",
+            prefers_caller_node=prefers_here,
+            has_local_content=has_content,
+        )
+
+    def _has_data(self, path: ShippedPath) -> bool:
+        try:
+            return bool(self._scan(path, replace(self._scan_options, sends_data=False)).data_paths)
+        except FailedPrecondition:  # too large or private: it can only be used where it is
+            return True
+
+    def _read(self, path: ShippedPath) -> LocalVersion | None:
+        location, options = self._locations.get(path.key, DirectoryReport()), self._scan_options
+        is_here = location.node in self._cluster.local_node_identifiers[:1]
+        if path.key and self._files.read_source(path.path).kind is MountSourceKind.MISSING:
+            return None
+        if path.key and self._cluster.is_takeover:
+            try:  # what the server has stays; this tells a later edit from a conflict
+                baseline = replace(options, is_baseline=True, sends_data=False)
+                return None if is_here and not path.is_file else self._scan(path, baseline)
+            except FailedPrecondition:  # a later `up` reports it
+                return None
+        if location.is_in_place and is_here:
+            return None
+        if location.left_unix_s and not path.is_file:
+            options = replace(options, edited_since_unix_s=location.left_unix_s, sends_data=False)
+        return self._scan(path, options)
+
+    def _scan(self, path: ShippedPath, options: ScanOptions) -> LocalVersion:
+        if (path.path, options) not in self._scans:
+            try:
+                self._scans[path.path, options] = read_version(self._source, path, options)
+            except FailedPrecondition as error:
+                error.message = f"{self._label(path.path)} {error.message}"
+                raise
+        return self._scans[path.path, options]
+
+    def _label(self, path: str) -> str:
+        return make_directory_key(path, self._files.project_directory)
+
+    def _describe_new(self, paths: Sequence[ShippedPath], volumes: dict[str, VolumeSpec]) -> None:
+        new = [p.key for p in paths if volumes[p.key].name not in self._cluster.stored_volumes]
+        deployed = self._cluster.deployed_project
+        new = sorted(set(new) - {volume.key for volume in (deployed.volumes if deployed else ())})
+        for claim in self._list_adoptions():
+            if claim.volume.key in new:
+                new.remove(claim.volume.key)
+            label = f"{self._project}/{claim.volume.key}"
+            self._output.warn(f"note: volume {label} is {claim.path} on {claim.nodes[0]}")
+        if new:
+            self._output.warn(
+                "note: writable, so kept as volumes on the node of their services: "
+                + join_truncated(new, _PATHS_SHOWN_MAX)
+            )

@@ -1,0 +1,289 @@
+"""Reads a local path into a version: its manifest, without what looks like data. It blocks."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import posixpath
+import re
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple, Protocol
+
+from dray.cluster.directories import (
+    BYTES_MAX,
+    EMPTY_DIGEST,
+    FILES_MAX,
+    MANIFEST_BYTES_MAX,
+    Entry,
+    EntryFlag,
+    EntryKind,
+    Manifest,
+)
+from dray.compose.mounts.directory_plan import ShippedPath
+from dray.compose.mounts.local_mounts import is_data_file
+from dray.errors import FailedPrecondition
+
+PIECE_BYTES: Final = 1_048_576
+# A file with such a name makes its whole directory that of a database or a broker.
+_DATABASE_MARKER: Final = re.compile(
+    r"PG_VERSION|ibdata1|mysql\.ibd|aria_log_control|WiredTiger|MANIFEST-\d{6}|node\.lock"
+    r"|queries\.active|influxd\.bolt|_dbs\.couch|\.erlang\.cookie|recovery-point-offset-checkpoint"
+    r"|appendonly\.aof\.manifest|\.minio\.sys|raft\.db|format_schemas"
+)
+_JOURNAL_SUFFIXES: Final = ("-wal", "-shm", "-journal")  # of SQLite
+
+
+class Status(NamedTuple):
+    """What `os.lstat` says about a file; an owner of None is unknown."""
+
+    mode: int
+    size_bytes: int = 0
+    owner: tuple[int, int] | None = None
+    changed_unix_s: float = 0.0
+
+
+class SourceFiles(Protocol):
+    """The files of a checkout, by absolute path. Methods raise `OSError`."""
+
+    def read_status(self, path: str, *, follows_links: bool = False) -> Status:
+        """Return a file's type, mode, size and owner."""
+        ...
+
+    def list_names(self, path: str) -> list[str]:
+        """Return the names in a directory."""
+        ...
+
+    def read_link(self, path: str) -> str:
+        """Return the text of a link."""
+        ...
+
+    def read_pieces(self, path: str) -> Iterator[bytes]:
+        """Yield a file's content."""
+        ...
+
+
+class DiskSource:
+    """The `SourceFiles` of this host."""
+
+    def read_status(self, path: str, *, follows_links: bool = False) -> Status:
+        """Return a file's type, mode, size and owner."""
+        found = os.stat(path, follow_symlinks=follows_links)
+        return Status(found.st_mode, found.st_size, (found.st_uid, found.st_gid), found.st_ctime)
+
+    def list_names(self, path: str) -> list[str]:
+        """Return the names in a directory."""
+        return os.listdir(path)
+
+    def read_link(self, path: str) -> str:
+        """Return the text of a link."""
+        return os.readlink(path)
+
+    def read_pieces(self, path: str) -> Iterator[bytes]:
+        """Yield a file's content."""
+        with open(path, "rb") as file:
+            yield from iter(lambda: file.read(PIECE_BYTES), b"")
+
+
+@dataclass(frozen=True, slots=True)
+class ScanOptions:
+    """What a version contains.
+
+    Attributes:
+        origin: As in `Manifest`.
+        sends_data: It also has what looks like data.
+        is_baseline: As in `Manifest`.
+        edited_since_unix_s: As in `Manifest`.
+    """
+
+    project_directory: str
+    origin: str
+    sends_data: bool = False
+    is_baseline: bool = False
+    edited_since_unix_s: float = 0.0
+
+
+@dataclass(slots=True)
+class LocalVersion:
+    """A version, and where its files are.
+
+    Attributes:
+        encoded: The manifest's bytes.
+        data_paths: What was left out because it looks like data, or is a private directory.
+    """
+
+    manifest: Manifest
+    encoded: bytes
+    digest: str
+    paths_by_content: dict[str, str] = field(default_factory=dict)
+    data_paths: list[str] = field(default_factory=list)
+
+
+def read_version(source: SourceFiles, shipped: ShippedPath, options: ScanOptions) -> LocalVersion:
+    """Return the present version of a path; links inside it are not followed.
+
+    Raises:
+        FailedPrecondition: A file cannot be read, or the path is above a limit. The message
+            completes a sentence that begins with the path.
+    """
+    if not shipped.key:  # equal trees must be equal in every checkout: a new one replaces tasks
+        options = replace(options, origin="")
+    return _Scan(source, shipped, options).run()
+
+
+class _Scan:
+    def __init__(self, source: SourceFiles, shipped: ShippedPath, options: ScanOptions) -> None:
+        self._source, self._shipped, self._options = source, shipped, options
+        self._entries: dict[str, Entry] = {}
+        self._files: list[tuple[str, str]] = []  # as in the manifest, and as in the source
+        self._data_paths: list[str] = []
+        self._left_out: list[str] = []
+        self._checkout_owner = source.read_status(
+            options.project_directory, follows_links=True
+        ).owner
+
+    def run(self) -> LocalVersion:
+        shipped = self._shipped
+        path = shipped.path
+        try:
+            self._walk()
+            if sum(entry.size_bytes for entry in self._entries.values()) > BYTES_MAX:
+                raise _build_limit_error(f"{BYTES_MAX // 10**9} GB")
+            paths = {}
+            for name, path in self._files:
+                digest, size_bytes = hashlib.sha256(), 0
+                for piece in self._source.read_pieces(path):
+                    digest.update(piece)
+                    size_bytes += len(piece)
+                entry = self._entries[name]
+                self._entries[name] = entry._replace(
+                    content=digest.hexdigest(), size_bytes=size_bytes
+                )
+                paths[digest.hexdigest()] = path
+        except OSError as error:
+            name = posixpath.relpath(error.filename or path, shipped.path)
+            subject = "" if name == "." else f"contains {name}, which "
+            raise FailedPrecondition(
+                f"{subject}cannot be read: {error.strerror}",
+                hint="make it readable, or move it out of the mounted directory",
+            ) from None
+        # A missing part is created with its container: an earlier one may put a file there.
+        self._add_placeholder("", is_file=False)
+        for name, is_file in shipped.volumes.items():
+            self._add_placeholder(name, is_file=is_file)
+        options = self._options
+        manifest = Manifest(
+            tuple(entry for _, entry in sorted(self._entries.items())),
+            options.origin,
+            tuple(sorted((*self._left_out, *shipped.volumes))) if shipped.key else (),
+            options.is_baseline,
+            options.edited_since_unix_s,
+        )
+        if len(encoded := manifest.encode()) > MANIFEST_BYTES_MAX:
+            raise _build_limit_error(f"{MANIFEST_BYTES_MAX // 10**6} MB of file names")
+        digest_text = hashlib.sha256(encoded).hexdigest()
+        return LocalVersion(manifest, encoded, digest_text, paths, sorted(self._data_paths))
+
+    def _walk(self) -> None:
+        shipped, source = self._shipped, self._source
+        try:
+            status = source.read_status(shipped.path, follows_links=True)
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        if shipped.is_file:
+            name = posixpath.basename(shipped.key or shipped.path)
+            # To mount a database read-only by its name is to ask for it.
+            is_data = bool(shipped.key) and self._is_data_file(shipped.path, status)
+            self._add_file(name, shipped.path, status, is_data=is_data)
+            return
+        pending = [("", shipped.path, status, False)]
+        while pending:
+            name, path, status, is_data = pending.pop()
+            self._entries[name] = self._make_entry(name, EntryKind.DIRECTORY, status)
+            try:
+                names = source.list_names(path)
+            except PermissionError:  # a local container has taken it for itself
+                if self._options.sends_data or not shipped.key:
+                    raise
+                self._leave_out(name, path)
+                continue
+            is_data = is_data or any(map(_DATABASE_MARKER.fullmatch, names))
+            if is_data and not self._options.sends_data:
+                self._leave_out(name, path)
+            else:
+                pending += self._add_children(name, path, names, is_data=is_data)
+
+    def _add_children(
+        self, parent: str, directory: str, names: list[str], *, is_data: bool
+    ) -> Iterator[tuple[str, str, Status, bool]]:
+        """Add the files and links of a directory; yield its subdirectories."""
+        databases = set()
+        for child in sorted(names):  # a database comes before its journal
+            name, path = posixpath.join(parent, child), posixpath.join(directory, child)
+            if name in self._shipped.volumes or (
+                child == ".git" and name not in self._shipped.parts
+            ):
+                continue
+            if len(self._entries) >= FILES_MAX:
+                raise _build_limit_error(f"{FILES_MAX:,} files")
+            status = self._source.read_status(path)
+            if stat.S_ISDIR(status.mode):
+                self._entries[name] = self._make_entry(name, EntryKind.DIRECTORY, status)
+                yield name, path, status, is_data
+            elif status.changed_unix_s < self._options.edited_since_unix_s:
+                continue
+            elif stat.S_ISLNK(status.mode):
+                entry = self._make_entry(name, EntryKind.LINK, status)
+                self._entries[name] = entry._replace(content=self._source.read_link(path), mode=0)
+            elif stat.S_ISREG(status.mode):  # a socket or a pipe belongs to a local process
+                is_journal = any(child.removesuffix(end) in databases for end in _JOURNAL_SUFFIXES)
+                if is_database := is_data or is_journal or self._is_data_file(path, status):
+                    databases.add(child)
+                self._add_file(name, path, status, is_data=is_database)
+
+    def _is_data_file(self, path: str, status: Status) -> bool:
+        head = next(self._source.read_pieces(path), b"") if status.size_bytes else b""
+        return is_data_file(posixpath.basename(path), head)
+
+    def _add_file(self, name: str, path: str, status: Status, *, is_data: bool) -> None:
+        entry = self._make_entry(name, EntryKind.FILE, status)._replace(content=EMPTY_DIGEST)
+        is_mounted = self._shipped.is_file or name in self._shipped.parts
+        flags = entry.flags | (EntryFlag.MOUNTED if is_mounted else 0)
+        if is_data and not self._options.sends_data:
+            self._leave_out(name, path)
+            if is_mounted:
+                self._entries[name] = entry._replace(flags=flags | EntryFlag.PLACEHOLDER)
+            return
+        flags |= EntryFlag.DATA if is_data else 0
+        self._entries[name] = entry._replace(size_bytes=status.size_bytes, flags=flags)
+        self._files.append((name, path))
+
+    def _leave_out(self, name: str, path: str) -> None:
+        self._left_out.append(name)
+        self._data_paths.append(path)
+
+    def _add_placeholder(self, name: str, *, is_file: bool) -> None:
+        """Add what a mount needs to exist, and the directories above it."""
+        if name in self._entries:
+            return
+        if name:
+            self._add_placeholder(posixpath.dirname(name), is_file=False)
+        entry = Entry(name, EntryKind.DIRECTORY, flags=EntryFlag.PLACEHOLDER)
+        file = entry._replace(kind=EntryKind.FILE, content=EMPTY_DIGEST, mode=0o644)
+        self._entries[name] = file if is_file else entry
+
+    def _make_entry(self, name: str, kind: EntryKind, status: Status) -> Entry:
+        is_chosen = self._shipped.key and status.owner not in (None, self._checkout_owner)
+        flags = EntryFlag.OWNER_CHOSEN if is_chosen else EntryFlag.NONE
+        if kind is EntryKind.DIRECTORY and self._options.edited_since_unix_s:
+            flags |= EntryFlag.PLACEHOLDER
+        uid, gid = status.owner or (0, 0)
+        return Entry(name, kind, "", 0, stat.S_IMODE(status.mode), uid, gid, flags)
+
+
+def _build_limit_error(limit: str) -> FailedPrecondition:
+    return FailedPrecondition(
+        f"has more than {limit}",
+        hint="keep that much in a named volume, and fill it with `dray volume cp`",
+    )

@@ -1,0 +1,1 @@
+"""Serves the leader's commands for the local directories of projects."""

@@ -1,0 +1,89 @@
+"""Serves the commands for local directories, and removes their unused versions."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from dray.daemon.failures import log_failure
+from dray.errors import DrayError, InvalidRequest
+from dray.node.daemon.node import Feature, Node
+from dray.node.session.relays import Relay
+from dray.views import DirectoryAction, DirectoryCommand, DirectoryReport
+
+SWEEP_INTERVAL_S: Final = 3_600.0
+
+
+def declare_directories(node: Node) -> Feature:
+    """Return what the feature contributes to the daemon."""
+    sweeper = _Sweeper(node)
+    return Feature(
+        loops={
+            "directory-sweep": sweeper.run,
+            "directory-departures": partial(_note_departures, node),
+        },
+        relays={"directory": partial(_serve, sweeper)},
+    )
+
+
+async def _note_departures(node: Node) -> None:
+    number = 0
+    while True:
+        number = await node.agent.volumes_changed.wait(number)
+        with log_failure(node.log, "adopted directories not checked", DrayError):
+            await node.directories.note_departures()
+
+
+class _Sweeper:
+    """Removes versions that the leader no longer asks for.
+
+    Their age counts only while it asks for others, or for a week: it may be away.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.asked_unix_s = 0.0
+
+    async def run(self) -> None:
+        node, started_unix_s = self._node, self._node.clock.unix_s()
+        while True:
+            await node.clock.sleep(SWEEP_INTERVAL_S)
+            unattended_unix_s = node.clock.unix_s() - 7 * 86_400
+            if self.asked_unix_s or unattended_unix_s > started_unix_s:
+                with log_failure(node.log, "unused directories not removed", DrayError):
+                    await node.directories.sweep(max(self.asked_unix_s, unattended_unix_s))
+
+
+async def _serve(sweeper: _Sweeper, node: Node, relay: Relay, command: DirectoryCommand) -> None:
+    sweeper.asked_unix_s = node.clock.unix_s()
+    directories, project, digest = node.directories, command.project, command.digest
+    if command.action is DirectoryAction.SEND:
+        await relay.run_until_closed(_send(node, relay, command))
+        return
+    if command.action is DirectoryAction.RECEIVE:
+        await directories.receive(project, digest, relay.receive_archive())
+    if command.action in (DirectoryAction.RECEIVE, DirectoryAction.LIST_MISSING):
+        await relay.send(await directories.list_missing(project, digest))
+    else:
+        await relay.send(await _work_on_volume(node, command))
+
+
+async def _send(node: Node, relay: Relay, command: DirectoryCommand) -> None:
+    async for piece in node.directories.read(command.project, command.digest, command.wanted):
+        await relay.send_in_chunks(piece)
+        relay.copied_bytes += len(piece)
+
+
+async def _work_on_volume(node: Node, command: DirectoryCommand) -> DirectoryReport:
+    directories, project, volume = node.directories, command.project, command.volume
+    if volume is None or volume.local is None:
+        raise InvalidRequest("the command names no local directory")
+    if command.action is DirectoryAction.LOCATE:
+        return await directories.locate(project, volume, command.path)
+    with node.volume_transfers.lock(volume.name):
+        if command.action is DirectoryAction.ADOPT:
+            report = await directories.adopt(project, volume, command.path, node.cluster_id)
+            node.agent.volumes_changed.notify()
+            return report
+        is_dry_run = command.action is DirectoryAction.CHECK
+        return await directories.update(project, volume, is_dry_run=is_dry_run)

@@ -1,0 +1,310 @@
+"""Gives tasks the files of their local directories, and executes the leader's commands for them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import os
+import posixpath
+import shutil
+import weakref
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, TypeVar
+
+from dray.cluster.directories import encode_frame_header, select_contents
+from dray.daemon.log import Logger
+from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
+from dray.model import BindOptions, Mount, MountKind, ProjectParts, VolumeSpec, string_map
+from dray.names import ClusterId
+from dray.node.runtime.core.volumes import (
+    LABEL_VOLUME_IN_PLACE,
+    LABEL_VOLUME_PROJECT,
+    build_volume_request,
+    find_in_place_directory,
+)
+from dray.node.runtime.interface import RefusalKind, Refused, Runtime
+from dray.node.system.signals import ChangeSignal, wait_at_most
+from dray.node.volumes.directories import parse_userns_offset, resolve_volume_directory
+from dray.node.volumes.local.merge import VolumeDirectory, ensure_tree
+from dray.node.volumes.local.store import Upload, VersionStore, flush_files
+from dray.node.volumes.pool.blocking import run_to_end
+from dray.views import DirectoryReport
+
+PIECE_BYTES: Final = 1_048_576
+_SUBPATH_ENGINE_MIN: Final = 26  # the first Docker that mounts a part of a volume
+_ARRIVAL_TIMEOUT_S: Final = 10.0  # then the task reports that it waits
+_IN_PLACE_SUFFIX: Final = ".in-place"
+_LEFT_SUFFIX: Final = ".left"
+_T = TypeVar("_T")
+
+
+class LocalDirectories:
+    """The local directories of all projects on this node."""
+
+    def __init__(self, runtime: Runtime, root: Path, log: Logger) -> None:
+        """Keep their versions below `root`."""
+        self._runtime, self._root, self._log = runtime, root, log
+        self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
+        self._received = ChangeSignal()
+
+    async def prepare_mounts(
+        self, mounts: Sequence[Mount], parts: ProjectParts, *, is_tenant: bool
+    ) -> tuple[Mount, ...] | Refused:
+        """Put the files in place; return mounts that the engine knows. Volumes must exist.
+
+        Raises:
+            Unavailable: The files have not arrived yet.
+        """
+        while True:
+            number = self._received.version
+            with contextlib.suppress(NotFound):
+                return await self._prepare_mounts(mounts, parts, is_tenant)
+            await wait_at_most(self._received.wait(number), _ARRIVAL_TIMEOUT_S)
+            if self._received.version == number:
+                raise Unavailable("waits for the files of a local directory; `dray up` sends them")
+
+    async def _prepare_mounts(
+        self, mounts: Sequence[Mount], parts: ProjectParts, is_tenant: bool
+    ) -> tuple[Mount, ...] | Refused:
+        volumes = {volume.name: volume for volume in parts.volumes if volume.local}
+        prepared, updated = [], set()
+        for mount in mounts:
+            volume = volumes.get(mount.source) if mount.kind is MountKind.VOLUME else None
+            try:
+                if volume is not None:
+                    directory = await self._open(parts.project, volume.name)
+                    if volume.name not in updated:
+                        await self._update_for_task(parts.project, volume, directory)
+                        updated.add(volume.name)
+                    prepared.append(await self._mount_part(mount, volume, directory, is_tenant))
+                elif mount.kind is MountKind.TMPFS and mount.files_digest:
+                    store = VersionStore(self._root, parts.project)
+                    path = await self._call(parts.project, ensure_tree, store, mount.files_digest)
+                    prepared.append(_bind(path, replace(mount, read_only=True)))
+                else:
+                    prepared.append(mount)
+            except DrayError as error:
+                if error.retryable or isinstance(error, NotFound):
+                    raise
+                text = f"{volume.key if volume else mount.target}: {error.message}"
+                return Refused(RefusalKind.OTHER, text, retryable=True)
+        return tuple(prepared)
+
+    async def _update_for_task(
+        self, project: str, volume: VolumeSpec, directory: VolumeDirectory
+    ) -> None:
+        """Update a volume; only its first version is worth keeping a service down for."""
+        assert volume.local is not None
+        if not (digest := volume.local.digest):
+            return
+        try:
+            report = await self._call(project, lambda: directory.update(digest, is_dry_run=False))
+        except DrayError as error:
+            if await self._call(project, directory.is_unfilled):
+                raise
+            self._log.warning("directory not updated", volume=volume.name, error=error.message)
+            return
+        if report.conflicts:
+            self._log.warning("directory not updated", volume=volume.name, error="a conflict")
+
+    async def _mount_part(
+        self, mount: Mount, volume: VolumeSpec, directory: VolumeDirectory, is_tenant: bool
+    ) -> Mount:
+        if mount.volume is None or not (subpath := mount.volume.subpath):
+            return mount
+        is_file = volume.local is not None and volume.local.is_file
+        path = await self._call(
+            volume.name, lambda: directory.resolve_subpath(subpath, is_file=is_file)
+        )
+        major = (await self._runtime.info()).version.partition(".")[0]
+        has_subpaths = major.isdecimal() and int(major) >= _SUBPATH_ENGINE_MIN
+        # Only the engine rules out a link that appears between this check and the start.
+        return mount if is_tenant or (has_subpaths and mount.bind is None) else _bind(path, mount)
+
+    async def update(
+        self, project: str, volume: VolumeSpec, *, is_dry_run: bool
+    ) -> DirectoryReport:
+        """Bring the edits of a volume's version into it, if it exists on this node."""
+        if volume.local is None or not await self._runtime.volume_exists(volume.name):
+            return DirectoryReport()
+        await self._check_owner(project, volume.name)
+        directory, digest = await self._open(project, volume.name), volume.local.digest
+        return await self._call(project, lambda: directory.update(digest, is_dry_run=is_dry_run))
+
+    async def list_missing(self, project: str, digest: str) -> DirectoryReport:
+        """Report which files of a version the node lacks; those that it has are kept longer."""
+        store = VersionStore(self._root, project)
+
+        def read() -> DirectoryReport:
+            if (manifest := store.read_manifest(digest)) is None:
+                return DirectoryReport(lacks_manifest=True)
+            return DirectoryReport(missing=store.list_missing(manifest))
+
+        return await self._call(project, read)
+
+    async def receive(self, project: str, digest: str, pieces: AsyncIterator[bytes]) -> None:
+        """Store files of a version."""
+        upload = await self._call(project, Upload, VersionStore(self._root, project), digest)
+        try:
+            async for piece in pieces:
+                await self._call(project, upload.write, piece)
+        finally:
+            await self._call(project, upload.close)
+            self._received.notify()
+
+    async def read(self, project: str, digest: str, wanted: bytes) -> AsyncIterator[bytes]:
+        """Yield the upload of some contents of a version; if none is wanted, of its manifest."""
+        pieces = _read_frames(VersionStore(self._root, project), digest, wanted)
+        while piece := await self._call(project, next, pieces, b""):
+            yield piece
+
+    async def adopt(
+        self, project: str, volume: VolumeSpec, path: str, cluster_id: ClusterId
+    ) -> DirectoryReport:
+        """Create a volume whose data is a directory of this node, or a link to a file of it."""
+        assert volume.local is not None
+        if await self._runtime.volume_exists(volume.name):
+            report = await self.locate(project, volume, path)
+            if not report.is_in_place:
+                raise FailedPrecondition(
+                    f"{path} cannot become {project}/{volume.key}: the node has that volume",
+                    hint=f"if its data is not needed, run `dray volume rm {project}/{volume.key}`",
+                )
+            return report
+        request = build_volume_request(volume, project, cluster_id)
+        is_file = await self._call(project, os.path.isfile, path)
+        if is_file != volume.local.is_file and await self._call(project, os.path.exists, path):
+            raise FailedPrecondition(f"{path} is {'a' if is_file else 'no'} file on the node")
+        if not volume.local.is_file:
+            await self._call(project, lambda: os.makedirs(path, 0o755, exist_ok=True))
+            request = replace(
+                request,
+                driver_opts=string_map({"type": "none", "o": "rbind", "device": path}),
+                labels=string_map({**dict(request.labels), LABEL_VOLUME_IN_PLACE: path}),
+            )
+        if (refused := await self._runtime.ensure_volume(request)) is not None:
+            raise FailedPrecondition(refused.message)
+        try:
+            if is_file:
+                directory = await self._runtime.find_volume_directory(volume.name)
+                target = posixpath.join(directory, posixpath.basename(volume.key))
+                await self._call(project, _link_or_copy, path, target)
+            await self._call(project, self._mark_adopted, project, volume, path)
+        except BaseException:  # an empty volume would pass for the data
+            await run_to_end(self._runtime.remove_volume(volume.name))
+            raise
+        self._log.info("directory adopted", project=project, volume=volume.name, path=path)
+        return DirectoryReport(is_in_place=True)
+
+    async def locate(self, project: str, volume: VolumeSpec, path: str) -> DirectoryReport:
+        """Report whether a path is, or was, the data of a volume."""
+        existing = await self._runtime.find_volume(volume.name)
+        if existing is not None and find_in_place_directory(existing) == path:
+            return DirectoryReport(is_in_place=True)
+        if existing is not None and volume.local is not None and volume.local.is_file:
+            directory = await self._runtime.find_volume_directory(volume.name)
+            linked = posixpath.join(directory, posixpath.basename(volume.key))
+            if await self._call(project, _is_same_file, path, linked):
+                return DirectoryReport(is_in_place=True)
+        await self.note_departures()
+        marker = self._locate_marker(project, volume, path).with_suffix(_LEFT_SUFFIX)
+        left_unix_s = await self._call(project, lambda: marker.exists() and marker.stat().st_mtime)
+        return DirectoryReport(left_unix_s=float(left_unix_s))
+
+    async def note_departures(self) -> None:
+        """Record when volumes have left the directories that were their data.
+
+        What changes in such a directory afterwards is a user's edit.
+        """
+
+        def list_markers() -> list[tuple[Path, str]]:
+            return [
+                (path, path.read_text())
+                for path in self._root.glob(f"*/adopted/*{_IN_PLACE_SUFFIX}")
+            ]
+
+        def mark_left(marker: Path) -> None:
+            with contextlib.suppress(FileNotFoundError):  # another call was faster
+                marker.rename(marker.with_suffix(_LEFT_SUFFIX)).touch()
+
+        for marker, name in await self._call("", list_markers):
+            volume = await self._runtime.find_volume(name)
+            if volume is None or not find_in_place_directory(volume):
+                await self._call("", mark_left, marker)
+
+    async def sweep(self, now_unix_s: float) -> None:
+        """Remove the versions that neither the leader nor a container has used for long."""
+        projects = await self._call("", lambda: [path.name for path in self._root.glob("*")])
+        for project in projects:
+            containers = await self._runtime.list_mounts()
+            mounted = {path for container in containers for path in container.read_only_paths}
+            await self._call(project, VersionStore(self._root, project).sweep, now_unix_s, mounted)
+
+    def _locate_marker(self, project: str, volume: VolumeSpec, path: str) -> Path:
+        name = hashlib.sha256(f"{volume.name} {path}".encode()).hexdigest()
+        return VersionStore(self._root, project).locate("adopted", name)
+
+    def _mark_adopted(self, project: str, volume: VolumeSpec, path: str) -> None:
+        VersionStore(self._root, project).create("adopted")
+        marker = self._locate_marker(project, volume, path)
+        marker.with_suffix(_IN_PLACE_SUFFIX).write_text(volume.name)
+
+    async def _check_owner(self, project: str, name: str) -> None:
+        volumes = await self._runtime.list_volumes((LABEL_VOLUME_PROJECT, project))
+        if not any(volume.name == name for volume in volumes):
+            raise FailedPrecondition(f"volume {name} does not belong to project {project}")
+
+    async def _open(self, project: str, name: str) -> VolumeDirectory:
+        mountpoint = await self._runtime.find_volume_directory(name)
+        path = await asyncio.to_thread(resolve_volume_directory, name, mountpoint)
+        store = VersionStore(self._root, project)
+        return VolumeDirectory(store, path, parse_userns_offset(mountpoint))
+
+    async def _call(self, lock_name: str, function: Callable[..., _T], *arguments: object) -> _T:
+        """Run blocking work to its end, one at a time for a name."""
+        async with self._locks.setdefault(lock_name, asyncio.Lock()):
+            try:
+                return await run_to_end(asyncio.to_thread(function, *arguments))
+            except OSError as error:
+                text = f"cannot access {error.filename or 'a local directory'}: {error.strerror}"
+                raise FailedPrecondition(text) from error
+
+
+def _bind(path: str, mount: Mount) -> Mount:
+    selinux = mount.bind.selinux if mount.bind else ""
+    options = BindOptions(create_host_path=bool(selinux), selinux=selinux)
+    return Mount(MountKind.BIND, path, mount.target, mount.read_only, bind=options)
+
+
+def _read_frames(store: VersionStore, digest: str, wanted: bytes) -> Iterator[bytes]:
+    if (manifest := store.read_manifest(digest)) is None:
+        raise NotFound("the node has not received this version")
+    paths = [store.locate("contents", item) for item, _ in select_contents(manifest, wanted)]
+    buffer = bytearray()
+    for path in paths if wanted else [store.locate("manifests", digest)]:
+        # Another node may have the rest.
+        with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+            buffer += encode_frame_header(path.name, os.fstat(file.fileno()).st_size)
+            while data := file.read(PIECE_BYTES):
+                buffer += data
+                if len(buffer) >= PIECE_BYTES:
+                    yield bytes(buffer)
+                    buffer.clear()
+    yield bytes(buffer)
+
+
+def _link_or_copy(source: str, target: str) -> None:
+    try:
+        os.link(os.path.realpath(source), target)
+    except OSError:  # another file system
+        shutil.copy2(source, target)
+        status = os.stat(source)
+        os.chown(target, status.st_uid, status.st_gid)
+        flush_files([Path(target)])
+
+
+def _is_same_file(one: str, other: str) -> bool:
+    return os.path.exists(one) and os.path.exists(other) and os.path.samefile(one, other)

@@ -1,0 +1,1 @@
+"""Distributes the local directories of projects, and locates their data."""

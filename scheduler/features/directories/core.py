@@ -1,0 +1,118 @@
+"""Decides which nodes need a version of a local directory, and which has a new one's data."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+from dray.errors import FailedPrecondition
+from dray.model import MountKind, ServiceRecord, VolumeSpec
+from dray.names import NodeId
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.templates.swarm import could_expand_to
+from dray.views import DataInventory, DirectoryClaim
+
+HOLDERS_MIN: Final = 3  # nodes that keep a version, besides those that use it
+
+
+class Version(NamedTuple):
+    """A version of one of a project's local directories."""
+
+    project: str
+    digest: str
+
+
+def rank_holders(project: str, nodes: Iterable[NodeId]) -> list[NodeId]:
+    """Return nodes in a project's own order, so that a new version meets the earlier ones."""
+    return sorted(nodes, key=lambda node_id: sha256(f"{project} {node_id}".encode()).digest())
+
+
+def list_users(snapshot: Snapshot) -> dict[Version, set[NodeId]]:
+    """Return all versions that a task or a rollback may need, with the nodes that need them now."""
+    users: dict[Version, set[NodeId]] = {}
+    for record in (*snapshot.services.values(), *snapshot.revisions.values()):
+        users |= {version: set() for version in _list_trees(record)}
+    by_key: defaultdict[str, dict[str, Version]] = defaultdict(dict)
+    for name, project in snapshot.projects.items():
+        earlier = project.undo.parts.volumes if project.undo else ()
+        for volume in (*earlier, *project.spec.volumes):
+            if volume.local and volume.local.digest:
+                by_key[name][volume.key] = version = Version(name, volume.local.digest)
+                users[version] = set()
+        for volume in project.spec.volumes if name in by_key else ():
+            pin = snapshot.volume_pins.get(VolumeKey(name, volume.name))
+            if pin is not None and volume.key in by_key[name]:
+                holders = pin.replication.holders if pin.replication else ()
+                users[by_key[name][volume.key]].update((pin.node_id, *holders))
+    projects = {version.project for version in users}
+    for node_id, assignment in snapshot.assignments.items() if users else ():
+        tasks = (task for task in assignment.tasks if task.slot.project in projects)
+        for key, revision in {(task.slot.service_key, task.service_revision) for task in tasks}:
+            if (used := snapshot.service_revision(key, revision)) is not None:
+                mounts, known = used.spec.task.container.mounts, by_key[key.project]
+                for version in (
+                    *_list_trees(used),
+                    *(known[m.source] for m in mounts if m.source in known),
+                ):
+                    users.setdefault(version, set()).add(node_id)
+    return users
+
+
+def _list_trees(record: ServiceRecord) -> Iterator[Version]:
+    for mount in record.spec.task.container.mounts:
+        if mount.files_digest and mount.kind is MountKind.TMPFS:
+            yield Version(record.project, mount.files_digest)
+
+
+def list_copies(
+    snapshot: Snapshot, nodes: Mapping[NodeId, NodeObservation], project: str, volume: VolumeSpec
+) -> list[tuple[NodeId, str]]:
+    """Return the current copies of a volume, each with Docker's name of it."""
+    pins = [
+        pin
+        for pin in snapshot.volume_pins.values()
+        if pin.project == project and could_expand_to(volume.name, pin.volume)
+    ]
+    if pins:
+        return [(pin.node_id, pin.volume) for pin in pins if not pin.is_removed]
+    # A global service has one on each node.
+    return [
+        (node_id, volume.name)
+        for node_id, node in sorted(nodes.items())
+        if node.volume_keys.get(volume.name) == (project, volume.key)
+    ]
+
+
+def choose_existing_data(
+    project: str,
+    claim: DirectoryClaim,
+    inventories: Sequence[DataInventory],
+    names: Collection[str],
+) -> str:
+    """Return the node whose own directory at a claim's path is the project's data; empty: none.
+
+    Args:
+        names: The nodes that the directory's services may run on.
+
+    Raises:
+        FailedPrecondition: Several have a database there.
+    """
+    entries = {
+        inventory.node: entry
+        for inventory in inventories
+        for entry in inventory.entries
+        if inventory.node in names and entry.name == claim.path and entry.has_content
+    }
+    used = [n for n, entry in entries.items() if any(w.project == project for w in entry.writers)]
+    databases = [node for node, entry in entries.items() if entry.database]
+    if len(databases) > 1 and len(used) != 1:
+        raise FailedPrecondition(
+            f"{claim.path} has a database on several nodes: {', '.join(sorted(databases))}",
+            hint="choose one with `deploy.placement.constraints: [node.hostname == NAME]`",
+        )
+    others = [] if claim.has_local_content else list(entries)
+    candidates = used if len(used) == 1 else databases or used or others
+    return max(sorted(candidates), key=lambda node: entries[node].modified_unix_s, default="")
