@@ -30,6 +30,7 @@ from dray.addresses import HostPort
 from dray.api.v1 import (
     backup_pb2,
     cluster_pb2,
+    directories_pb2,
     node_pb2,
     replication_pb2,
     spec_pb2,
@@ -54,6 +55,7 @@ CONVERTED: Final[dict[str, Descriptor]] = {
 _API_DESCRIPTORS: Final[dict[str, Descriptor]] = {
     **backup_pb2.DESCRIPTOR.message_types_by_name,
     **cluster_pb2.DESCRIPTOR.message_types_by_name,
+    **directories_pb2.DESCRIPTOR.message_types_by_name,
     **node_pb2.DESCRIPTOR.message_types_by_name,
     **stream_pb2.DESCRIPTOR.message_types_by_name,
     **types_pb2.DESCRIPTOR.message_types_by_name,

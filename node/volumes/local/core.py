@@ -127,7 +127,8 @@ class _Merge:
     def _plan_entry(self, new: Entry, old: Entry | None) -> None:
         is_placeholder = new.flags & EntryFlag.PLACEHOLDER
         is_edited = not new.has_content_of(old)
-        if old and not is_edited and (is_placeholder or _has_same_attributes(old, new)):
+        before = self._own.get(new.path, old)
+        if before and not is_edited and (is_placeholder or _has_same_attributes(before, new)):
             return
         found = None if new.path in self._removed else self._read(new.path)
         if found is None:
@@ -188,11 +189,12 @@ def _merge_attributes(new: Entry, old: Entry | None, own: Entry | None, present:
         own = None
     is_chowned = own is not None and (own.uid, own.gid) != (new.uid, new.gid)
     is_chosen = bool(new.flags & EntryFlag.OWNER_CHOSEN) and (is_chowned or own is None)
-    if is_chosen and (old.uid, old.gid) == (present.uid, present.gid):
+    if is_chosen and any((e.uid, e.gid) == (present.uid, present.gid) for e in (old, own) if e):
         merged = merged._replace(uid=new.uid, gid=new.gid)
     is_chosen = new.mode != own.mode if own else new.mode not in _CHECKOUT_MODES
     is_chosen = is_chosen or (new.kind is EntryKind.FILE and bool((new.mode ^ old.mode) & 0o100))
-    return merged._replace(mode=new.mode) if is_chosen and old.mode == present.mode else merged
+    is_untouched = any(entry.mode == present.mode for entry in (old, own) if entry)
+    return merged._replace(mode=new.mode) if is_chosen and is_untouched else merged
 
 
 def _has_same_attributes(one: Entry, other: Entry) -> bool:

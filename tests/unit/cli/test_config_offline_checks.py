@@ -32,15 +32,15 @@ def test_exceeded_limits_are_refused_with_file_and_line(
     assert cause in error
 
 
-def test_a_writable_project_directory_mount_is_only_a_warning(
+def test_a_mount_that_other_nodes_cannot_have_is_only_a_warning(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """It is right on a cluster of this machine."""
     file = tmp_path / "compose.yaml"
-    file.write_text("name: shop\nservices: {web: {image: x, volumes: ['.:/src']}}")
+    file.write_text("name: shop\nservices: {web: {image: x, volumes: ['./a.conf:/a.conf']}}")
     arguments = ["config", "-q", "-f", str(file), "--env-file", "/dev/null"]
     assert main(arguments, {}) == ExitCode.CONVERGED
-    assert "mounted writable" in capsys.readouterr().err
+    assert "a.conf does not exist" in capsys.readouterr().err
 
 
 def test_a_directory_named_dot_env_is_no_env_file(

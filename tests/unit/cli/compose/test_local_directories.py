@@ -1,0 +1,143 @@
+"""Local paths become volumes of the project, parts of them, or read-only trees."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+
+import pytest
+
+from dray.compose.export import export_project
+from dray.compose.mounts.directory_plan import plan_directories
+from dray.compose.mounts.local_mounts import COPIED_DIRECTORY_FILES_MAX, LocalMountSources
+from dray.compose.mounts.mount_plan import ClusterFacts
+from dray.deploy.local_files import read_mount_source
+from dray.model import MountKind
+from tests.unit.cli.compose.test_local_mounts import loaded, write
+
+
+def plan(directory, *volumes, others="[]", more="", **facts):
+    """Return the plan of a project whose `web` has these mounts."""
+    found = loaded(directory, *volumes, others=others, more=more)
+    files = LocalMountSources(
+        str(directory), read_mount_source, found.local_sources, os.path.islink
+    )
+    return plan_directories(found.project, files, ClusterFacts(has_directories=True, **facts))
+
+
+def describe(project, service=0):
+    """Return each mount as `KEY[SUBPATH]` or its kind, by target."""
+    return {
+        mount.target: f"{mount.source}[{mount.volume.subpath}]{':ro' * mount.read_only}"
+        if mount.kind is MountKind.VOLUME
+        else mount.kind.name.lower()
+        for mount in project.services[service].task.container.mounts
+    }
+
+
+def test_a_volume_has_the_same_name_in_every_checkout(tmp_path):
+    """An absolute path stays the node's."""
+    one, two = (plan(tmp_path / n, "./data/:/a", "../up:/b", "/srv:/c").project for n in "12")
+    assert one == two
+    assert describe(one) == {"/a": "./data[]", "/b": "../up[]", "/c": "bind"}
+    assert one.services[0].task.container.mounts[0].volume.nocopy
+    exported = export_project(one)
+    assert "volumes" not in exported
+    assert exported["services"]["web"]["volumes"][0]["source"] == "./data"
+
+
+def test_mounts_inside_a_writable_directory_are_parts_of_its_volume(tmp_path):
+    """Unless a link leads out of it."""
+    write(tmp_path / "data/a.conf")
+    (tmp_path / "data/link").symlink_to(tmp_path / "elsewhere")
+    (tmp_path / "elsewhere").mkdir()
+    others = "['./data/www:/www:ro', './data/a.conf:/a.conf', './data:/all:ro', './data/link:/l']"
+    project = plan(tmp_path, "./data:/data", others=others).project
+    assert describe(project, 1) == {
+        "/www": "./data[www]:ro",
+        "/a.conf": "./data[a.conf]",
+        "/all": "./data[]:ro",
+        "/l": "./data/link[]",
+    }
+
+
+def test_a_read_only_parent_gets_the_volumes_inside_it(tmp_path):
+    """It sees what is written there, and is no volume itself."""
+    planned = plan(tmp_path, ".:/src:ro", others="['./var/db:/db']")
+    assert describe(planned.project) == {"/src": "tmpfs", "/src/var/db": "./var/db[]:ro"}
+    assert planned.paths[-1].volumes == {"var/db": False}
+
+
+def test_existing_volumes_keep_their_data_when_other_paths_are_mounted(tmp_path):
+    """A new parent does not hide a volume, and a child of one does not start empty."""
+    child = plan(tmp_path, "./data/db:/db").project
+    stored = frozenset(volume.name for volume in child.volumes)
+    for facts in ({"deployed_project": child}, {"stored_volumes": stored}):
+        project = plan(tmp_path, "./data/db:/db", "./data:/all", **facts).project
+        assert describe(project) == {
+            "/db": "./data/db[]",
+            "/all": "./data[]",
+            "/all/db": "./data/db[]",
+        }
+    parent = plan(tmp_path, "./data:/all").project
+    project = plan(tmp_path, "./data/db:/db:ro", deployed_project=parent).project
+    assert describe(project) == {"/db": "./data[db]:ro"}
+
+
+def test_read_only_paths_tie_no_service_to_a_node(tmp_path):
+    """Small ones are left to be copied as configs."""
+    write(tmp_path / "small/a")
+    for number in range(COPIED_DIRECTORY_FILES_MAX + 1):
+        write(tmp_path / f"large/{number}")
+    planned = plan(tmp_path, "./small:/a:ro", "./large:/b:ro", "./missing:/c:ro")
+    assert describe(planned.project) == {"/a": "bind", "/b": "tmpfs", "/c": "tmpfs"}
+    assert [path.path for path in planned.paths] == [f"{tmp_path}/large"]
+    assert not planned.project.volumes
+
+
+@pytest.mark.parametrize(
+    ("content", "more", "is_tenant", "is_volume"),
+    [
+        ("a=1", "", False, True),
+        ("a=1", "deploy: {replicas: 2}", False, False),
+        ("a=1", "deploy: {mode: global}", False, False),
+        ("a=1", "", True, False),
+        ("", "deploy: {replicas: 2}", False, True),
+    ],
+)
+def test_a_writable_file_is_a_volume_unless_it_configures_replicas(
+    tmp_path, content, more, is_tenant, is_volume
+):
+    """A file that only holds data is always one."""
+    write(tmp_path / "app.ini", content)
+    project = plan(tmp_path, "./app.ini:/a", more=more, is_tenant=is_tenant).project
+    assert describe(project) == {"/a": "./app.ini[app.ini]" if is_volume else "bind"}
+    if is_volume:  # also from a checkout without it
+        (tmp_path / "app.ini").unlink()
+        assert (
+            plan(tmp_path, "./app.ini:/a", more=more, deployed_project=project).project == project
+        )
+
+
+def test_deployed_paths_stay_with_all_that_overlaps_them(tmp_path):
+    """The node may hold data there, whichever checkout deploys."""
+    deployed = loaded(tmp_path / "one", "./data:/data").project
+    for checkout in ("one", "two"):
+        volumes = ("./data:/data", "./data/www:/www", "./new:/new")
+        project = plan(tmp_path / checkout, *volumes, deployed_project=deployed).project
+        assert describe(project) == {"/data": "bind", "/www": "bind", "/new": "./new[]"}
+
+
+def test_replicas_that_are_kept_apart_get_a_volume_each(tmp_path):
+    """As with a named volume."""
+    more = "deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}"
+    project = plan(tmp_path, "./data:/data", more=more).project
+    assert ".Task.Slot" in project.volumes[0].name
+    assert project.services[0].task.container.placeholders
+
+
+def test_a_backup_policy_follows_its_directory(tmp_path):
+    """It then names the volume."""
+    mount = "{type: bind, source: ./data, target: /a, x-dray: {backup: {to: s3}}}"
+    [policy] = plan(tmp_path, mount).project.backups
+    assert policy == replace(loaded(tmp_path, mount).project.backups[0], volume="./data")
