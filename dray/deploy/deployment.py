@@ -157,7 +157,12 @@ class Deployment:
         self.loaded = _select_services(self._options, loaded)
         if self._declared_builds:
             from dray.deploy.images.building import fetch_targets
+            from dray.deploy.images.published import skip_published_builds
 
+            if not self._options.build and not self._options.no_build:
+                self.loaded = await skip_published_builds(
+                    client, self._output, self.loaded, self._deployed, self._environment
+                )
             self._targets = await fetch_targets(client, self.loaded.project, self._deployed)
         deployed = {service.name for service in self._deployed.services} if self._deployed else ()
         for warning in await asyncio.to_thread(

@@ -119,6 +119,17 @@ async def pin_images(
     return _with_pins(project, {name: outcome.pin for name, outcome in outcomes.items()})
 
 
+async def fetch_registry_digests(
+    client: ImageCalls, project: str, references: Iterable[str], credentials: Mapping[str, bytes]
+) -> dict[str, tuple[str, ...]]:
+    """Return the digests of those references that a node finds in their registries."""
+    listed = (await client.list_nodes()).nodes
+    ready = [node.record.name for node in listed if node.condition is NodeCondition.READY]
+    collector = _ImageLookupCollector(client, project, credentials)
+    images = await collector.inspect_registry_images(ready[:REGISTRY_LOOKUP_NODES_MAX], references)
+    return {reference: info.digests for reference, info in images.items() if info.digests}
+
+
 def _with_pins(project: ProjectSpec, pins: Mapping[str, ImagePin | None]) -> ProjectSpec:
     services = tuple(
         dataclasses.replace(service, image_pin=pins.get(service.name, service.image_pin))
@@ -193,7 +204,7 @@ class _ImageLookupCollector:
                 service, needs[service.name], evidence[service.name]
             )
         }
-        registry = await self._inspect_registry_images(
+        registry = await self.inspect_registry_images(
             list(local)[:REGISTRY_LOOKUP_NODES_MAX], references
         )
         return {
@@ -225,7 +236,7 @@ class _ImageLookupCollector:
         await self._inspect_images_on_node(node, list(lookups), images, in_registry=False)
         return images
 
-    async def _inspect_registry_images(
+    async def inspect_registry_images(
         self, nodes: Sequence[str], references: Iterable[str]
     ) -> dict[str, ImageInfo]:
         """Look references up in their registries; if one node fails, the next one tries."""

@@ -8,6 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from dray.compose import Build, Loaded
+from dray.deploy.images import published
+from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.image_pins import pin_images
 from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
 from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
@@ -251,3 +254,33 @@ async def test_a_rebuilt_local_image_is_reported() -> None:
     assert await cluster.up(web("app")) is None
     (warning,) = cluster.warnings
     assert "--force-recreate web" in warning
+
+
+@pytest.mark.parametrize(
+    ("case", "is_built"),
+    [
+        ({}, False),
+        ({"local": LocalImage(NEW, NEW)}, False),
+        ({"registry": {}, "deployed": web(pin=ImagePin(OLD, 1.0))}, False),
+        ({"registry": {}}, True),
+        ({"local": LocalImage("built-id")}, True),
+        ({"deployed": web(f"{TAG}@{OLD}")}, True),
+        ({"service": {"pull_policy": "build"}}, True),
+        ({"others": (Build("top", "top", {"additional_contexts": {"a": "service:web"}}),)}, True),
+    ],
+)
+async def test_only_an_image_that_the_nodes_can_pull_is_not_built(case, is_built, monkeypatch):
+    """The user is told once, when the service gets the published image."""
+    local = {TAG: case["local"]} if "local" in case else {}
+    monkeypatch.setattr(published, "has_docker_command", lambda: True)
+    monkeypatch.setattr(published, "inspect_local_images", lambda _: local)
+    monkeypatch.setattr(published, "read_registry_credentials", lambda *_: {})
+    client, build, notes = MovedTagClient(), Build("web", TAG, {}), []
+    client.registry = case.get("registry", client.registry)
+    config = {"services": {"web": case.get("service", {}), "top": {}}}
+    loaded = Loaded(ProjectSpec("shop", (web(),)), config, (build, *case.get("others", ())))
+    deployed = ProjectSpec("shop", (case["deployed"],)) if "deployed" in case else None
+    output = SimpleNamespace(warn=notes.append)
+    result = await published.skip_published_builds(client, output, loaded, deployed, {})
+    assert (build in result.builds) is is_built
+    assert bool(notes) is (not is_built and deployed is None)
