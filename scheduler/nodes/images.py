@@ -48,6 +48,7 @@ _IMAGE_MISSING_CODES: Final = (ErrorCode.NOT_FOUND, ErrorCode.UNIMPLEMENTED)
 
 PULL_TIMEOUT_S: Final = 1_800.0
 QUERY_TIMEOUT_S: Final = 10.0
+SPARE_IMAGE_WIRE_MINOR: Final = 17  # first `wire_minor` of nodes whose tasks use a spare copy
 _T = TypeVar("_T")
 
 CredentialReader: TypeAlias = Callable[[str, str], Awaitable[bytes]]
@@ -195,7 +196,8 @@ class ImagePuller:
         if failure is not None:
             if not (sources := await self._find_sources(node_id, record)):
                 raise failure
-            await copy_service_image(self._copier, _build_target(node_id, record, sources), sources)
+            target = self._build_target(node_id, record, sources[0][1].image_id)
+            await copy_service_image(self._copier, target, sources)
 
     async def fetch_spare(self, node_id: NodeId, record: ServiceRecord) -> str:
         """Bring an image to a node for a failover; return its id on the source, if it was copied.
@@ -212,7 +214,7 @@ class ImagePuller:
             if failure := failure or await self._try_pull(node_id, record):
                 raise failure
             return ""
-        target = _build_target(node_id, record, sources)
+        target = self._build_target(node_id, record, sources[0][1].image_id)
         if await self._needs_copy(target):
             await copy_service_image(self._copier, target, sources)
         return sources[0][1].image_id
@@ -278,6 +280,19 @@ class ImagePuller:
             raise Unavailable("a node that may have it does not respond")
         return []
 
+    def _build_target(self, node_id: NodeId, record: ServiceRecord, image_id: str) -> End:
+        """Return the request that makes a node load a copy of a revision's image."""
+        state = self._environment.leadership.leader_state()
+        node = state.observed.nodes.get(node_id) if state else None
+        name = reference_for_copied_image(record.spec.pinned_image.reference)
+        if node and node.info and node.info.wire_minor >= SPARE_IMAGE_WIRE_MINOR:
+            name = record.spare_image_name or name
+        identity = ImageIdentity(name, image_id, ImageLayers())
+        if record.has_project_image:
+            request = ProjectImageRequest(record.project, load=identity)
+            return node_id, OpenRelay(project_images=request)
+        return node_id, OpenRelay(load_image=identity)
+
     async def _needs_copy(self, target: End) -> bool:
         """Ask a node by an empty archive; raises `NotFound` if its release takes no such copy."""
         try:
@@ -323,14 +338,3 @@ class ImagePuller:
 def _get_service_image(record: ServiceRecord) -> ServiceImage:
     image = record.spec.pinned_image
     return ServiceImage(record.project, image.reference, image.platform, record.has_project_image)
-
-
-def _build_target(
-    node_id: NodeId, record: ServiceRecord, sources: Sequence[tuple[NodeId, ImageLookup]]
-) -> End:
-    """Return the request that makes a node load a copy of a revision's image."""
-    name = record.spare_image_name or reference_for_copied_image(record.spec.pinned_image.reference)
-    identity = ImageIdentity(name, sources[0][1].image_id, ImageLayers())
-    if record.has_project_image:
-        return node_id, OpenRelay(project_images=ProjectImageRequest(record.project, load=identity))
-    return node_id, OpenRelay(load_image=identity)

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.clock import SystemClock
+from dray.convert import WIRE_MINOR
 from dray.errors import NotFound, PermissionDenied
 from dray.model import ConstraintOp, ImagePin, NodeUsage, Placement, PlacementConstraint
 from dray.scheduler.features.images.redundancy import (
@@ -147,9 +148,13 @@ class Engines:
             ids[request.load_image.reference] = relay.inputs[0].decode()
 
 
-def report(made, image_id="v1", **used_bytes):
+def report(made, image_id="v1", wire_minor=WIRE_MINOR, **used_bytes):
     """Have the task of `web` run an image, and nodes (`n2=`) use so much of 1,000 bytes."""
-    task, nodes = a_task(1, a_slot(1)), dict(made.observed.nodes)
+    task = a_task(1, a_slot(1))
+    nodes = {
+        key: replace(node, info=replace(node.info, wire_minor=wire_minor))
+        for key, node in made.observed.nodes.items()
+    }
     for name, size_bytes in used_bytes.items():
         node = nodes[key := node_id(int(name[1]))]
         info = replace(node.info, capacity=replace(node.info.capacity, disk_bytes=1_000))
@@ -220,12 +225,14 @@ async def test_the_copy_goes_to_another_zone():
         assert engines.list_holders(name) == [1, 2, 5]
 
 
-async def test_the_node_of_a_replica_gets_an_image_that_no_registry_has():
-    """Replication asks for it, and reports no obstacle to a failover."""
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_the_node_of_a_replica_gets_an_image_that_no_registry_has(is_older):
+    """Tasks of an older release look only for its own name."""
     async with cluster() as made:
         await with_nodes(made, 2)
         record = await run_on_first_node(made, a_service(image="app"))
         engines = Engines({1: {"app": "v1"}}, NotFound("no such repository"))
+        report(made, wire_minor=16 if is_older else WIRE_MINOR)
         puller = ImagePuller(Nodes.connect(engines, made.first.environment), None)
         assert await puller.pull(node_id(2), (ServiceImage("shop", "app", "", False),)) == ""
-        assert engines.ids[node_id(2)] == {record.spare_image_name: "v1"}
+        assert engines.ids[node_id(2)] == {"app" if is_older else record.spare_image_name: "v1"}
