@@ -19,6 +19,7 @@ class ContainerSetup:
         service: Its service there.
         task_id: Empty: it is no task of dray.
         mount_points: Where the engine mounts its volumes on the node, by name.
+        started_unix_s: When it last started; 0: never, or not known.
     """
 
     name: str
@@ -28,3 +29,5 @@ class ContainerSetup:
     service: str = ""
     task_id: str = ""
     mount_points: Mapping[str, str] = field(default_factory=dict)
+    container_id: str = ""
+    started_unix_s: float = 0.0

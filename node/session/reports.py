@@ -228,7 +228,7 @@ class StatusReporter:
         listed: tuple[NodeVolume, ...] | None = None
         unreadable: frozenset[str] = frozenset()
         inspector = AnonymousVolumeInspector(self._runtime, self._agent.list_slot_tasks)
-        data = DataInspector(self._runtime)
+        data = DataInspector(self._runtime, self._clock)
         servers: tuple[SecondServer, ...] = ()
         check_at_s = 0.0
         while True:

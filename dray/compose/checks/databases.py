@@ -136,6 +136,11 @@ def identify_engine(container: ContainerSpec) -> str:
     return ""
 
 
+def get_program_engine(program: str) -> str:
+    """Return the database whose server has this program name; empty: none."""
+    return _SERVER_PROGRAMS.get(program, "")
+
+
 def guess_engine(container: ContainerSpec) -> str:
     """Like `identify_engine`, but also by the name of an image whose command is not known."""
     name = get_image_name(container)

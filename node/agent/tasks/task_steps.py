@@ -246,7 +246,7 @@ class TaskStepExecutor:
         """
         self._directories = directories
         self.attach_gate = AttachGate(clock)
-        self._data_inspector = DataInspector(runtime)
+        self._data_inspector = DataInspector(runtime, clock)
         self._on_volumes_used = on_volumes_used
         self._prepare_volumes = prepare_volumes
         self._write_leases = write_leases or WriteLeaseGate(NullFence())

@@ -66,7 +66,7 @@ def declare_volumes(node: Node) -> Feature:
         relays={
             "copy_from": _serve_copy_from,
             "copy_to": _serve_copy_to,
-            "inspect_data": partial(_serve_inventory, DataInspector(node.runtime)),
+            "inspect_data": partial(_serve_inventory, DataInspector(node.runtime, node.clock)),
             "backup": partial(serve_backup_job, jobs, connections),
             "tunnel_connection": partial(_serve_tunnel_connection, connections),
             "serve_repository": _serve_repository,

@@ -69,8 +69,10 @@ def read_contents(path: str) -> Contents:
     database, directory = next(known, ""), "."
     has_files, is_partial, size_bytes, modified_unix_s = False, False, 0, 0.0
     for count, (parents, name, status) in enumerate(_walk(path, root.st_dev)):
-        if not database and name in _DATABASE_BY_FILE and len(parents) <= _DATABASE_DEPTH_MAX:
-            database, directory = _DATABASE_BY_FILE[name], "/".join(parents) or "."
+        kind = _DATABASE_BY_FILE.get(name, "") if len(parents) <= _DATABASE_DEPTH_MAX else ""
+        # An all-in-one image has a cache beside its database.
+        if kind and (not database or (database == "Redis" != kind and directory != ".")):
+            database, directory = kind, "/".join(parents) or "."
         if stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
             has_files, size_bytes = True, size_bytes + status.st_size
             modified_unix_s = max(modified_unix_s, status.st_mtime)

@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from dray.clock import Clock
 from dray.cluster.anonymous_volumes import is_generated_name, parse_anonymous_key
 from dray.compose.checks.databases import find_database_mounts, identify_engine, locate_database
 from dray.errors import DrayError
@@ -29,6 +30,11 @@ from dray.node.volumes.inventory.files import (
     has_lasting_database,
     read_contents,
 )
+from dray.node.volumes.inventory.processes import (
+    ServerProcess,
+    read_directory_id,
+    read_server_processes,
+)
 from dray.views import DataEntry, DataInventory, DataQuery, DataWriter, SecondServer
 
 NAMES_MAX: Final = 1_000  # of one query
@@ -37,16 +43,19 @@ _ORPHANS_MAX: Final = 10
 _ORPHANS_TIMEOUT_S: Final = 1.0
 _SECOND_SERVERS_MAX: Final = 100
 _CONCURRENT_READS_MAX: Final = 16  # of one query
+_SERVER_START_S: Final = 60.0  # for a container's script to start its server
 
 
 class DataInspector:
     """Reads the engine and the file system only when it is called."""
 
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, clock: Clock, proc: str = "/proc") -> None:
         self._runtime = runtime
+        self._clock = clock
+        self._proc = proc
         self._paths = PathReader()
         self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
-        self._sharing_ids: list[str] = []
+        self._sharing: tuple[list[str], frozenset[ServerProcess]] = ([], frozenset())
         self._shared_uses: list[DatabaseUse] = []
 
     async def inspect(self, query: DataQuery) -> DataInventory:
@@ -56,7 +65,7 @@ class DataInspector:
             await self._runtime.list_compose_containers(project) if project else ()
         )
         mounted = (mount.source for setup in composed for mount in _list_written(setup))
-        orphans = await self._list_orphans(project) if query.with_orphans else ()
+        orphans = await self._list_orphans(query) if query.with_orphans else ()
         names = list(dict.fromkeys((*query.names, *mounted, *orphans)))[:NAMES_MAX]
         mountinfo = await asyncio.to_thread(Path("/proc/self/mountinfo").read_bytes)
         exports = {m.path: m.export for m in parse_network_mounts(os.fsdecode(mountinfo))}
@@ -103,6 +112,13 @@ class DataInspector:
                 await stack.enter_async_context(self._locks.setdefault(directory, asyncio.Lock()))
             users = await self._list_users([use.directory for use in uses])
             running = [use for user in users for use in await self._list_databases(user)]
+            if running:
+                processes = await self._paths.call(read_server_processes, self._proc)
+                now_s = self._clock.unix_s()
+                running = [
+                    replace(use, may_serve=processes is None or _is_starting(use, now_s))
+                    for use in await self._mark_served(running, processes or ())
+                ]
             reasons = (
                 describe_rival(use, rival, is_tenant=is_tenant)
                 for use in uses
@@ -115,15 +131,16 @@ class DataInspector:
     ) -> tuple[SecondServer, ...]:
         """Return those of some running tasks beside which another server has started.
 
-        Files are read only when the containers that share a mount have changed.
+        Files are read only when the containers that share a mount, or the servers, have changed.
         """
         containers = await self._runtime.list_mounts() if task_ids else ()
         counts = Counter(path for container in containers for path in container.writable_paths)
         ids = [c.container_id for c in containers if any(counts[p] > 1 for p in c.writable_paths)]
-        if ids != self._sharing_ids:
+        seen = await self._paths.call(read_server_processes, self._proc) if ids else None
+        if (sharing := (ids, seen or frozenset())) != self._sharing:
             setups = await self._read_setups(ids)
-            self._shared_uses = [use for s in setups for use in await self._list_databases(s)]
-            self._sharing_ids = ids
+            uses = [use for setup in setups for use in await self._list_databases(setup)]
+            self._shared_uses, self._sharing = await self._mark_served(uses, seen or ()), sharing
         return tuple(
             SecondServer(
                 use.setup.project,
@@ -134,9 +151,26 @@ class DataInspector:
             if use.setup.task_id in task_ids and (rival := find_rival(use, self._shared_uses))
         )[:_SECOND_SERVERS_MAX]
 
-    async def _list_orphans(self, project: str) -> list[str]:
-        """Return anonymous volumes with a database, that a project or Compose has left."""
-        names: list[str] = []
+    async def _mark_served(
+        self, uses: Iterable[DatabaseUse], processes: Collection[ServerProcess]
+    ) -> list[DatabaseUse]:
+        """Return the uses with the servers that their containers run on them."""
+        marked = []
+        for use in uses:
+            place = await self._paths.call(read_directory_id, use.directory) if processes else None
+            is_served = any(p.serves(use.setup.container_id, use.files, place) for p in processes)
+            marked.append(replace(use, served_engine=use.files if is_served else ""))
+        return marked
+
+    async def _list_orphans(self, query: DataQuery) -> list[str]:
+        """Return unused volumes with a database that a project may have had before.
+
+        They are anonymous, or Compose has made them for the same key under another project name.
+        """
+        project, names = query.compose_project, list[str]()
+        suffixes = tuple(
+            n.removeprefix(project) for n in query.names if n.startswith(f"{project}_")
+        )
         # The rest of the inventory is still reported.
         with contextlib.suppress(DrayError, TimeoutError):
             async with asyncio.timeout(_ORPHANS_TIMEOUT_S):
@@ -144,7 +178,10 @@ class DataInspector:
                 root = f"{(await self._runtime.info()).data_root}/volumes"
                 for volume in sorted(volumes, key=lambda volume: -volume.created_unix_s):
                     is_anonymous = parse_anonymous_key(volume.key) or is_generated_name(volume.name)
-                    if volume.users or volume.project not in ("", project) or not is_anonymous:
+                    is_renamed = not volume.project and volume.name.endswith(suffixes)
+                    if volume.users or not (
+                        is_renamed or (is_anonymous and volume.project in ("", project))
+                    ):
                         continue
                     if await self._paths.call(has_lasting_database, f"{root}/{volume.name}/_data"):
                         names.append(volume.name)
@@ -223,12 +260,17 @@ class DataInspector:
             contents = await self._paths.call(read_contents, path) or Contents()
             is_nested = contents.database_directory != "."
             if configured:
-                has_files = bool(contents.database) and not is_nested
-                uses.append(DatabaseUse(setup, path, mount.source, has_files))
+                files = "" if is_nested else contents.database
+                uses.append(DatabaseUse(setup, path, mount.source, files))
             elif contents.database and engine in ("", contents.database):
                 path = posixpath.normpath(f"{path}/{contents.database_directory}")
-                uses.append(DatabaseUse(setup, path, mount.source, True, is_nested))
+                uses.append(DatabaseUse(setup, path, mount.source, contents.database, is_nested))
         return uses
+
+
+def _is_starting(use: DatabaseUse, now_unix_s: float) -> bool:
+    # A Redis dump is too common among other files to delay a start for it.
+    return use.files != "Redis" and abs(now_unix_s - use.setup.started_unix_s) < _SERVER_START_S
 
 
 def _list_written(setup: ContainerSetup) -> Sequence[Mount]:

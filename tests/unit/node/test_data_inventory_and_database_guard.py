@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import threading
+from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import pytest
 
+from dray.clock import SystemClock
 from dray.node.runtime.docker.core.setups import parse_setup
 from dray.node.runtime.interface import ContainerMounts
 from dray.node.volumes.inventory import files
 from dray.node.volumes.inventory.files import PathReader, read_contents
 from dray.node.volumes.inventory.inspector import DataInspector
-from dray.views import DataQuery, DataWriter
+from dray.views import DataQuery, DataWriter, StorageAnswer, StoredVolume
 
 DATA = "/var/lib/postgresql/data"
 COMPOSED = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
@@ -28,7 +31,7 @@ class Engine:
     """Has containers that mount one host directory each."""
 
     def __init__(self, directory):
-        self.directory, self.setups = directory, {}
+        self.directory, self.setups, self.volumes = directory, {}, ()
 
     def add(self, name, *, is_running=True, **options):
         """Add a container, by default a PostgreSQL server."""
@@ -45,8 +48,37 @@ class Engine:
             "Destination": options.get("target", DATA),
             "RW": options.get("is_writable", True),
         }
-        details = {"Config": config, "Mounts": [mount], "State": {"Running": is_running}}
+        started = datetime.now(UTC).isoformat() if options.get("is_new") else "2020-01-01T00:00:00Z"
+        state = {"Running": is_running, "StartedAt": started}
+        details = {"Id": f"id-{name}", "Config": config, "Mounts": [mount], "State": state}
         self.setups[name] = parse_setup({"Name": f"/{name}", **details})
+        if served := options.get("serves"):
+            process = self.directory / "proc" / str(len(self.setups))
+            process.mkdir()
+            (process / "comm").write_text("postgres\n")
+            (process / "cgroup").write_text(f"0::/docker/id-{name}\n")
+            (process / "cwd").symlink_to(self.directory / served)
+
+    def build_inspector(self):
+        """Return an inspector that sees only these containers' processes."""
+        return DataInspector(self, SystemClock(), str(self.directory / "proc"))
+
+    async def list_storage(self, *, with_sizes):
+        """Return the volumes."""
+        return StorageAnswer(volumes=self.volumes)
+
+    async def list_compose_containers(self, _):
+        """Return none."""
+        return ()
+
+    async def find_volume(self, name):
+        """Return a local volume, if it exists."""
+        is_known = any(volume.name == name for volume in self.volumes)
+        return SimpleNamespace(driver="local", options=(), labels=()) if is_known else None
+
+    async def find_volume_directory(self, name):
+        """Return where a volume's files are."""
+        return f"{self.directory}/engine/volumes/{name}/_data"
 
     async def read_setup(self, name):
         """Return a container."""
@@ -67,13 +99,21 @@ def engine(tmp_path):
     for path in ("db/PG_VERSION", "uploads/photo"):
         (tmp_path / path).parent.mkdir()
         (tmp_path / path).write_text("17")
+    (tmp_path / "proc").mkdir()
     (tmp_path / "link").symlink_to("db")
     return Engine(tmp_path)
 
 
 CUSTOM = {"image": "mine", "command": "/run.sh", "target": "/pg"}
 UPLOADS = CUSTOM | {"source": "uploads"}
+ABOVE = CUSTOM | {"source": ""}
+ALL_IN_ONE = ABOVE | {"serves": "db"}
 RIVALS = {
+    "an all-in-one replica": (ABOVE, ALL_IN_ONE | {"labels": label_task()}),
+    "one that is starting": (ABOVE, ABOVE | {"labels": label_task(), "is_new": True}),
+    "one with another image": (ABOVE, ALL_IN_ONE | {"labels": label_task(), "image": "old"}),
+    "one of another project": (ABOVE, ALL_IN_ONE | {"labels": label_task("bank", "main")}),
+    "a server on its database": ({}, ALL_IN_ONE),
     "any server": ({}, {"image": "postgis"}),
     "through a link": ({}, {"source": "link"}),
     "through the parent": ({}, {"source": "", "target": "/a", "env": ["PGDATA=/a/db"]}),
@@ -95,7 +135,10 @@ NEIGHBORS = {
     "its previous attempt": ({}, {"labels": label_task(task="own")}),
     "its sidecar": (CUSTOM, CUSTOM | {"labels": label_task(service="backup")}),
     "uploads": (UPLOADS, UPLOADS | {"labels": COMPOSED}),
-    "replicas above it": (CUSTOM | {"source": ""}, CUSTOM | {"source": "", "labels": label_task()}),
+    "replicas above it": (ABOVE, ABOVE | {"labels": label_task()}),
+    "with servers elsewhere": (ABOVE, ABOVE | {"labels": label_task(), "serves": "uploads"}),
+    "an all-in-one's sidecar": (ABOVE, ALL_IN_ONE | {"labels": label_task(service="app")}),
+    "its tool": (ABOVE | {"command": "/dump.sh"}, ALL_IN_ONE | {"labels": label_task("bank")}),
 }
 
 
@@ -104,8 +147,8 @@ async def test_a_start_waits_only_for_another_database_server_on_its_files(engin
     """A tenant does not learn which container that is."""
     own, other = (RIVALS | NEIGHBORS)[case]
     engine.add("own", is_running=False, labels=label_task(task="own"), **own)
-    engine.add("secret-name", **other)
-    async with DataInspector(engine).guard_start("own", is_job=False, is_tenant=True) as reason:
+    await asyncio.to_thread(engine.add, "secret-name", **other)
+    async with engine.build_inspector().guard_start("own", is_job=False, is_tenant=True) as reason:
         assert bool(reason) == (case in RIVALS)
         assert "secret-name" not in reason
         assert "bank" not in reason
@@ -113,7 +156,7 @@ async def test_a_start_waits_only_for_another_database_server_on_its_files(engin
 
 async def test_of_two_simultaneous_starts_one_waits(engine):
     """The check and the start are one step."""
-    inspector = DataInspector(engine)
+    inspector = engine.build_inspector()
 
     async def start(name):
         engine.add(name, is_running=False, labels=label_task(name, task=name))
@@ -128,7 +171,7 @@ async def test_of_two_simultaneous_starts_one_waits(engine):
 
 async def test_a_second_database_server_on_a_tasks_files_is_reported(engine):
     """The report ends with that container."""
-    inspector = DataInspector(engine)
+    inspector = engine.build_inspector()
     engine.add("own", labels=label_task(task="own"))
     engine.add("shop-db-1", labels=COMPOSED)
     [second] = await inspector.list_second_servers({"own"}, ())
@@ -137,11 +180,36 @@ async def test_a_second_database_server_on_a_tasks_files_is_reported(engine):
     assert not await inspector.list_second_servers({"own"}, ())
 
 
+async def test_servers_that_scripts_start_later_are_reported(engine):
+    """Two new replicas had no files when they started."""
+    inspector = engine.build_inspector()
+    for name in ("own", "other"):
+        engine.add(name, labels=label_task(task=name), is_new=True, **ABOVE)
+    assert not await inspector.list_second_servers({"own"}, ())
+    await asyncio.to_thread(engine.add, "other", labels=label_task(), **ALL_IN_ONE)
+    assert await inspector.list_second_servers({"own"}, ())
+
+
+async def test_an_inventory_has_the_database_of_a_renamed_compose_project(engine, tmp_path):
+    """Its volume has the same key, no user, and no project of dray."""
+    engine.volumes = (
+        StoredVolume("old_data"),
+        StoredVolume("old_other"),
+        StoredVolume("live_data", users=("live-db-1",)),
+        StoredVolume("bank_data", project="bank"),
+    )
+    for volume in engine.volumes:
+        directory = tmp_path / "engine/volumes" / volume.name / "_data"
+        await asyncio.to_thread(shutil.copytree, tmp_path / "db", directory)
+    inventory = await engine.build_inspector().inspect(DataQuery(("shop_data",), "shop", True))
+    assert [entry.name for entry in inventory.entries] == ["old_data"]
+
+
 async def test_an_inventory_has_existing_paths_with_their_foreign_writers(engine, tmp_path):
     """The container uses another path to the same directory."""
     engine.add("shop-db-1", source="link", labels=COMPOSED)
     query = DataQuery((str(tmp_path / "db"), str(tmp_path / "absent")))
-    [entry] = (await DataInspector(engine).inspect(query)).entries
+    [entry] = (await engine.build_inspector().inspect(query)).entries
     assert (entry.database, entry.size_bytes) == ("PostgreSQL", 2)
     assert entry.writers == (DataWriter("shop-db-1", "shop", "db", DATA, True, "."),)
 
@@ -156,6 +224,14 @@ def test_a_large_tree_is_read_in_part(tmp_path, monkeypatch):
     contents = read_contents(str(tmp_path))
     assert (contents.database, contents.is_partial) == ("MySQL", True)
     assert contents.size_bytes <= 4
+
+
+def test_a_database_outweighs_the_cache_beside_it(tmp_path):
+    """The cache's file is found first."""
+    for path in ("redis/dump.rdb", "postgres/15/PG_VERSION"):
+        (tmp_path / path).parent.mkdir(parents=True)
+        (tmp_path / path).write_text("x")
+    assert read_contents(str(tmp_path)).database_directory == "postgres/15"
 
 
 async def test_a_hanging_path_takes_one_thread():

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from dray.model import ContainerSpec, EnvVar, ImageOptions, Mount, MountKind, VolumeOptions
-from dray.node.runtime.docker.core.answers import EngineJson
+from dray.node.runtime.docker.core.answers import EngineJson, parse_rfc3339_ns
 from dray.node.runtime.docker.core.create_request import LABEL_PROJECT, LABEL_SERVICE, LABEL_TASK_ID
 from dray.node.runtime.setups import ContainerSetup
 
@@ -31,14 +31,17 @@ def parse_setup(details: EngineJson) -> ContainerSetup:
         mounts=tuple(_parse_mounts(details)),
     )
     project, service = _parse_service(labels)
+    state = details.get("State") or {}
     return ContainerSetup(
         str(details.get("Name") or "").removeprefix("/"),
         spec,
-        bool((details.get("State") or {}).get("Running")),
+        bool(state.get("Running")),
         project,
         service,
         labels.get(LABEL_TASK_ID, ""),
         {m["Name"]: m.get("Source") or "" for m in details.get("Mounts") or () if m.get("Name")},
+        str(details.get("Id") or ""),
+        max(0, parse_rfc3339_ns(state.get("StartedAt") or "") or 0) / 1e9,
     )
 
 
