@@ -396,10 +396,10 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
     async with open_client(context) as client:
         target, volume = await _find_one_volume(client, context, args, args.volume)
         if volume.users:
-            raise FailedPrecondition(
-                f"{', '.join(volume.users)} uses {args.volume}",
-                hint="stop the service first: `dray stop`, and `dray start` afterwards",
-            )
+            hint = "stop the service first: `dray stop`, and `dray start` afterwards"
+            if foreign := " ".join(user for user in volume.users if "/" not in user):
+                hint = f"a stopped container counts too: run `docker rm {foreign}` on {target.node}"
+            raise FailedPrecondition(f"{', '.join(volume.users)} uses {args.volume}", hint=hint)
         await check_node_supports_manifests(client, target)
         before = await asyncio.to_thread(_unused_backup_path, f"{volume.name}-before-restore")
         require_confirmation(

@@ -81,7 +81,11 @@ class VolumeTransfers:
             NotFound: The project has no such volume here.
         """
         if target.project and not await self._belongs_to_project(target):
-            raise NotFound(f"project {target.project} has no volume {target.name} on this node")
+            raise NotFound(
+                f"project {target.project} has no volume {target.name} on this node",
+                hint="a project adopts no volume that only binds a directory, and a tenant's "
+                "project adopts none; see `dray volume ls`",
+            )
 
     @contextlib.contextmanager
     def lock(self, name: str, *, is_exclusive: bool = False) -> Iterator[None]:

@@ -247,6 +247,23 @@ async def test_damage_is_reported_until_a_newer_backup_is_restored():
         assert not await find_problem()
 
 
+@pytest.mark.parametrize("context", [{"missing": "healthcheck"}, {}])
+async def test_a_manual_verification_without_a_health_check_casts_no_doubt(context):
+    """Any other failure is recorded."""
+    async with shop() as (_, root, nodes):
+
+        async def refuse(job):
+            if job.verify:
+                raise FailedPrecondition("not verified", context=context)
+
+        await drain(root.back_up_volume("shop", "data"))
+        nodes.before = refuse
+        with pytest.raises(DrayError, match="not verified"):
+            await drain(root.verify_backup("shop", "data"))
+        volume = (await root.list_protected_volumes()).volumes[0]
+        assert bool(volume.verifications.problem) != bool(context)
+
+
 async def test_a_volume_renamed_in_the_compose_file_has_no_backups_yet():
     """They are tagged with the old key, and the error of a restore says so."""
     async with shop() as (made, root, _):

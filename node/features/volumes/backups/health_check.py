@@ -93,6 +93,7 @@ async def check_restored_data(
             raise FailedPrecondition(
                 f"{service} has no health check, so its restored data cannot be verified",
                 hint="add a `healthcheck` that queries the data, then run `dray up`",
+                context={"missing": "healthcheck"},
             )
         if download is not None:
             await download()

@@ -168,7 +168,9 @@ class BackupOperations:
             try:
                 result = await self._run_verification(volume, target, selection, on_progress)
             except DrayError as error:
-                if is_newest:
+                # That says nothing about the backup, and matters only to a schedule.
+                is_unchecked = error.context.get("missing") == "healthcheck"
+                if is_newest and not (is_unchecked and volume.policy.verify in ("", ONLY_BY_HAND)):
                     await self.results.record_verification(volume, target.spec.url, error)
                 raise
             if is_newest:

@@ -204,6 +204,7 @@ async def test_verification_is_refused_without_the_mount_health_check_or_task(no
         with pytest.raises(FailedPrecondition, match="has no health check") as caught:
             await node.check(download=lambda: pytest.fail("the backup is downloaded in vain"))
         assert caught.value.hint
+        assert caught.value.context["missing"] == "healthcheck"
         await node.assign()
         with pytest.raises(FailedPrecondition, match="no longer on this node"):
             await node.check()
