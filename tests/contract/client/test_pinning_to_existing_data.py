@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -442,6 +443,47 @@ async def test_a_pgdata_path_that_misses_the_existing_database_gets_a_warning(
         assert ("db may start empty" in warnings) == is_missed
 
 
+@pytest.mark.parametrize(
+    ("image", "target", "is_missed"),
+    [
+        ("postgres:18-alpine", TARGET, True),
+        ("pgvector/pgvector:0.8.1-pg18", TARGET, True),
+        ("postgis/postgis:17-3.5", "/var/lib/postgresql", True),
+        ("postgres:17.2", TARGET, False),
+        ("postgres:18", "/var/lib/postgresql", False),
+        ("registry.test:18/postgres", TARGET, False),
+    ],
+)
+async def test_a_mount_that_its_postgresql_version_ignores_gets_a_warning(image, target, is_missed):
+    """The write does not claim to use the data in it."""
+    text = (
+        f"services: {{db: {{image: '{image}', volumes: ['data:{target}']}}}}\nvolumes: {{data: }}"
+    )
+    async with three_nodes() as rig:
+        rig.store(2, database(database_directory="." if target == TARGET else "18/docker"))
+        assert (await rig.apply(text)).count("needs the mount at") == is_missed
+        assert any("uses the existing data" in note for note in rig.notes) != is_missed
+
+
+async def test_a_corrected_mount_gets_a_warning_that_names_the_anonymous_volume():
+    """The named volume never had the database."""
+    text = "services: {db: {image: 'postgres:17', volumes: ['data:TARGET']}}\nvolumes: {data: }"
+    async with three_nodes() as rig:
+        await rig.apply(text.replace("TARGET", "/var/lib/postgresql"))
+        warnings = await rig.apply(text.replace("TARGET", TARGET))
+        assert "does not get the database in its anonymous volume" in warnings
+        assert "its database is in" not in warnings
+
+
+async def test_a_renamed_compose_project_gets_one_warning_with_the_newest_volume_first():
+    """Nodes report the unused volumes with the same key."""
+    async with three_nodes() as rig:
+        rig.store(2, database("a_data"), database("old_data", modified_unix_s=1.8e9))
+        [warning] = (await rig.deploy()).splitlines()
+        assert "If its project was renamed" in warning
+        assert warning.index("volume old_data on n2") < warning.index("volume a_data on n2")
+
+
 async def test_a_new_volume_in_place_of_an_anonymous_one_gets_a_warning():
     """After `down`, and while the service is deployed."""
     async with three_nodes() as rig:
@@ -457,3 +499,17 @@ async def test_a_stopped_compose_database_container_gets_a_docker_rm_hint():
         rig.store(2, database(writers=(DataWriter("shop-db-1", "shop", "db", TARGET, False, "."),)))
         await rig.deploy()
         assert "`docker rm shop-db-1`" in rig.notes[-1]
+
+
+async def test_a_restore_beside_a_compose_container_gets_a_docker_rm_hint(tmp_path):
+    """`dray stop` cannot end that container's use of the volume."""
+    path = tmp_path / "data.tar"
+    await asyncio.to_thread(shutil.make_archive, str(tmp_path / "data"), "tar", tmp_path)
+    volume = StoredVolume("shop_data", "local", "shop", "data", users=("shop-db-1",))
+    async with three_nodes() as rig:
+        await rig.deploy()
+        for number in (1, 2, 3):
+            listing = StorageAnswer(volumes=(volume,) * (number == 2))
+            rig.made.first.relays.scripts[node_id(number)] = [listing]
+        status, _, error = await run_command(rig.made, "volume", "restore", str(path), "shop/data")
+        assert (status, "`docker rm shop-db-1` on n2" in error) == (1, True), error

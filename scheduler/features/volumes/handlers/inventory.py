@@ -94,7 +94,7 @@ class InventoryHandlers(Handlers):
             inventories = await self._search(request, needed.search)
             is_large |= len(self._environment.mirror.snapshot.nodes) > NODES_MAX
             result = await commit(request, draft, intent=intent, is_large=is_large)
-        return result.with_warnings(warnings[:_WARNINGS_MAX])
+        return result.with_warnings(list(dict.fromkeys(warnings))[:_WARNINGS_MAX])
 
     @Rpc("InspectData", Right.OPERATE, Routing.LEADER, forward_timeout_s=_CALL_TIMEOUT_S)
     async def inspect_data(self, request: cluster_pb2.InspectDataRequest) -> HandlerResult:

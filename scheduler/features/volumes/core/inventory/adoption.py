@@ -101,6 +101,7 @@ class _Decision:
         for node_id, inventory in self._inventories.items():
             for entry in inventory.entries:
                 self._entries.setdefault(entry.name, {})[node_id] = entry
+        self._unasked_names = self._entries.keys() - search.build_query().names
         self._pins_of_others: dict[str, list[VolumePin]] = {}
         for pin in snapshot.volume_pins.values():
             if pin.project != search.project and not (pin.is_removed or pin.export):
@@ -187,12 +188,30 @@ class _Decision:
                     f"{service} starts empty{where}: {use.mount.mount.target} does not get the "
                     f"data in {_label(name)} on {self._describe(older)}"
                 )
-        for name in use.left_behind:
-            if older := self._list_copies(name):
-                self._result.warnings.append(
-                    f"{service} starts empty. If its project was renamed, its data may be in "
-                    f"{_label(name)}, which a removed project has left on {self._describe(older)}"
-                )
+        self._result.warnings += self._list_renamed(use)
+
+    def _list_renamed(self, use: DataUse) -> Iterator[str]:
+        """Yield a warning if removed projects, of dray or Compose, had data of the same name."""
+        names, suffix = set(use.left_behind), use.name.removeprefix(use.key.project)
+        if use.pin is None and suffix.startswith("_") and is_database_mount(use.mount):
+            names.update(
+                name
+                for name in self._unasked_names
+                if name.endswith(suffix)
+                and not any(e.writers for e in self._entries[name].values())
+            )
+        newest_first = sorted(
+            (-max(e.modified_unix_s for e in copies.values()), name, self._describe(copies))
+            for name in names
+            if (copies := self._list_copies(name))
+            and (is_database_mount(use.mount) or any(e.database for e in copies.values()))
+        )
+        if places := [f"{_label(name)} on {where}" for _, name, where in newest_first]:
+            yield (
+                f"{use.mount.service.service} starts empty. If its project was renamed, its data "
+                "may be in what a removed project has left: "
+                f"{join_truncated(places, _ORPHANS_SHOWN_MAX)}"
+            )
 
     def _is_missing_external(self, use: DataUse, nodes: Collection[NodeId]) -> bool:
         """Return whether some nodes all lack an external volume, and no project will create it."""
@@ -440,9 +459,16 @@ class _Decision:
         ):
             return
         engine = guess_engine(container)
+        project = record.project
+        suffixes = tuple(
+            use.name.removeprefix(project)
+            for use in self._search.wanted
+            if use.name.startswith(f"{project}_")
+        )
         orphans = [
             (-entry.modified_unix_s, f"{name} on {self._describe({node_id: entry})}")
-            for name in self._entries.keys() - self._search.build_query().names
+            for name in self._unasked_names
+            if not name.endswith(suffixes)  # `_list_renamed` has those
             for node_id, entry in self._list_copies(name).items()
             if engine
             and entry.database == engine

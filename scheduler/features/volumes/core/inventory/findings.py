@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from dray.cluster.upgrade_rules import format_names
 from dray.compose.checks.databases import find_database_mounts
 from dray.model import ContainerSpec, Mount, MountKind, ServiceKey, SlotKey, has_data
+from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
 from dray.scheduler.planning.reconcile.data.users import find_owner_slots, list_services
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
@@ -29,7 +31,7 @@ def describe_anonymous_database(snapshot: Snapshot, nodes: NodeObservations, key
 
 
 def list_data_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[Symptom]:
-    """Yield the databases that have a second server, or that miss the volume meant for them."""
+    """Yield the databases that have a second server, miss their volume, or have started anew."""
 
     def build(topic: str, key: ServiceKey, message: str, step: str) -> Symptom:
         subject = f"{key.project}/{key.service}"
@@ -51,6 +53,29 @@ def list_data_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[
                     "mounts, so backups, replicas and moves lack it"
                 )
                 yield build("anonymous database", slot.service_key, message, ANONYMOUS_DATABASE_FIX)
+    for slot, path, names in _list_abandoned_databases(snapshot, nodes):
+        message = (
+            f"it has started empty on another node, and now has a database in an anonymous volume "
+            f"at {path} on each of {format_names(names)}"
+        )
+        step = "dray volume ls lists the one that was left behind; save it with dray volume cp, "
+        step += "then remove it with dray volume rm"
+        yield build("abandoned database", slot.service_key, message, step)
+
+
+def _list_abandoned_databases(
+    snapshot: Snapshot, nodes: NodeObservations
+) -> Iterator[tuple[SlotKey, str, list[str]]]:
+    """Yield the single replicas with an anonymous database on several nodes, and those nodes."""
+    holders: dict[tuple[SlotKey, str], list[str]] = {}
+    for node_id, node in nodes.items():
+        for slot, path in node.anonymous_databases if node_id in snapshot.nodes else ():
+            if find_anonymous_database(snapshot, node, slot) == path:
+                holders.setdefault((slot, path), []).append(snapshot.nodes[node_id].name)
+    for (slot, path), names in sorted(holders.items()):
+        # A member of a cluster gets its data back from the others.
+        if len(names) > 1 and snapshot.services[slot.service_key].spec.mode.replicas == 1:
+            yield slot, path, sorted(names)
 
 
 def _list_anonymous_databases(

@@ -222,7 +222,9 @@ def _list_uses(
             pin, earlier, left = pins.find(mount, key), set[str](), set[str]()
             if pin is None and mount.is_written:
                 earlier = set(_list_replaced_names(before, mount, slot)) - {name}
-                left = set(pins.list_left_behind(key) if is_database_mount(mount) else ()) - {name}
+                left = set(
+                    pins.list_left_behind(key) if mount.volume or is_database_mount(mount) else ()
+                ) - {name}
             yield DataUse(mount, key, name, slot, pin, tuple(sorted(earlier)), tuple(sorted(left)))
 
 

@@ -45,3 +45,22 @@ def test_a_database_in_an_anonymous_volume_is_reported_and_blocks_a_move(
             check_move(*move)
     else:
         assert check_move(*move).name == "shop_data"
+
+
+@pytest.mark.parametrize(
+    ("extra", "holders", "is_reported"),
+    [
+        ("", (1, 2), True),
+        ("", (1,), False),
+        ("deploy: {replicas: 3}", (1, 2), False),
+        ("x-dray: {volume_loss: accept}", (1, 2), False),
+    ],
+)
+def test_a_database_that_a_failover_has_left_behind_is_reported(extra, holders, is_reported):
+    """The problem lasts until one of the two volumes is removed."""
+    snapshot = store(db=f"image: postgres, {extra}")
+    snapshot = replace(snapshot, nodes={node_id(n): a_node(n) for n in (1, 2)})
+    paths = frozenset({(a_slot(1, "db"), f"{HOME}/data")})
+    node = NodeObservation(NodeCondition.READY, 0.0, anonymous_databases=paths)
+    symptoms = list_data_symptoms(snapshot, dict.fromkeys(map(node_id, holders), node))
+    assert ["each of n1" in s.problem.message for s in symptoms] == [True] * is_reported
