@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
-from dray.units import format_bytes, format_duration
+from dray.units import format_duration, format_size
 from dray.views.text import join_truncated, pluralize
 
 if TYPE_CHECKING:
@@ -115,7 +115,7 @@ class ProtectionView:
 
     def _format_size(self, items: Iterable[DataProtection]) -> str:
         sizes_bytes = [self._find_size_bytes(data) for data in items]
-        text = format_bytes(sum(filter(None, sizes_bytes)))
+        text = format_size(sum(filter(None, sizes_bytes)))
         unknown = sizes_bytes.count(None)
         return f"{text} plus {pluralize(unknown, 'unmeasured item')}" if unknown else text
 

@@ -47,6 +47,7 @@ from dray.deploy.source import build_source, describe_source_change
 from dray.deploy.volume_checks import (
     check_existing_compose_volumes,
     check_protection,
+    fetch_changed_replication,
     fetch_protected_sources,
 )
 from dray.errors import DrayError, FailedPrecondition, InvalidCompose, NotFound, UsageError
@@ -260,8 +261,13 @@ class Deployment:
             protected=protected,
         ):
             output.warn(note)
+        before = None if self._options.dry_run else self._deployed
+        replicated = await fetch_changed_replication(client, before, self.loaded.project)
         for note in list_replication_notes(
-            self._deployed, self.loaded.project, is_confidential=is_confidential
+            self._deployed,
+            self.loaded.project,
+            is_confidential=is_confidential,
+            replicated=replicated,
         ):
             output.warn(note)
         for note in list_lifecycle_notes(self._deployed, self.loaded.project, self.loaded.config):

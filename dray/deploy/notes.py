@@ -22,7 +22,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.utils.secret_text import HIDDEN
-from dray.views import ServiceChange, SpecChange
+from dray.views import ReplicatedVolume, ServiceChange, SpecChange
 from dray.views.text import join_truncated
 
 # A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
@@ -91,26 +91,37 @@ def _find_unprotected_databases(
 
 
 def list_replication_notes(
-    deployed: ProjectSpec | None, project: ProjectSpec, *, is_confidential: bool = False
+    deployed: ProjectSpec | None,
+    project: ProjectSpec,
+    *,
+    is_confidential: bool = False,
+    replicated: Sequence[ReplicatedVolume] = (),
 ) -> list[str]:
     """Return the lines about `copies` and `every`; no service changes, so nothing else shows them.
 
     Args:
         deployed: The project before the deployment; None: it is new.
         is_confidential: Values may come from an encrypted env file, so none is shown.
+        replicated: The volumes as the cluster lists them afterwards, with its default `copies`.
     """
+    listed = {volume.volume: volume for volume in replicated}
     existing = {volume.key: volume for volume in deployed.volumes} if deployed else {}
     notes: list[str] = []
     for volume in project.volumes:
         old = existing.get(volume.key)
         if old is None or old.name != volume.name:
             continue
+        changes = diff_replication(old, volume)
         notes += [
             f"note: {change.path} changes" if is_confidential else f"note: {change}"
-            for change in diff_replication(old, volume)
+            for change in changes
         ]
-        if (old.copies > 1) != (volume.copies > 1):
-            kind = "a replicated" if volume.copies > 1 else "a plain"
+        was_replicated, will_be_replicated = old.copies > 1, volume.copies > 1
+        if changes and (current := listed.get(volume.key)):
+            was_replicated |= bool(current.replicas)
+            will_be_replicated = current.copies > 1
+        if was_replicated != will_be_replicated:
+            kind = "a replicated" if will_be_replicated else "a plain"
             notes.append(
                 f"note: {project.name}/{volume.key} becomes {kind} volume shortly after the "
                 "deployment; its services are stopped while the data is copied on its node, and "

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
 from dray.clock import Clock, SystemClock
+from dray.compose.changes.diff import diff_replication
 from dray.compose.checks.databases import find_database_mounts
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.model import JOB_KINDS, MountKind, ProjectSpec
@@ -166,3 +167,16 @@ async def fetch_protected_sources(client: Client, project: ProjectSpec) -> list[
     per_replica = (spec for spec in project.volumes if has_placeholders(spec.name))
     keys = [spec.key for spec in per_replica if any(could_expand_to(spec.name, n) for n in names)]
     return [*keys, *(volume.volume for volume in listed)]
+
+
+async def fetch_changed_replication(
+    client: Client, before: ProjectSpec | None, project: ProjectSpec
+) -> tuple[ReplicatedVolume, ...]:
+    """Return a project's replicated volumes, if an apply has changed a `copies` or `every`."""
+    old = {volume.key: volume for volume in before.volumes} if before else {}
+    if not any(diff_replication(old[v.key], v) for v in project.volumes if v.key in old):
+        return ()
+    try:
+        return (await client.list_replicated_volumes(project.name)).volumes
+    except DrayError:  # advice must not stop a deployment
+        return ()

@@ -220,7 +220,8 @@ def diff_backups(before: Sequence[BackupPolicy], after: Sequence[BackupPolicy]) 
         path = policy.compose_path
         pair = old.get(volume), new.get(volume)
         if any(item is None or item.is_opt_out for item in pair):
-            changes += [Change(path, *map(_format_backup, pair))] if pair[0] != pair[1] else []
+            if pair[0] != pair[1]:
+                changes.append(Change(path, _format_backup(pair[0]), _format_backup(pair[1])))
             continue
         for field, change in _diff_values(old[volume], policy, "", str):
             key = _COMPOSE_KEYS_BY_BACKUP_FIELD.get(field, change.path)

@@ -53,7 +53,10 @@ def with_merged_backups(
     if is_revert:  # a lower `keep` would delete backups
         keep = {policy.volume: policy.keep for policy in stored}
         backups = tuple(
-            replace(policy, keep=max(policy.keep, keep.get(policy.volume, 0))) for policy in backups
+            policy
+            if policy.is_opt_out
+            else replace(policy, keep=max(policy.keep, keep.get(policy.volume, 0)))
+            for policy in backups
         )
     merged = replace(merged, backups=backups)
     _refuse(find_policy_problems(merged))

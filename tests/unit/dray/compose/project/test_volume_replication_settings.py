@@ -15,6 +15,7 @@ from dray.compose.schema.json_schema import compose_schema
 from dray.convert import from_bytes, to_bytes
 from dray.deploy.notes import list_backup_notes, list_replication_notes
 from dray.model import VolumeLoss, VolumeSpec
+from dray.views import Replica, ReplicatedVolume
 from tests.support.json_schema import violations
 from tests.unit.dray.compose.loading import load_project, load_text
 from tests.unit.dray.compose.project.replication_files import COPIES, EVERY, LOSS, build_file
@@ -161,3 +162,16 @@ def test_opting_out_of_the_clusters_defaults_is_stored_and_replaces_nothing():
     ]
     reverted = build_rollback_spec(silent.services[1], project.services[1])
     assert reverted.dray.has_explicit_wait
+
+
+def test_the_note_about_a_pause_follows_the_clusters_default():
+    """A volume that the default replicates is converted by `copies: 1`, and not by `copies: 2`."""
+    silent, one, two = (load_project(build_file(k, "wait")) for k in ("", "copies: 1", "copies: 2"))
+
+    def pauses(old, new, copies):
+        listed = ReplicatedVolume("shop", "data", copies=copies, replicas=(Replica("n2"),))
+        return "are stopped" in " ".join(list_replication_notes(old, new, replicated=[listed]))
+
+    assert pauses(silent, one, 1)
+    assert not pauses(silent, two, 2)
+    assert not pauses(two, silent, 2)

@@ -17,6 +17,7 @@ from dray.model import (
     SetOptions,
     VolumeSpec,
 )
+from dray.scheduler.commands.core.rules.backups import with_merged_backups
 from dray.scheduler.features.protection.core.changes import apply_change
 from dray.scheduler.features.protection.core.coverage import describe_change
 from dray.scheduler.features.volumes.core.backups.volumes import list_policy_volumes
@@ -236,3 +237,11 @@ def test_defaults_wait_for_the_end_of_an_upgrade():
     schedulers = {an_id(n): SchedulerRecord(an_id(n), "a:1", f"1.{n}") for n in (1, 2)}
     with pytest.raises(FailedPrecondition, match="different releases"):
         protect(with_store(plain(), schedulers=schedulers), **ALL)
+
+
+def test_a_revert_restores_an_opt_out_of_backups():
+    """A revert keeps the higher `keep`, which an opt-out does not have."""
+    stored, opt_out = [BackupPolicy("data", "s3", keep=30)], (BackupPolicy("data", "", "never"),)
+    spec = ProjectSpec("shop", volumes=(PLAIN,), backups=opt_out)
+    merged = with_merged_backups(spec, stored, spec, [DB], is_partial=True, is_revert=True)
+    assert merged.backups == opt_out
