@@ -33,6 +33,7 @@ from dray.node.features.ingress.feature import AccessLogTailer, declare_ingress
 from dray.node.features.memory.feature import declare_memory
 from dray.node.features.monitoring.feature import declare_monitoring
 from dray.node.features.networking.feature import declare_networking
+from dray.node.features.reboots.feature import declare_reboots
 from dray.node.features.support.feature import declare_support
 from dray.node.features.upgrades.feature import NodeUpgrader, declare_upgrades
 from dray.node.features.volumes.feature import declare_volumes
@@ -121,6 +122,7 @@ async def _run_features(node: Node) -> None:
         declare_memory(node),
         declare_containers(),
         declare_images(),
+        declare_reboots(),
         declare_support(),
         declare_upgrades(node, upgrader),
     )

@@ -52,6 +52,7 @@ from dray.scheduler.features.monitoring.feature import MonitoringService
 from dray.scheduler.features.projects.feature import PROJECTS
 from dray.scheduler.features.protection.feature import PROTECTION
 from dray.scheduler.features.rebalancing.feature import REBALANCING
+from dray.scheduler.features.reboots.feature import REBOOTS
 from dray.scheduler.features.risks.feature import RISKS
 from dray.scheduler.features.support.feature import SUPPORT
 from dray.scheduler.features.sync.feature import SYNC
@@ -110,6 +111,7 @@ FEATURES: Final = (
     CREDENTIALS,
     CLUSTER_BACKUPS,
     UPGRADES,
+    REBOOTS,
     VOLUMES,
     SYNC,
     INGRESS,

@@ -60,6 +60,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "cluster cost": "show what projects cost, and unneeded nodes",
         "cluster rebalance": "spread tasks evenly over nodes, or empty nodes",
         "cluster failover-delay": "show or set the failover delay for lost nodes",
+        "cluster reboot": "reboot the hosts one at a time",
         "cluster allow": "open the managers' firewalls to a teammate or CI",
         "cluster network": "encrypt traffic between nodes, or switch IPv6",
         "cluster ca": "rotate the cluster's certificate authority (CA)",

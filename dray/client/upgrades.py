@@ -14,6 +14,8 @@ from dray.convert import from_proto, to_proto
 
 DOWNLOAD_TIMEOUT_S: Final = 3_000.0  # including the wait for other nodes' downloads
 
+_REBOOT_CHECKS_S: Final = 100.0  # every host is asked, and the outages are predicted
+
 
 class UpgradeCalls(StreamCalls, UnaryCalls):
     """The upgrade calls of a client."""
@@ -62,3 +64,28 @@ class UpgradeCalls(StreamCalls, UnaryCalls):
         """Return the latest upgrade, and how far each node is."""
         request = cluster_pb2.GetUpgradeRequest()
         return await self._call(request, views.GetUpgradeResponse)
+
+    async def start_reboot(
+        self, nodes: Sequence[str] = (), write: Write = DEFAULT_WRITE, *, timeout_s: float = 0.0
+    ) -> views.StartRebootResponse:
+        """Start to reboot hosts one at a time; a dry run returns the order and the outages.
+
+        Args:
+            nodes: Names or ids; empty: all nodes.
+            timeout_s: How long each step may take; 0: 900 s.
+        """
+        request = cluster_pb2.StartRebootRequest(nodes=nodes, timeout_s=timeout_s)
+        return await self._call_write(
+            request, write, views.StartRebootResponse, extra_s=_REBOOT_CHECKS_S
+        )
+
+    async def update_reboot(
+        self, write: Write = DEFAULT_WRITE, *, stop: bool
+    ) -> views.UpdateRebootResponse:
+        """Stop the latest rolling reboot, or resume it."""
+        request = cluster_pb2.UpdateRebootRequest(stop=stop)
+        return await self._call_write(request, write, views.UpdateRebootResponse)
+
+    async def get_reboot(self) -> views.GetRebootResponse:
+        """Return the latest rolling reboot."""
+        return await self._call(cluster_pb2.GetRebootRequest(), views.GetRebootResponse)

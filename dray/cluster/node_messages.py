@@ -83,6 +83,7 @@ __all__ = [
     "Pong",
     "ProjectImageRequest",
     "PullProgress",
+    "RebootOrder",
     "Refused",
     "RefusedReason",
     "Rejoin",
@@ -710,6 +711,18 @@ class BundleArchive:
 
 
 @dataclass(frozen=True, slots=True)
+class RebootOrder:
+    """An order to reboot a host, which may be repeated.
+
+    Attributes:
+        boot_id: The host reboots only while it has this boot id. Empty: it only checks that it
+            could.
+    """
+
+    boot_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class OpenRelay:
     """Asks the node to open a relay stream for one operation, within 5 s.
 
@@ -752,6 +765,7 @@ class OpenRelay:
             leader's.
         inspect_data: Report what some volumes and host paths contain.
         directory: Work on a local directory of a project.
+        reboot_host: Reboot the host; FAILED_PRECONDITION: it cannot.
     """
 
     relay_id: bytes = b""
@@ -783,6 +797,7 @@ class OpenRelay:
     transfer: TransferGrant | None = None
     inspect_data: DataQuery | None = None
     directory: DirectoryCommand | None = None
+    reboot_host: RebootOrder | None = None
 
 
 @dataclass(frozen=True, slots=True)

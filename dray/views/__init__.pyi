@@ -149,6 +149,11 @@ from .protection import GetProtectionResponse as GetProtectionResponse
 from .protection import ProtectionChange as ProtectionChange
 from .protection import ProtectionDefaults as ProtectionDefaults
 from .protection import UpdateProtectionResponse as UpdateProtectionResponse
+from .reboots import GetRebootResponse as GetRebootResponse
+from .reboots import Reboot as Reboot
+from .reboots import RebootPhase as RebootPhase
+from .reboots import StartRebootResponse as StartRebootResponse
+from .reboots import UpdateRebootResponse as UpdateRebootResponse
 from .replicas import CancelVolumeOperationResponse as CancelVolumeOperationResponse
 from .replicas import ForkVolumeResponse as ForkVolumeResponse
 from .replicas import ListReplicatedVolumesResponse as ListReplicatedVolumesResponse

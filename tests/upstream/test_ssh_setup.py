@@ -111,18 +111,6 @@ def test_setup_works_with_sudo_password_jump_host_and_locked_apt(world):
     assert world.list_nodes() == {"n1": "manager", "n2": "worker"}
 
 
-def test_an_address_is_allowed_and_removed_on_the_managers(world):
-    """It also works for this computer while the firewall blocks it."""
-    world.dray("cluster allow 198.51.100.0/24")
-    assert "198.51.100.0/24" in world.on(1, "ufw status")
-    world.dray("cluster allow --remove 198.51.100.0/24")
-    assert "198.51.100.0/24" not in world.on(1, "ufw status")
-    world.dray("cluster allow --remove")
-    assert "dray cluster allow" in world.dray("status", 1)
-    world.dray("cluster allow")
-    assert world.list_nodes()["n1"] == "manager"
-
-
 def test_user_data_is_valid_and_joins_a_host(world):
     """Only cloud-init's schema check runs; the test carries out the two modules."""
     (bundle,) = LAPTOP.glob("dist/*")

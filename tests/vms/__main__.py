@@ -20,6 +20,7 @@ from tests.vms.encryption import Encryption
 from tests.vms.installation import FromGit, FromWheel
 from tests.vms.mtls_migration import Moves
 from tests.vms.network import NAME
+from tests.vms.reboots import Reboots
 from tests.vms.shared_steps import Story, Transcript
 from tests.vms.start_blank_machines import Empty
 from tests.vms.tour import Tour
@@ -33,6 +34,7 @@ STORIES: Final = {
     "git": FromGit,
     "moves": Moves,
     "encryption": Encryption,
+    "reboots": Reboots,
 }
 TRANSCRIPT: Final = Path(f".dev/{NAME.removeprefix('dray-')}.txt")
 
@@ -78,7 +80,8 @@ def _parser() -> argparse.ArgumentParser:
         default="quickstart",
         help="the README's quick start, with databases and a power cut; every feature once; "
         "new machines that stay up; a cluster with an etcd of its own that gets "
-        "certificates, new addresses and a backup; or encrypted traffic (default: quickstart)",
+        "certificates, new addresses and a backup; encrypted traffic; or a rolling reboot "
+        "(default: quickstart)",
     )
     parser.add_argument(
         "--count", type=int, choices=(1, 2, 3), default=COUNT, help="of machines, for moves"

@@ -8,7 +8,8 @@ from __future__ import annotations
 import json
 import shlex
 import statistics
-from collections.abc import Callable, Mapping
+import subprocess
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -155,15 +156,10 @@ class Durability(Story):
 
     def _query(self, service: str, *statements: str) -> set[str]:
         """Run each statement as a transaction; retry until all succeed, and return their rows."""
-        command = [
-            *("chroot", str(build_root()), "/usr/lib/postgresql/15/bin/psql", "-XAtq", "-Ushop"),
-            *(f"-h{self._machines.all[-1].address}", f"-p{PORTS[service]}", "-vON_ERROR_STOP=1"),
-            *(f"-c{statement}" for statement in statements),
-        ]
         rows: set[str] = set()
 
         def run() -> bool:
-            done = self._machines.outside(f"{VARIABLES} timeout 300 {shlex.join(command)}")
+            done = self._run_sql(self._machines.all[-1], service, statements, timeout_s=300)
             if done.returncode == 0:
                 rows.update(done.stdout.split())
             elif self._news.get(service) != done.stdout:
@@ -173,6 +169,16 @@ class Durability(Story):
 
         self._wait(f"{service} has run `{statements[0]}`", run)
         return rows
+
+    def _run_sql(
+        self, entry: Machine, service: str, statements: Sequence[str], *, timeout_s: int
+    ) -> subprocess.CompletedProcess[str]:
+        command = [
+            *("chroot", str(build_root()), "/usr/lib/postgresql/15/bin/psql", "-XAtq", "-Ushop"),
+            *(f"-h{entry.address}", f"-p{PORTS[service]}", "-vON_ERROR_STOP=1"),
+            *(f"-c{statement}" for statement in statements),
+        ]
+        return self._machines.outside(f"{VARIABLES} timeout {timeout_s} {shlex.join(command)}")
 
     def _commit(self, service: str) -> set[str]:
         rows = self._query(service, *[INSERT] * COMMITS)

@@ -525,6 +525,50 @@ NODE_UPGRADE_STATE_FAILED: NodeUpgradeState.ValueType  # 7
 """A step has failed; it runs the release that it had."""
 Global___NodeUpgradeState: _TypeAlias = NodeUpgradeState  # noqa: Y015
 
+class _RebootPhase:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _RebootPhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RebootPhase.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    REBOOT_PHASE_UNSPECIFIED: _RebootPhase.ValueType  # 0
+    """Absent: invalid."""
+    REBOOT_PHASE_CHECKING: _RebootPhase.ValueType  # 1
+    """It waits until the cluster can do without the next node."""
+    REBOOT_PHASE_DRAINING: _RebootPhase.ValueType  # 2
+    """The node's tasks move away."""
+    REBOOT_PHASE_REBOOTING: _RebootPhase.ValueType  # 3
+    """The host has been ordered to reboot."""
+    REBOOT_PHASE_SETTLING: _RebootPhase.ValueType  # 4
+    """The node is back; the services that it had must serve again."""
+    REBOOT_PHASE_REBALANCING: _RebootPhase.ValueType  # 5
+    """All nodes are back, and tasks are spread over them."""
+    REBOOT_PHASE_DONE: _RebootPhase.ValueType  # 6
+    """Nothing is left to do."""
+
+class RebootPhase(_RebootPhase, metaclass=_RebootPhaseEnumTypeWrapper):
+    """python module: dray.views.reboots
+    Defines the API's messages about rolling reboots of the hosts.
+
+    The step that a rolling reboot has reached with its current node.
+    """
+
+REBOOT_PHASE_UNSPECIFIED: RebootPhase.ValueType  # 0
+"""Absent: invalid."""
+REBOOT_PHASE_CHECKING: RebootPhase.ValueType  # 1
+"""It waits until the cluster can do without the next node."""
+REBOOT_PHASE_DRAINING: RebootPhase.ValueType  # 2
+"""The node's tasks move away."""
+REBOOT_PHASE_REBOOTING: RebootPhase.ValueType  # 3
+"""The host has been ordered to reboot."""
+REBOOT_PHASE_SETTLING: RebootPhase.ValueType  # 4
+"""The node is back; the services that it had must serve again."""
+REBOOT_PHASE_REBALANCING: RebootPhase.ValueType  # 5
+"""All nodes are back, and tasks are spread over them."""
+REBOOT_PHASE_DONE: RebootPhase.ValueType  # 6
+"""Nothing is left to do."""
+Global___RebootPhase: _TypeAlias = RebootPhase  # noqa: Y015
+
 @_typing.final
 class GetClusterInfoRequest(_message.Message):
     """python module: dray.views.status
@@ -13077,6 +13121,306 @@ class UpdateProtectionResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___UpdateProtectionResponse: _TypeAlias = UpdateProtectionResponse  # noqa: Y015
+
+@_typing.final
+class Reboot(_message.Message):
+    """A rolling reboot, as it is stored.
+    python: required=reboot_id,phase
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REBOOT_ID_FIELD_NUMBER: _builtins.int
+    PHASE_FIELD_NUMBER: _builtins.int
+    PENDING_NODE_IDS_FIELD_NUMBER: _builtins.int
+    DONE_FIELD_NUMBER: _builtins.int
+    BOOT_ID_FIELD_NUMBER: _builtins.int
+    HAS_DRAINED_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    ACCEPTED_OUTAGES_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    STARTED_UNIX_S_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    reboot_id: _builtins.bytes
+    """The id of the request that started it.
+    python: type=RequestId
+    """
+    phase: Global___RebootPhase.ValueType
+    """Its step; a reboot that has stopped keeps it."""
+    boot_id: _builtins.str
+    """The current host's boot id before its reboot."""
+    has_drained: _builtins.bool
+    """This reboot has drained the current node, and activates it again."""
+    waiting: _builtins.str
+    """What it waits for."""
+    failure: _builtins.str
+    """Why it has stopped; empty: it has not."""
+    timeout_s: _builtins.float
+    """How long each step may take, in seconds."""
+    by: _builtins.str
+    """The user who started it."""
+    started_unix_s: _builtins.float
+    """When it started."""
+    generation: _builtins.int
+    """The cluster's generation then; a restored backup must not reboot hosts."""
+    @_builtins.property
+    def pending_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The nodes that are still to do; the first is the current one."""
+
+    @_builtins.property
+    def done(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the nodes that are done."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services, as PROJECT/SERVICE, that served on the current node before its drain."""
+
+    @_builtins.property
+    def accepted_outages(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The outages that were predicted at the start. Any other one stops the reboot."""
+
+    def __init__(
+        self,
+        *,
+        reboot_id: _builtins.bytes = ...,
+        phase: Global___RebootPhase.ValueType = ...,
+        pending_node_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        done: _abc.Iterable[_builtins.str] | None = ...,
+        boot_id: _builtins.str = ...,
+        has_drained: _builtins.bool = ...,
+        services: _abc.Iterable[_builtins.str] | None = ...,
+        accepted_outages: _abc.Iterable[_builtins.str] | None = ...,
+        waiting: _builtins.str = ...,
+        failure: _builtins.str = ...,
+        timeout_s: _builtins.float = ...,
+        by: _builtins.str = ...,
+        started_unix_s: _builtins.float = ...,
+        generation: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_outages", b"accepted_outages", "boot_id", b"boot_id", "by", b"by", "done", b"done", "failure", b"failure", "generation", b"generation", "has_drained", b"has_drained", "pending_node_ids", b"pending_node_ids", "phase", b"phase", "reboot_id", b"reboot_id", "services", b"services", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s", "waiting", b"waiting"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Reboot: _TypeAlias = Reboot  # noqa: Y015
+
+@_typing.final
+class StartRebootRequest(_message.Message):
+    """Asks for a rolling reboot. A dry run returns its order and its outages."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    timeout_s: _builtins.float
+    """How long each step may take, 10 to 86,400 s; 0: 900."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names or ids of nodes; empty: all."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
+        timeout_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "nodes", b"nodes", "timeout_s", b"timeout_s", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StartRebootRequest: _TypeAlias = StartRebootRequest  # noqa: Y015
+
+@_typing.final
+class StartRebootResponse(_message.Message):
+    """The reboot that has started."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REBOOT_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    OUTAGES_FIELD_NUMBER: _builtins.int
+    IS_REPEATED_FIELD_NUMBER: _builtins.int
+    is_repeated: _builtins.bool
+    """The same `request_id` had been carried out before."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def reboot(self) -> Global___Reboot:
+        """Its record."""
+
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of its nodes, in the expected order."""
+
+    @_builtins.property
+    def outages(self) -> _containers.RepeatedCompositeFieldContainer[Global___Risk]:
+        """What may be down while a node reboots, at most 200."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        reboot: Global___Reboot | None = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
+        outages: _abc.Iterable[Global___Risk] | None = ...,
+        is_repeated: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "reboot", b"reboot"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_repeated", b"is_repeated", "nodes", b"nodes", "outages", b"outages", "reboot", b"reboot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StartRebootResponse: _TypeAlias = StartRebootResponse  # noqa: Y015
+
+@_typing.final
+class UpdateRebootRequest(_message.Message):
+    """Stops or resumes the latest rolling reboot."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    STOP_FIELD_NUMBER: _builtins.int
+    stop: _builtins.bool
+    """True: stop it. False: resume it."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        stop: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "stop", b"stop", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateRebootRequest: _TypeAlias = UpdateRebootRequest  # noqa: Y015
+
+@_typing.final
+class UpdateRebootResponse(_message.Message):
+    """The reboot afterwards."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REBOOT_FIELD_NUMBER: _builtins.int
+    IS_REPEATED_FIELD_NUMBER: _builtins.int
+    is_repeated: _builtins.bool
+    """The same `request_id` had been carried out before."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def reboot(self) -> Global___Reboot:
+        """Its record."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        reboot: Global___Reboot | None = ...,
+        is_repeated: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "reboot", b"reboot"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_repeated", b"is_repeated", "reboot", b"reboot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateRebootResponse: _TypeAlias = UpdateRebootResponse  # noqa: Y015
+
+@_typing.final
+class GetRebootRequest(_message.Message):
+    """Asks for the latest rolling reboot."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetRebootRequest: _TypeAlias = GetRebootRequest  # noqa: Y015
+
+@_typing.final
+class GetRebootResponse(_message.Message):
+    """The latest rolling reboot."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REBOOT_FIELD_NUMBER: _builtins.int
+    PENDING_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def reboot(self) -> Global___Reboot:
+        """Absent: there has been none."""
+
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of its pending nodes."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        reboot: Global___Reboot | None = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "reboot", b"reboot"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "pending", b"pending", "reboot", b"reboot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetRebootResponse: _TypeAlias = GetRebootResponse  # noqa: Y015
 
 @_typing.final
 class Risk(_message.Message):

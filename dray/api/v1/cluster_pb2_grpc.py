@@ -115,6 +115,21 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeResponse.FromString,
                 _registered_method=True)
+        self.StartReboot = channel.unary_unary(
+                '/dray.api.v1.ClusterService/StartReboot',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartRebootRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartRebootResponse.FromString,
+                _registered_method=True)
+        self.UpdateReboot = channel.unary_unary(
+                '/dray.api.v1.ClusterService/UpdateReboot',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebootRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebootResponse.FromString,
+                _registered_method=True)
+        self.GetReboot = channel.unary_unary(
+                '/dray.api.v1.ClusterService/GetReboot',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetRebootRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetRebootResponse.FromString,
+                _registered_method=True)
         self.RotateGossipKey = channel.unary_unary(
                 '/dray.api.v1.ClusterService/RotateGossipKey',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyRequest.SerializeToString,
@@ -768,6 +783,27 @@ class ClusterServiceServicer(object):
 
     def GetUpgrade(self, request, context):
         """Returns the latest upgrade, and how far each node is.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StartReboot(self, request, context):
+        """Starts to reboot hosts one at a time. The leader carries it out.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateReboot(self, request, context):
+        """Stops the latest rolling reboot, or resumes it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetReboot(self, request, context):
+        """Returns the latest rolling reboot.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1622,6 +1658,21 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.GetUpgrade,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeResponse.SerializeToString,
+            ),
+            'StartReboot': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartReboot,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartRebootRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartRebootResponse.SerializeToString,
+            ),
+            'UpdateReboot': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateReboot,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebootRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebootResponse.SerializeToString,
+            ),
+            'GetReboot': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetReboot,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetRebootRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetRebootResponse.SerializeToString,
             ),
             'RotateGossipKey': grpc.unary_unary_rpc_method_handler(
                     servicer.RotateGossipKey,
@@ -2597,6 +2648,87 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/GetUpgrade',
             dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StartReboot(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/StartReboot',
+            dray_dot_api_dot_v1_dot_cluster__pb2.StartRebootRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.StartRebootResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateReboot(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/UpdateReboot',
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebootRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebootResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetReboot(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/GetReboot',
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetRebootRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetRebootResponse.FromString,
             options,
             channel_credentials,
             insecure,

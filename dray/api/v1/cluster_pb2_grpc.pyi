@@ -81,6 +81,12 @@ class ClusterServiceStub:
     """Starts an upgrade of dray on all nodes, or a rollback. The leader carries it out."""
     GetUpgrade: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetUpgradeRequest, _cluster_pb2.GetUpgradeResponse]
     """Returns the latest upgrade, and how far each node is."""
+    StartReboot: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.StartRebootRequest, _cluster_pb2.StartRebootResponse]
+    """Starts to reboot hosts one at a time. The leader carries it out."""
+    UpdateReboot: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateRebootRequest, _cluster_pb2.UpdateRebootResponse]
+    """Stops the latest rolling reboot, or resumes it."""
+    GetReboot: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetRebootRequest, _cluster_pb2.GetRebootResponse]
+    """Returns the latest rolling reboot."""
     RotateGossipKey: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RotateGossipKeyRequest, _cluster_pb2.RotateGossipKeyResponse]
     """Replaces a gossip key by a new one, without a pause: all nodes learn it before it seals."""
     SetNetworkEncryption: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetNetworkEncryptionRequest, _cluster_pb2.SetNetworkEncryptionResponse]
@@ -357,6 +363,12 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Starts an upgrade of dray on all nodes, or a rollback. The leader carries it out."""
     GetUpgrade: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetUpgradeRequest, _cluster_pb2.GetUpgradeResponse]  # type: ignore[assignment]
     """Returns the latest upgrade, and how far each node is."""
+    StartReboot: _aio.UnaryUnaryMultiCallable[_cluster_pb2.StartRebootRequest, _cluster_pb2.StartRebootResponse]  # type: ignore[assignment]
+    """Starts to reboot hosts one at a time. The leader carries it out."""
+    UpdateReboot: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateRebootRequest, _cluster_pb2.UpdateRebootResponse]  # type: ignore[assignment]
+    """Stops the latest rolling reboot, or resumes it."""
+    GetReboot: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetRebootRequest, _cluster_pb2.GetRebootResponse]  # type: ignore[assignment]
+    """Returns the latest rolling reboot."""
     RotateGossipKey: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RotateGossipKeyRequest, _cluster_pb2.RotateGossipKeyResponse]  # type: ignore[assignment]
     """Replaces a gossip key by a new one, without a pause: all nodes learn it before it seals."""
     SetNetworkEncryption: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetNetworkEncryptionRequest, _cluster_pb2.SetNetworkEncryptionResponse]  # type: ignore[assignment]
@@ -726,6 +738,30 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetUpgradeResponse, _abc.Awaitable[_cluster_pb2.GetUpgradeResponse]]:
         """Returns the latest upgrade, and how far each node is."""
+
+    @_abc_1.abstractmethod
+    def StartReboot(
+        self,
+        request: _cluster_pb2.StartRebootRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.StartRebootResponse, _abc.Awaitable[_cluster_pb2.StartRebootResponse]]:
+        """Starts to reboot hosts one at a time. The leader carries it out."""
+
+    @_abc_1.abstractmethod
+    def UpdateReboot(
+        self,
+        request: _cluster_pb2.UpdateRebootRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.UpdateRebootResponse, _abc.Awaitable[_cluster_pb2.UpdateRebootResponse]]:
+        """Stops the latest rolling reboot, or resumes it."""
+
+    @_abc_1.abstractmethod
+    def GetReboot(
+        self,
+        request: _cluster_pb2.GetRebootRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.GetRebootResponse, _abc.Awaitable[_cluster_pb2.GetRebootResponse]]:
+        """Returns the latest rolling reboot."""
 
     @_abc_1.abstractmethod
     def RotateGossipKey(

@@ -29,6 +29,7 @@ from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.features.cluster_backups.feature import build_backup_config
 from dray.scheduler.features.upgrades.bundles import BundleStore
+from dray.scheduler.features.upgrades.core.facts import ClusterFacts
 from dray.scheduler.features.upgrades.core.start import UpgradeRequest, check_bundle, start_upgrade
 from dray.scheduler.features.upgrades.loop import UpgradeLoop
 from dray.scheduler.state.environment import (
@@ -67,6 +68,10 @@ class UpgradeService(Handlers):
             await loop.run()
         finally:
             self._loop = None
+
+    async def collect_facts(self, snapshot: Snapshot) -> ClusterFacts:
+        """Return the state of the nodes and of etcd, for deciding about restarts."""
+        return await self._leading.collect_facts(snapshot, with_etcd=True)
 
     async def sync_bundles(self) -> None:
         """Copy the latest upgrade's bundles from other schedulers and prune the rest, forever."""
@@ -145,11 +150,15 @@ class UpgradeService(Handlers):
     @Rpc("StartUpgrade", Right.ADMINISTER, Routing.LEADER, forward_timeout_s=15.0)
     async def _start(self, request: cluster_pb2.StartUpgradeRequest) -> HandlerResult:
         bundles = tuple(from_proto(item, UpgradeBundle, name="bundles") for item in request.bundles)
-        facts = await self._leading.collect_facts(self._environment.mirror.snapshot, with_etcd=True)
+        facts = await self.collect_facts(self._environment.mirror.snapshot)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             revision = snapshot.mod_revisions.get(UPGRADE_KEY, StoreRevision(0))
             check_revision("the upgrade", call.if_revision, revision)
+            if snapshot.reboot and snapshot.reboot.is_running:
+                raise FailedPrecondition(
+                    "the hosts are being rebooted", hint="wait, or run `dray cluster reboot --stop`"
+                )
             asked = UpgradeRequest(
                 *(call.request_id, request.version, bundles, request.rollback, request.timeout_s),
                 *(call.user, call.now_unix_s),

@@ -35,7 +35,7 @@ from dray.scheduler.store.core.volume_records import (
     ProtectionRecord,
 )
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
-from dray.views import Silence, Upgrade, User
+from dray.views import Reboot, Silence, Upgrade, User
 
 KEY_ROOT: Final = "/dray/v1/"
 CA_KEY: Final = KEY_ROOT + "authority"
@@ -55,6 +55,7 @@ REBALANCING_SETTINGS_KEY: Final = KEY_ROOT + "rebalancing"
 REBALANCING_STATUS_KEY: Final = KEY_ROOT + "status/moves"
 SEALING_KEYS_KEY: Final = KEY_ROOT + "sealing"
 UPGRADE_KEY: Final = KEY_ROOT + "upgrade"
+REBOOT_KEY: Final = KEY_ROOT + "reboot"
 WEB_KEY: Final = KEY_ROOT + "web"
 KEY_NUMBER_MAX: Final = 9_999_999_999  # ten digits: a revision a second lasts for 300 years
 EVENT_SLOT_MAX: Final = 99_999  # five digits: the ring of events has 10,000 by default
@@ -138,6 +139,7 @@ class KeyKind(enum.Enum):
     REBALANCING_STATUS = "status/moves", 0, records.MovesRecord, "moves"
     INGRESS_KEY = "ingress-keys", 1, records.IngressKey, "ingress_keys"
     UPGRADE = "upgrade", 0, Upgrade, "upgrade"
+    REBOOT = "reboot", 0, Reboot, "reboot"
     WEB = "web", 0, WebRecord, "web"
     WEB_SESSION = "web-sessions", 1, WebSessionRecord, "web_sessions"
 

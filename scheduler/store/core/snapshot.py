@@ -58,7 +58,7 @@ from dray.scheduler.store.core.volume_records import (
     ProtectionRecord,
 )
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
-from dray.views import Silence, Upgrade, User
+from dray.views import Reboot, Silence, Upgrade, User
 
 _Key = TypeVar("_Key")
 
@@ -132,6 +132,7 @@ class Snapshot:
         alert_targets: The URLs that are notified of problems, by name.
         silences: The silences, also expired ones, by the last part of their key.
         upgrade: The latest upgrade of dray, or None.
+        reboot: The latest rolling reboot of the hosts, or None.
         web: The settings of the shared dashboard, or None.
         web_sessions: Its sessions and links, also ended ones, by the SHA-256 of their secret.
         mod_revisions: Mod revision of every existing key, for compare-and-set.
@@ -184,6 +185,7 @@ class Snapshot:
     silences: Mapping[str, Silence] = field(default_factory=dict)
     problem_log: ProblemLog | None = None
     upgrade: Upgrade | None = None
+    reboot: Reboot | None = None
     web: WebRecord | None = None
     web_sessions: Mapping[str, WebSessionRecord] = field(default_factory=dict)
     usage: Mapping[ServiceKey, UsageRecord] = field(default_factory=dict)

@@ -48,7 +48,8 @@ TABLE = {
     "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
         f"{READERS} tenant"
     ),
-    "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade CheckDrain": READERS,
+    "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade CheckDrain "
+    "GetReboot": READERS,
     "GetProtection": READERS,
     "UpdateProtection": "admin",
     "ApplyProject ApplyLargeProject RemoveProject GetConfig ScaleServices RevertService": (
@@ -64,6 +65,7 @@ TABLE = {
     "PromoteReplica ForkVolume SnapshotProject RevertProjectData": WRITERS,
     "SetSync": "admin deployer tenant",
     "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",
+    "StartReboot UpdateReboot "
     "UpdateCluster RemoveOrphans UpdateRebalancing RotateGossipKey RenewIngressCertificates "
     "SetNetworkEncryption SetSilence RemoveStorage InspectData ListTokens RemoveToken": OPERATORS,
     "CreateToken": "admin operator",

@@ -1,0 +1,1 @@
+"""Reboots the host on the leader's order."""

@@ -1,0 +1,1 @@
+"""Reboots the hosts one at a time, as a stored operation."""

@@ -1,0 +1,1 @@
+"""Decides the steps of a rolling reboot."""

@@ -1,0 +1,76 @@
+"""Derives from the nodes' reports what a rolling reboot needs to know."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from dray.model import JOB_KINDS, Availability, NodeCondition, ServiceKey, ServiceModeKind
+from dray.names import NodeId
+from dray.scheduler.features.reboots.core.machine import RebootFacts
+from dray.scheduler.features.upgrades.core.facts import ClusterFacts
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.views import CheckDrainResponse
+
+
+def build_facts(
+    context: PlanningContext, cluster: ClusterFacts, drain: CheckDrainResponse | None = None
+) -> RebootFacts:
+    """Return the facts for the snapshot's reboot."""
+    snapshot = context.snapshot
+    reboot, moves = snapshot.reboot, snapshot.moves
+    boot_ids = {
+        node_id: node.info.boot_id
+        for node_id, node in context.observed.nodes.items()
+        if node.condition is NodeCondition.READY and not node.is_catching_up and node.info
+    }
+    drained = (key for key, n in snapshot.nodes.items() if n.availability is Availability.DRAIN)
+    is_ours = bool(reboot and moves and moves.order_id == reboot.reboot_id)
+    order = snapshot.rebalancing.order if snapshot.rebalancing else None
+    is_replaced = bool(reboot and order and order.run_id != reboot.reboot_id)
+    has_ended = is_ours and not (moves and moves.run and not moves.run.ended_unix_s)
+    return RebootFacts(
+        cluster,
+        boot_ids,
+        frozenset(drained),
+        drain,
+        _map_serving_services(context),
+        tuple(_list_unserved(context, reboot.services if reboot else ())),
+        has_ended or is_replaced,
+    )
+
+
+def _list_tasks(context: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
+    slots = context.assigned_tasks.get(key, {}).values()
+    return [item for items in slots for item in items if not item.task.stop]
+
+
+def _is_up(context: PlanningContext, item: AssignedTask) -> bool:
+    attempt = context.latest_attempt(item)
+    return context.is_task_serving(item) or bool(attempt and attempt.is_asleep)
+
+
+def _map_serving_services(context: PlanningContext) -> dict[NodeId, list[str]]:
+    """Return the services of each node; one that is failing already must hold nothing up."""
+    serving: dict[NodeId, list[str]] = {}
+    for key, record in sorted(context.snapshot.services.items()):
+        tasks = _list_tasks(context, key)
+        if record.spec.mode.kind not in JOB_KINDS and all(_is_up(context, item) for item in tasks):
+            for node_id in {item.node_id for item in tasks}:
+                serving.setdefault(node_id, []).append(f"{key.project}/{key.service}")
+    return serving
+
+
+def _list_unserved(context: PlanningContext, names: Sequence[str]) -> Iterator[str]:
+    for name in names:
+        key = ServiceKey(*name.split("/", 1))
+        record, tasks = context.snapshot.services.get(key), _list_tasks(context, key)
+        if record is None or record.spec.is_stopped:
+            continue
+        is_missing = (
+            not tasks
+            and record.spec.mode.replicas > 0
+            and record.spec.mode.kind is ServiceModeKind.REPLICATED
+        )
+        if is_missing or not all(_is_up(context, item) for item in tasks):
+            yield name

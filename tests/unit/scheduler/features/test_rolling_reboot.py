@@ -1,0 +1,147 @@
+"""A rolling reboot takes one node at a time, keeps quorum, and stops at what does not return."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cluster.upgrades import UpgradeReport
+from dray.errors import FailedPrecondition
+from dray.model import Availability
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.features.reboots.core import machine
+from dray.scheduler.features.upgrades.core.facts import ClusterFacts, EtcdFacts, NodeFacts
+from dray.views import CheckDrainResponse, RebootPhase, Risk
+from tests.support.builders import an_id
+
+OUTAGE = Risk("b", "outage", "volume", "shop/db is down", project="shop", services=("db",))
+
+
+class Hosts:
+    """The managers a (the leader), b and c, and the worker w; a host returns when `boot` says."""
+
+    def __init__(self, outages=()):
+        self.boot_ids = dict.fromkeys("abcw", "first")
+        self.drained, self.ordered = set(), []
+        self.drain, self.unserved = CheckDrainResponse(is_drained=True), ()
+        self.generation, self.rebalancings = 1, 0
+        call = WriteContext(an_id(1), 0.0)
+        self.reboot = machine.start_reboot(self.facts.cluster.nodes, outages, self.facts, 0, call)
+
+    @property
+    def facts(self):
+        """What the leader sees."""
+        nodes = tuple(
+            NodeFacts(
+                name,
+                name,
+                name != "w",
+                name == "a",
+                report=UpgradeReport() if name in self.boot_ids else None,
+            )
+            for name in "abcw"
+        )
+        etcd = tuple(EtcdFacts(name, is_healthy=name in self.boot_ids) for name in "abc")
+        cluster = ClusterFacts(nodes, etcd, True, ("1",) * 3, "1", self.generation)
+        return machine.RebootFacts(
+            cluster, self.boot_ids, frozenset(self.drained), self.drain, {}, self.unserved, True
+        )
+
+    def advance(self, waited_s=10.0):
+        """Take steps until the record rests; an ordered host goes down."""
+        while self.reboot.is_running:
+            step = machine.advance(self.reboot, self.facts, waited_s)
+            if step.availability:
+                name, availability = step.availability
+                (self.drained.add if availability is Availability.DRAIN else self.drained.remove)(
+                    name
+                )
+            self.rebalancings += step.starts_rebalancing
+            if step.orders_reboot:
+                self.ordered.append(step.reboot.pending_node_ids[0])
+                del self.boot_ids[self.ordered[-1]]
+            if step.reboot == self.reboot:
+                return
+            self.reboot = step.reboot
+
+    def boot(self):
+        """Bring the last host back."""
+        self.boot_ids[self.ordered[-1]] = "second"
+
+
+def test_workers_go_first_and_the_leader_last_with_one_node_down_at_a_time():
+    """Afterwards all nodes are active, and the tasks are spread once."""
+    hosts = Hosts()
+    for count in range(1, 5):
+        hosts.advance()
+        assert (len(hosts.ordered), hosts.drained) == (count, {hosts.ordered[-1]})
+        hosts.boot()
+    hosts.advance()
+    assert hosts.ordered == list(hosts.reboot.done) == ["w", "b", "c", "a"]
+    assert (hosts.reboot.phase, hosts.drained, hosts.rebalancings) == (RebootPhase.DONE, set(), 1)
+
+
+def test_a_host_that_does_not_return_stops_the_reboot_and_stays_drained():
+    """When it is resumed, that host is not rebooted again."""
+    hosts = Hosts()
+    hosts.advance()
+    hosts.advance(waited_s=901)
+    assert ("w has not returned" in hosts.reboot.failure, hosts.drained) == (True, {"w"})
+    hosts.boot()
+    hosts.reboot = replace(hosts.reboot, failure="")
+    hosts.advance()
+    assert (hosts.ordered, hosts.drained) == (["w", "b"], {"b"})
+
+
+def test_no_manager_gets_its_order_while_another_one_is_down():
+    """This also holds if that one fails after the step was stored."""
+    hosts = Hosts()
+    hosts.reboot = replace(
+        hosts.reboot, phase=RebootPhase.REBOOTING, pending_node_ids=("b",), boot_id="first"
+    )
+    del hosts.boot_ids["c"]
+    hosts.advance()
+    assert not hosts.ordered
+    with pytest.raises(FailedPrecondition, match="no manager may reboot"):
+        machine.start_reboot(hosts.facts.cluster.nodes[:1], (), hosts.facts, 0, None)
+
+
+@pytest.mark.parametrize("was_announced", [True, False])
+def test_only_an_announced_outage_is_accepted(was_announced):
+    """Otherwise the reboot stops, and the node takes tasks again."""
+    hosts = Hosts([replace(OUTAGE, if_lost="c")] * was_announced)
+    hosts.drain = replace(hosts.drain, risks=(OUTAGE,))
+    hosts.advance()
+    assert hosts.ordered == ["w"] * was_announced
+    if not was_announced:
+        hosts.advance(waited_s=901)
+        assert ("shop/db is down" in hosts.reboot.failure, hosts.drained) == (True, set())
+
+
+def test_the_next_node_waits_until_the_services_serve_again():
+    """A database that does not start after the reboot stops it."""
+    hosts = Hosts()
+    hosts.advance()
+    hosts.boot()
+    hosts.unserved = ("shop/db",)
+    hosts.advance(waited_s=901)
+    assert (hosts.ordered, "shop/db" in hosts.reboot.failure) == (["w"], True)
+
+
+def test_a_node_that_was_drained_before_stays_drained():
+    """Its admin had a reason."""
+    hosts = Hosts()
+    hosts.drained.add("w")
+    hosts.advance()
+    hosts.boot()
+    hosts.advance()
+    assert hosts.drained == {"w", "b"}
+
+
+def test_a_restored_backup_reboots_no_host():
+    """It may have been made during a reboot."""
+    hosts = Hosts()
+    hosts.generation = 2
+    hosts.advance()
+    assert (hosts.ordered, bool(hosts.reboot.failure)) == ([], True)

@@ -1,0 +1,84 @@
+"""Reboots all machines with one command, under requests and commits."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import threading
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+
+from tests.vms.durability import INSERT, PORTS, Durability
+from tests.vms.machine import Machine
+from tests.vms.shared_steps import REFUSED, expect
+
+PAUSE_S = 0.2  # between a client's requests
+
+
+class Reboots(Durability):
+    """The quick start, the firewall's rules for a second address, and a rolling reboot."""
+
+    def steps(self) -> Mapping[str, Callable[[], None]]:
+        """Return all steps by name, in order; one that does not hold raises `LabError`."""
+        return {
+            **self._list_quick_start_steps(),
+            "allow": self._allow_addresses,
+            "ways": self._try_all_ways,
+            "databases": self._deploy_databases,
+            "rolling-reboot": self._reboot_in_turn,
+            "ways-again": self._try_all_ways,
+        }
+
+    def _allow_addresses(self) -> None:
+        self._out.say("a network is admitted and removed; this computer locks itself out and in")
+        self._outside("dray cluster allow 198.51.100.0/24")
+        expect(all("198.51.100" in text for text in self._on_each("ufw status")), "no rule")
+        self._outside("dray cluster allow --remove 198.51.100.0/24 && dray cluster allow --remove")
+        expect(
+            not any("198.51.100" in text for text in self._on_each("ufw status")), "a rule stays"
+        )
+        expect("dray cluster allow" in self._outside("dray status", REFUSED), "no hint")
+        self._outside("dray cluster allow && dray node ls")
+
+    def _reboot_in_turn(self) -> None:
+        self._out.say("all machines reboot in turn")
+        machines, done = self._machines.all, threading.Event()
+        boot_ids = self._machines.each(Machine.boot_id)
+        with ThreadPoolExecutor(len(machines) + 1) as pool:
+            requests = [pool.submit(self._request_until, machine, done) for machine in machines]
+            commits = pool.submit(self._commit_until, done)
+            try:
+                self._outside("dray cluster reboot --yes")
+            finally:
+                done.set()
+        expect(set(boot_ids).isdisjoint(self._machines.each(Machine.boot_id)), "one did not reboot")
+        self._expect_whole()
+        for machine, results in zip(machines, requests, strict=True):
+            runs = [(is_ok, len(list(run))) for is_ok, run in itertools.groupby(results.result())]
+            self._out.say(f"requests through {machine.name}, as runs of (succeeded, count): {runs}")
+            expect(len(runs) <= 3 and runs[-1][0], "a request failed apart from its own reboot")
+        for service, rows in commits.result().items():
+            expect(rows <= self._read_rows(service), f"{service} has lost acknowledged commits")
+            self._out.say(f"{service} has all {len(rows)} acknowledged commits")
+        nodes = json.loads(self._quietly("dray node ls --format json"))
+        expect(all(node["availability"] == "active" for node in nodes), "a node stays drained")
+        expect(len({task["node"] for task in self._tasks("hello")}) == 3, "the spread is uneven")
+
+    def _request_until(self, machine: Machine, done: threading.Event) -> list[bool]:
+        results = []
+        while not done.wait(PAUSE_S):
+            response = self._machines.outside(f"curl -fsS -m 10 http://{machine.address}:8080/")
+            results.append(response.returncode == 0)
+            if response.returncode and results[-2:-1] != [False]:
+                self._out.write(f"{time.strftime('%T')} {machine.name}: {response.stdout}")
+        return results
+
+    def _commit_until(self, done: threading.Event) -> dict[str, set[str]]:
+        rows: dict[str, set[str]] = {service: set() for service in PORTS}
+        for machine, service in itertools.cycle(itertools.product(self._machines.all, PORTS)):
+            if done.wait(PAUSE_S):
+                break
+            result = self._run_sql(machine, service, [INSERT], timeout_s=5)
+            rows[service].update(() if result.returncode else result.stdout.split())
+        return rows
