@@ -27,6 +27,7 @@ from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.errors import DrayError, ErrorCode, Unimplemented
 from dray.files import DiskFiles
 from dray.machine.local_addresses import parse_local_addresses
+from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from dray.views import Node
 
 
+_NODES_SHOWN_MAX = 5
 _SUBDIRECTORIES_MAX = 1000  # that are walked below one mounted directory
 
 
@@ -67,7 +69,7 @@ def read_mount_source(path: str) -> MountSource:
             return MountSource(kind, {"": _read_file(path)})
         if PLACEHOLDER_FILE_NAMES.issuperset(os.listdir(path)):
             kind = MountSourceKind.EMPTY_DIRECTORY
-        return MountSource(kind, _read_directory(path))
+        return MountSource(kind, _read_directory(path), has_only_files=_has_only_files(path))
     except _NotCopyableError as error:
         return MountSource(kind, not_copyable_reason=str(error))
     except OSError as error:
@@ -107,6 +109,14 @@ def _read_directory(directory: str) -> dict[str, LocalFile]:
         if size_bytes > COPIED_DIRECTORY_BYTES_MAX:
             raise _NotCopyableError(f"is larger than {COPIED_DIRECTORY_BYTES_MAX // 1_000_000} MB")
     return files
+
+
+def _has_only_files(directory: str) -> bool:
+    return not any(
+        (parent != directory and not (names or subdirectories))
+        or any(os.path.islink(os.path.join(parent, name)) for name in names)
+        for parent, subdirectories, names in os.walk(directory)
+    )
 
 
 def _list_files(directory: str) -> tuple[str, ...]:
@@ -164,7 +174,7 @@ async def resolve_local_mounts(
     if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
         return loaded, None
     cluster = await fetch_cluster_facts(client, deployed)
-    cluster = await _add_directory_facts(client, project.name, cluster, options)
+    cluster = await _add_directory_facts(client, project.name, cluster, options, output)
     plan = await asyncio.to_thread(plan_directories, project, files, cluster, kept_sources)
     loaded = await asyncio.to_thread(
         _apply_mount_plan,
@@ -185,7 +195,11 @@ async def resolve_local_mounts(
 
 
 async def _add_directory_facts(
-    client: Client, project: str, cluster: ClusterFacts, options: DeployOptions
+    client: Client,
+    project: str,
+    cluster: ClusterFacts,
+    options: DeployOptions,
+    output: DeployOutput,
 ) -> ClusterFacts:
     is_takeover = options.existing_directory is not None
     deployed = cluster.deployed_project.volumes if cluster.deployed_project else ()
@@ -200,6 +214,8 @@ async def _add_directory_facts(
             return cluster
         raise
     if response.older_nodes and not is_needed:
+        names = join_truncated(response.older_nodes, _NODES_SHOWN_MAX)
+        output.warn(f"note: local directories are sent only after you upgrade {names}")
         return cluster
     return dataclasses.replace(
         cluster,

@@ -33,6 +33,8 @@ from dray.node.runtime.setups import ContainerSetup
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
 HELPER_VOLUME_PATH: Final = "/volume"
+# Of targets with both a volume and a tmpfs: the engine counts the volume as used, and hides it.
+HIDDEN_VOLUME_PREFIX: Final = "/dev/.dray-volume-"
 """The path at which the container of `Runtime.open_volume` mounts the volume."""
 
 

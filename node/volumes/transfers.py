@@ -12,7 +12,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.cluster.directories import is_directory_key
 from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
@@ -322,12 +321,7 @@ class VolumeTransfers:
             users = await list_directory_users(self._runtime, directory, writers_only=False)
             return tuple(user.name for user in users)
         volumes = (await self._runtime.list_storage(with_sizes=False)).volumes
-        volume = next((volume for volume in volumes if volume.name == name), None)
-        if volume is not None and not volume.users and is_directory_key(volume.key):
-            # Before Docker 26, containers have its parts as bind mounts.
-            directory = await self._runtime.find_volume_directory(name)
-            return await self._list_mounting_containers(directory) if directory else ()
-        return volume.users if volume else ()
+        return next((volume.users for volume in volumes if volume.name == name), ())
 
     async def check_unused(self, name: str) -> None:
         """Raise `FailedPrecondition` if a container mounts a volume or a directory."""

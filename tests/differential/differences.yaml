@@ -313,10 +313,10 @@ file-mode-is-not-copied:
 # --- files on other nodes ---
 
 local-directory-is-not-shared:
-  compose: mounts a local directory, such as `./src`, for writing
-  dray: "[refuses it](#bind-mounts-of-local-paths), unless the service runs on this machine"
+  compose: mounts a writable local directory, such as `./src`, so both sides see a change at once
+  dray: "[keeps it as a volume](#bind-mounts-of-local-paths): `up` sends your edits, and what containers write stays in the cluster"
   reason: other nodes do not have the directory
-  says: ":ro"
+  says: kept as volumes
 
 local-images-are-not-followed:
   compose: runs an image that was built outside the file, and replaces containers after a rebuild

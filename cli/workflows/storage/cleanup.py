@@ -14,6 +14,7 @@ from dray.cli.workflows.storage.inventory import (
 )
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.revisions import list_protected_revisions
+from dray.cluster.directories import is_directory_key
 from dray.cluster.volume_selection import list_unselected_volumes
 from dray.errors import DrayError, ErrorCode, NotFound
 from dray.images import is_sent
@@ -109,6 +110,10 @@ def summarize_volume_removal(
             if volume.project == project and _REPLACED_DATA_KEY.fullmatch(volume.key):
                 cause = (
                     f"it holds replaced data; `dray volume rm {project}/{volume.key}` removes it"
+                )
+            elif volume.project == project and is_directory_key(volume.key):
+                cause = (
+                    f"it is a local directory; `dray volume rm {project}/{volume.key}` removes it"
                 )
             elif volume.name in requested:
                 cause = "this project did not create it"

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 async def find_replicated_volume(client: Client, name: str) -> ReplicatedVolume | None:
     """Return the replicated volume PROJECT/KEY, or with that Docker name; None: there is none."""
-    project, _, key = name.rpartition("/")
-    if "/" in project or not key:  # a bind mount
+    project, _, key = name.partition("/") if "/" in name else ("", "", name)
+    if key.startswith("/") or name.startswith("/") or not key:  # a bind mount
         return None
     volumes, _ = await fetch_replicated_volumes(client, project)
     for volume in volumes:

@@ -444,6 +444,9 @@ def _diff_item(old: Any, new: Any, parent: str, key: str) -> Iterator[tuple[str,
         yield "", _build_change(path, old, new, name=key)
         return
     for name, change in _diff_values(old, new, ""):
+        if name == "files_digest":
+            yield name, _hide_content(dataclasses.replace(change, path=path))
+            continue
         word = _COMPOSE_KEYS_BY_ITEM_FIELD.get(name, change.path)
         yield name, dataclasses.replace(change, path=f"{path}.{word}")
 

@@ -59,6 +59,7 @@ class ShippedPath:
         mounts: Those of the path itself, as (service, target).
         parts: The relative paths inside it that are mounted too.
         volumes: Those that are volumes of their own, each with whether it is a file.
+        mount_points: Likewise, those at which a container has another mount.
     """
 
     path: str
@@ -68,6 +69,7 @@ class ShippedPath:
     mounts: set[tuple[str, str]] = field(default_factory=set)
     parts: set[str] = field(default_factory=set)
     volumes: dict[str, bool] = field(default_factory=dict)
+    mount_points: dict[str, bool] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +159,10 @@ class _DirectoryPlanner:
         """Find the volumes that exist: whatever is mounted around them now, their data stays."""
         for bind in self._binds:
             old = self._deployed_mounts.get((bind.service.name, bind.mount.target))
+            # To add `:ro` to a mount is how a user asks for a copy of it.
+            is_asked = self._was_shipped(bind) or (old is not None and not old.read_only)
+            if bind.mount.read_only and is_asked and self._files.read_source(bind.path).has_content:
+                continue
             for path in (*list_parent_directories(bind.path), bind.path):
                 keys = [self._make_key(path)]
                 # The way from a checkout to `~/data` depends on where the checkout is.
@@ -235,15 +241,40 @@ class _DirectoryPlanner:
             if self._is_missing_file(bind) or self._was_shipped(bind):
                 return [mount]  # it is refused
             return [Mount(MountKind.TMPFS, "", mount.target, True, tmpfs=_EMPTY_DIRECTORY)]
-        elif nested or (source.files is None and source.kind is not MountSourceKind.OTHER):
+        elif nested or self._needs_tree(bind):
             is_file = source.kind is MountSourceKind.FILE
             shipped = self._trees.setdefault(bind.path, ShippedPath(bind.path, "", is_file))
             shipped.services[bind.service.name] = bind.service
             shipped.mounts.add((bind.service.name, mount.target))
+            shipped.mount_points.update(self._list_mount_points(bind))
             first = Mount(MountKind.TMPFS, "", mount.target, True)
         else:
             return [mount]
         return [first, *self._mount_nested(bind, shipped, nested)]
+
+    def _needs_tree(self, bind: ServiceBindMount) -> bool:
+        """Return whether configs cannot stand in for a read-only source."""
+        source = self._files.read_source(bind.path)
+        if source.files is None:
+            return source.kind is not MountSourceKind.OTHER
+        old = self._deployed_mounts.get((bind.service.name, bind.mount.target))
+        if old is not None and old.kind is MountKind.TMPFS and not old.files_digest:
+            return False  # its containers stay
+        return not source.has_only_files and not self._cluster.is_only_this_host
+
+    def _list_mount_points(self, bind: ServiceBindMount) -> Iterator[tuple[str, bool]]:
+        """Yield the other mounts inside one: the engine cannot create them in a read-only tree."""
+        container, top = bind.service.task.container, f"{bind.mount.target.rstrip('/')}/"
+        targets = {file.target: True for file in (*container.configs, *container.secrets)}
+        for mount in container.mounts:
+            if self._files.is_local_bind_mount(mount):
+                kind = self._files.read_source(mount.source).kind
+                targets[mount.target] = kind is MountSourceKind.FILE
+            elif mount.kind is not MountKind.BIND:
+                targets[mount.target] = False
+        for target, is_file in targets.items():
+            if (normal := posixpath.normpath(target)).startswith(top) and normal != top:
+                yield normal.removeprefix(top), is_file
 
     def _mount_nested(
         self, bind: ServiceBindMount, outer: ShippedPath, roots: list[ShippedPath]
@@ -273,7 +304,9 @@ class _DirectoryPlanner:
         for policy in project.backups:
             root = self._find_root(posixpath.normpath(policy.volume)) if policy.is_bind else None
             key = root.key if root is not None and root.services else policy.volume
-            policies.setdefault(key, replace(policy, volume=key))
+            is_part = root is not None and root.path != posixpath.normpath(policy.volume)
+            if not (policy.is_opt_out and is_part and key != policy.volume):  # not for all of it
+                policies.setdefault(key, replace(policy, volume=key))
         return flag_templated_services(
             replace(
                 project,

@@ -80,11 +80,13 @@ class MountSource:
         files: Its files by relative path, which is empty for a file that is mounted itself. None:
             it cannot be copied.
         not_copyable_reason: Why not, as the end of a sentence that begins with its path.
+        has_only_files: It has no link and no empty directory, which `files` cannot show.
     """
 
     kind: MountSourceKind
     files: Mapping[str, LocalFile] | None = None
     not_copyable_reason: str = ""
+    has_only_files: bool = True
 
     @property
     def has_content(self) -> bool:

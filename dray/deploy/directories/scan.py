@@ -170,7 +170,7 @@ class _Scan:
             ) from None
         # A missing part is created with its container: an earlier one may put a file there.
         self._add_placeholder("", is_file=False)
-        for name, is_file in shipped.volumes.items():
+        for name, is_file in (shipped.mount_points | shipped.volumes).items():
             self._add_placeholder(name, is_file=is_file)
         options = self._options
         manifest = Manifest(
@@ -268,7 +268,9 @@ class _Scan:
         if name in self._entries:
             return
         if name:
-            self._add_placeholder(posixpath.dirname(name), is_file=False)
+            self._add_placeholder(parent := posixpath.dirname(name), is_file=False)
+            if parent not in self._entries or self._entries[parent].kind is not EntryKind.DIRECTORY:
+                return
         entry = Entry(name, EntryKind.DIRECTORY, flags=EntryFlag.PLACEHOLDER)
         file = entry._replace(kind=EntryKind.FILE, content=EMPTY_DIGEST, mode=0o644)
         self._entries[name] = file if is_file else entry

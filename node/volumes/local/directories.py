@@ -17,7 +17,15 @@ from typing import Final, TypeVar
 from dray.cluster.directories import encode_frame_header, select_contents
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
-from dray.model import BindOptions, Mount, MountKind, ProjectParts, VolumeSpec, string_map
+from dray.model import (
+    BindOptions,
+    Mount,
+    MountKind,
+    ProjectParts,
+    VolumeOptions,
+    VolumeSpec,
+    string_map,
+)
 from dray.names import ClusterId
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_IN_PLACE,
@@ -25,7 +33,7 @@ from dray.node.runtime.core.volumes import (
     build_volume_request,
     find_in_place_directory,
 )
-from dray.node.runtime.interface import RefusalKind, Refused, Runtime
+from dray.node.runtime.interface import HIDDEN_VOLUME_PREFIX, RefusalKind, Refused, Runtime
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.volumes.directories import parse_userns_offset, resolve_volume_directory
 from dray.node.volumes.local.merge import VolumeDirectory, ensure_tree
@@ -91,6 +99,8 @@ class LocalDirectories:
                     raise
                 text = f"{volume.key if volume else mount.target}: {error.message}"
                 return Refused(RefusalKind.OTHER, text, retryable=True)
+        for number, name in enumerate(sorted(updated - {mount.source for mount in prepared})):
+            prepared += _refer_to_volume(name, number)
         return tuple(prepared)
 
     async def _update_for_task(
@@ -277,6 +287,17 @@ def _bind(path: str, mount: Mount) -> Mount:
     selinux = mount.bind.selinux if mount.bind else ""
     options = BindOptions(create_host_path=bool(selinux), selinux=selinux)
     return Mount(MountKind.BIND, path, mount.target, mount.read_only, bind=options)
+
+
+def _refer_to_volume(name: str, number: int) -> tuple[Mount, Mount]:
+    """Return mounts by which a container uses a volume without seeing it.
+
+    The engine would prune a volume of which containers have only bind mounts. It counts this one
+    as in use, and mounts only the tmpfs.
+    """
+    target = f"{HIDDEN_VOLUME_PREFIX}{number}"
+    volume = Mount(MountKind.VOLUME, name, target, True, volume=VolumeOptions(nocopy=True))
+    return volume, Mount(MountKind.TMPFS, "", target, True)
 
 
 def _read_frames(store: VersionStore, digest: str, wanted: bytes) -> Iterator[bytes]:

@@ -27,7 +27,12 @@ writable-local-directory:
     services: {web: {<<: *idle, volumes: ["./src:/src"]}}
   files: {src/app.py: "pass\n"}
   steps:
-    - {do: compose up --wait, differs: {local-directory-is-not-shared: [exit, containers]}}
+    - compose up --wait
+    - compose exec -T web sh -c 'echo rows >/src/table; cat /src/app.py'
+    - {do: cat src/table, differs: {local-directory-is-not-shared: [exit, stdout]}}
+    - echo edited >src/app.py && compose up --wait
+    - compose down --volumes
+    - compose up --wait >&2 && compose exec -T web cat /src/app.py /src/table
 
 local-file-is-edited:
   compose: {services: {web: {<<: *idle, volumes: ["./site.conf:/site.conf:ro"]}}}

@@ -31,6 +31,7 @@ from dray.model import (
 )
 from dray.names import ClusterId, TaskId
 from dray.node.runtime.interface import (
+    HIDDEN_VOLUME_PREFIX,
     ContainerIdentity,
     ContainerNetwork,
     ContainerRequest,
@@ -615,6 +616,6 @@ def _list_mount_targets(request: ContainerRequest) -> list[str]:
 def _duplicate_target_problems(request: ContainerRequest) -> Iterator[str]:
     seen: set[str] = set()
     for target in _list_mount_targets(request):
-        if target in seen:
+        if target in seen and not target.startswith(HIDDEN_VOLUME_PREFIX):
             yield f"two file systems or files are mounted at {target}"
         seen.add(target)

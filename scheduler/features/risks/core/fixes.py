@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from dray.cluster.directories import is_directory_key
 from dray.compose.checks.replication import find_replication_obstacle
 from dray.model import ServiceSpec, SlotKey, VolumeSpec
 from dray.scheduler.features.risks.core.losses import Baseline, Loss
@@ -91,7 +92,9 @@ def suggest_replication(
     flags = [f"-p {project}"] if is_named else []
     flags += ["--copies 2"] if unreplicated else []
     flags += ["--volume-loss 1m"] if service else []
-    return f"dray cluster protect {' '.join(flags)}; or {keys}"
+    command = f"dray cluster protect {' '.join(flags)}"
+    # A local directory has no entry under `volumes:` to put a key on.
+    return command if any(map(is_directory_key, unreplicated)) else f"{command}; or {keys}"
 
 
 def suggest_capacity(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str]:

@@ -82,6 +82,8 @@ def test_existing_volumes_keep_their_data_when_other_paths_are_mounted(tmp_path)
     parent = plan(tmp_path, "./data:/all").project
     project = plan(tmp_path, "./data/db:/db:ro", deployed_project=parent).project
     assert describe(project) == {"/db": "./data[db]:ro"}
+    write(tmp_path / "data/a")  # `:ro` asks for a copy
+    assert not plan(tmp_path, "./data:/all:ro", deployed_project=parent).project.volumes
 
 
 def test_read_only_paths_tie_no_service_to_a_node(tmp_path):
@@ -93,6 +95,9 @@ def test_read_only_paths_tie_no_service_to_a_node(tmp_path):
     assert describe(planned.project) == {"/a": "bind", "/b": "tmpfs", "/c": "tmpfs"}
     assert [path.path for path in planned.paths] == [f"{tmp_path}/large"]
     assert not planned.project.volumes
+    (tmp_path / "small/empty").mkdir()
+    [tree] = plan(tmp_path, "./small:/a:ro", "/a/cache").paths
+    assert tree.mount_points == {"cache": False}
 
 
 @pytest.mark.parametrize(

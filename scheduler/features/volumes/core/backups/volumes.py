@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster.directories import is_directory_key, make_directory_volume_name
 from dray.compose.checks.databases import find_database_mounts
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import (
@@ -123,6 +124,10 @@ def find_policy_volume(snapshot: Snapshot, project: str, volume: str) -> PolicyV
         name, label = names[volume], volume
     elif volume.startswith(("/", f"{project}_")) or volume in names.values():
         name, label = volume, next((key for key in names if names[key] == volume), volume)
+    elif is_directory_key(volume):
+        name, label = make_directory_volume_name(project, volume, is_file=True), volume
+        if VolumeKey(project, name) not in snapshot.volume_pins:
+            name = make_directory_volume_name(project, volume)
     else:
         name, label = f"{project}_{volume}", volume
     pin = snapshot.volume_pins.get(VolumeKey(project, name))

@@ -1,0 +1,46 @@
+"""Local directories become volumes and read-only trees, on real engines."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+COMPOSE = """
+name: dirs
+x-idle: &idle
+  image: dray-test/busybox:1
+  init: true
+  command: [sleep, "9999"]
+  deploy: {placement: {constraints: [node.hostname == host2]}, update_config: {monitor: 0s}}
+services:
+  app: {<<: *idle, user: "2000", volumes: ["./data:/data", "./src:/src:ro"]}
+  web: {<<: *idle, volumes: ["./data/www:/www:ro"]}
+"""
+
+
+@pytest.mark.timeout(180)
+def test_a_directory_keeps_local_edits_and_what_containers_wrote(cluster, tmp_path):
+    """A child's mount sees the parent's files, and `down --volumes` keeps them."""
+    files = {"compose.yaml": COMPOSE, "data/www/page": "one", "src/large": "x" * 600_000}
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    os.chown(tmp_path / "data/www", 2000, 2000)
+    up = ("up", "-f", str(tmp_path / "compose.yaml"))
+    read = ("exec", "dirs/web", "cat", "/www/page", "/www/upload")
+    cluster.dray(*up)
+    cluster.dray("exec", "dirs/app", "sh", "-c", "wc -c </src/large >/data/www/upload")
+    assert not (tmp_path / "data/www/upload").exists()
+    (tmp_path / "data/www/page").write_text("two ")
+    assert "dirs/web unchanged" in cluster.dray(*up)
+    assert cluster.dray(*read) == "two 600000\n"
+    # Its engine may have no subpaths: the container must still hold the volume, and not see it.
+    [volume] = cluster.json("volume", "ls", "-p", "dirs")
+    assert "dirs/web.1" in str(volume)
+    assert not cluster.dray("exec", "dirs/web", "find", "/dev", "-name", "page")
+    cluster.dray("down", "-p", "dirs", "--volumes")
+    cluster.dray(*up)
+    assert cluster.dray(*read) == "two 600000\n"
+    cluster.dray("down", "-p", "dirs")
+    cluster.dray("volume", "rm", "dirs/./data")
