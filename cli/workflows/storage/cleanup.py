@@ -13,8 +13,8 @@ from dray.cli.workflows.storage.inventory import (
     fetch_inventory,
 )
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.cluster.revisions import list_protected_revisions
 from dray.cluster.directories import is_directory_key
+from dray.cluster.revisions import list_protected_revisions
 from dray.cluster.volume_selection import list_unselected_volumes
 from dray.errors import DrayError, ErrorCode, NotFound
 from dray.images import is_sent
