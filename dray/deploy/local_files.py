@@ -175,7 +175,14 @@ async def resolve_local_mounts(
         return loaded, None
     cluster = await fetch_cluster_facts(client, deployed)
     cluster = await _add_directory_facts(client, project.name, cluster, options, output)
-    plan = await asyncio.to_thread(plan_directories, project, files, cluster, kept_sources)
+    from dray.deploy.directories.checkout import CheckoutDirectories
+
+    while True:
+        plan = await asyncio.to_thread(plan_directories, project, files, cluster, kept_sources)
+        directories = CheckoutDirectories(plan, files, cluster, options, output)
+        if not (node_paths := await directories.locate(client, services) - cluster.node_paths):
+            break
+        cluster = dataclasses.replace(cluster, node_paths=cluster.node_paths | node_paths)
     loaded = await asyncio.to_thread(
         _apply_mount_plan,
         output,
@@ -187,9 +194,6 @@ async def resolve_local_mounts(
     )
     if loaded.refusals or not plan.paths:
         return loaded, None
-    from dray.deploy.directories.checkout import CheckoutDirectories
-
-    directories = CheckoutDirectories(plan, files, cluster, options, output)
     project = await directories.prepare(client, loaded.project, services)
     return dataclasses.replace(loaded, project=project), directories
 

@@ -124,7 +124,8 @@ class LocateDirectoriesResponse:
         header: The response header.
         volumes: Docker's names of the project's volumes that have a node, also after the project's
             removal.
-        locations: One for each claim. Its `node` has the volume; empty: none has.
+        locations: One for each claim. Its `node` has the volume, or else data at the path; empty:
+            none has.
         is_tenant: The caller is a tenant, for whom no path on a node is used.
         older_nodes: Nodes with a release that knows no local directories.
     """

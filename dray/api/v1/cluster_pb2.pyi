@@ -7465,7 +7465,7 @@ class LocateDirectoriesResponse(_message.Message):
 
     @_builtins.property
     def locations(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryReport]:
-        """One for each claim. Its `node` has the volume; empty: none has."""
+        """One for each claim. Its `node` has the volume, or else data at the path; empty: none has."""
 
     @_builtins.property
     def older_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

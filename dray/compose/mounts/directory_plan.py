@@ -129,7 +129,8 @@ class _DirectoryPlanner:
         )
         for bind in local:
             old = self._deployed_mounts.get((bind.service.name, bind.mount.target))
-            if find_deployed_source_path(bind, old, files.project_directory):
+            is_moved = find_deployed_source_path(bind, old, files.project_directory)
+            if is_moved or bind.path in cluster.node_paths:
                 self._on_nodes.add(bind.path)
                 self._written_on_nodes.add(bind.path)
 

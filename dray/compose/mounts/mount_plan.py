@@ -47,6 +47,7 @@ class ClusterFacts:
         stored_volumes: Docker's names of the project's volumes that have a node.
         is_tenant: The caller may use no path of a node.
         is_takeover: The project starts on the directories of a Compose project on a node.
+        node_paths: Local paths at which a node has the project's data; they count as deployed.
     """
 
     deployed_project: ProjectSpec | None = None
@@ -57,6 +58,7 @@ class ClusterFacts:
     stored_volumes: frozenset[str] = frozenset()
     is_tenant: bool = False
     is_takeover: bool = False
+    node_paths: frozenset[str] = frozenset()
 
 
 @dataclass(slots=True)
@@ -161,7 +163,7 @@ class _MountPlanner:
         self._deployed_binds_by_target = {
             (bind.service.name, bind.mount.target): bind for bind in deployed
         }
-        self._deployed_paths = {bind.path for bind in deployed}
+        self._deployed_paths = {bind.path for bind in deployed} | cluster.node_paths
         self._deployed_copies = get_config_and_secret_targets(cluster.deployed_project)
         # To add `:ro` to a mount is how a user asks for a copy of it.
         read_only = {

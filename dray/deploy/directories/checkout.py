@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 import os
 import posixpath
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -55,9 +55,33 @@ class CheckoutDirectories:
         origin = hashlib.sha256(os.fsencode(files.project_directory)).hexdigest()[:12]
         self._scan_options = ScanOptions(files.project_directory, origin, options.send_data)
         self._scans: dict[tuple[str, ScanOptions], LocalVersion] = {}
+        self._volumes = {volume.key: volume for volume in plan.project.volumes}
+        self._selected: list[ShippedPath] | None = None  # the volumes that were located
         self._claims: list[DirectoryClaim] = []
         self._locations: dict[str, DirectoryReport] = {}
         self._shipping = Shipping(self._project, (), self._source, output.warn)
+
+    async def locate(self, client: Client, services: Collection[str]) -> frozenset[str]:
+        """Return the paths of new volumes at which another node has the project's data."""
+        if self._selected is None:
+            self._selected = [
+                path
+                for path in self._plan.paths
+                if path.key and path.services.keys() & set(services)
+            ]
+            paths = self._selected
+            claims = await asyncio.to_thread(lambda: [self._claim(path) for path in paths])
+            self._claims = [claim for claim in claims if claim is not None]
+            if self._claims:
+                found = await client.locate_directories(self._project, self._claims, dry_run=True)
+                keys = (claim.volume.key for claim in self._claims)
+                self._locations = dict(zip(keys, found.locations, strict=True))
+        return frozenset(
+            claim.path
+            for claim in self._claims
+            if (location := self._locations[claim.volume.key]).node
+            and not (location.is_in_place or self._is_known(claim.volume))
+        )
 
     async def prepare(
         self, client: Client, project: ProjectSpec, services: Collection[str]
@@ -67,22 +91,13 @@ class CheckoutDirectories:
         Raises:
             FailedPrecondition: A directory cannot be read, or its data cannot be located.
         """
-        volumes = {volume.key: volume for volume in project.volumes}
-        paths = [
-            p for p in self._plan.paths if p.key and not p.services.keys().isdisjoint(services)
-        ]
-        claims = await asyncio.to_thread(lambda: [self._claim(p, volumes[p.key]) for p in paths])
-        self._claims = [claim for claim in claims if claim is not None]
-        if self._claims:
-            found = await client.locate_directories(self._project, self._claims, dry_run=True)
-            keys = (claim.volume.key for claim in self._claims)
-            self._locations = dict(zip(keys, found.locations, strict=True))
+        await self.locate(client, services)
         deployed = self._cluster.deployed_project
         project, shipments = await asyncio.to_thread(
             attach_versions, self._plan, project, deployed, services, self._read, self._label
         )
         self._shipping = Shipping(self._project, shipments, self._source, self._output.warn)
-        self._describe_new(paths, volumes)
+        self._describe_new()
         data = [self._label(path) for item in shipments for path in item.version.data_paths]
         if data and not self._cluster.is_takeover:
             self._output.warn(
@@ -130,9 +145,9 @@ class CheckoutDirectories:
             and claim.volume.name not in self._cluster.stored_volumes
         ]
 
-    def _claim(self, path: ShippedPath, volume: VolumeSpec) -> DirectoryClaim | None:
+    def _claim(self, path: ShippedPath) -> DirectoryClaim | None:
         """Return where a node may have a volume's data; None: it is no volume of a single node."""
-        cluster, services = self._cluster, path.services.values()
+        cluster, services, volume = self._cluster, path.services.values(), self._volumes[path.key]
         is_spread = "{{" in volume.name or any(s.mode.kind in GLOBAL_KINDS for s in services)
         if cluster.is_tenant or (is_spread and not cluster.is_takeover):
             return None
@@ -193,10 +208,15 @@ class CheckoutDirectories:
     def _label(self, path: str) -> str:
         return make_directory_key(path, self._files.project_directory)
 
-    def _describe_new(self, paths: Sequence[ShippedPath], volumes: dict[str, VolumeSpec]) -> None:
-        new = [p.key for p in paths if volumes[p.key].name not in self._cluster.stored_volumes]
+    def _is_known(self, volume: VolumeSpec) -> bool:
         deployed = self._cluster.deployed_project
-        new = sorted(set(new) - {volume.key for volume in (deployed.volumes if deployed else ())})
+        is_deployed = deployed is not None and any(v.key == volume.key for v in deployed.volumes)
+        return is_deployed or volume.name in self._cluster.stored_volumes
+
+    def _describe_new(self) -> None:
+        new = sorted(
+            p.key for p in self._selected or () if not self._is_known(self._volumes[p.key])
+        )
         for claim in self._list_adoptions():
             if claim.volume.key in new:
                 new.remove(claim.volume.key)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from dray.errors import FailedPrecondition
 from dray.model import MountKind, ServiceRecord, VolumeSpec
 from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import could_expand_to
@@ -86,33 +86,26 @@ def list_copies(
     ]
 
 
-def choose_existing_data(
-    project: str,
-    claim: DirectoryClaim,
-    inventories: Sequence[DataInventory],
-    names: Collection[str],
+def find_existing_data(
+    snapshot: Snapshot, project: str, claim: DirectoryClaim, inventories: Sequence[DataInventory]
 ) -> str:
-    """Return the node whose own directory at a claim's path is the project's data; empty: none.
-
-    Args:
-        names: The nodes that the directory's services may run on.
-
-    Raises:
-        FailedPrecondition: Several have a database there.
-    """
-    entries = {
-        inventory.node: entry
+    """Return a node that has the project's data at a claim's path; empty: none has."""
+    for owner in (
+        {project} if claim.has_local_content else {key.project for key in snapshot.volume_pins}
+    ):
+        pin = snapshot.volume_pins.get(VolumeKey(owner, claim.path))
+        if pin is not None and not pin.is_removed:  # an earlier deployment has mounted it
+            return pinned_node_name(snapshot, pin)
+    nodes = (
+        inventory.node
         for inventory in inventories
         for entry in inventory.entries
-        if inventory.node in names and entry.name == claim.path and entry.has_content
-    }
-    used = [n for n, entry in entries.items() if any(w.project == project for w in entry.writers)]
-    databases = [node for node, entry in entries.items() if entry.database]
-    if len(databases) > 1 and len(used) != 1:
-        raise FailedPrecondition(
-            f"{claim.path} has a database on several nodes: {', '.join(sorted(databases))}",
-            hint="choose one with `deploy.placement.constraints: [node.hostname == NAME]`",
-        )
-    others = [] if claim.has_local_content else list(entries)
-    candidates = used if len(used) == 1 else databases or used or others
-    return max(sorted(candidates), key=lambda node: entries[node].modified_unix_s, default="")
+        if entry.name == claim.path and entry.has_content
+        if entry.database
+        or not claim.has_local_content
+        or any(writer.project == project for writer in entry.writers)
+    )
+    wanted = {name.lower() for name in claim.nodes}
+    return next(
+        (n for n in nodes if not wanted or wanted & {n.lower(), snapshot.node_names.get(n)}), ""
+    )

@@ -28,7 +28,7 @@ from dray.scheduler.application.relayed import RelayHandlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.features.directories.core import (
     Version,
-    choose_existing_data,
+    find_existing_data,
     list_copies,
     rank_holders,
 )
@@ -141,31 +141,14 @@ class DirectoryHandlers(RelayHandlers):
                 )
             return replace(report, node=node)
         if not (asked and (claim.is_required or claim.prefers_caller_node)):
-            asked = "" if pin else self._find_existing_data(project, claim, inventories)
-        if not asked:
-            return DirectoryReport()
+            found = "" if pin else find_existing_data(snapshot, project, claim, inventories)
+            return DirectoryReport(node=found)
         record = find_node(snapshot, asked)
         if not is_dry_run:
             adopt = replace(command, action=DirectoryAction.ADOPT)
             await ask_node(self._environment, record.node_id, adopt)
             await self._pin(key, record.node_id)
         return DirectoryReport(node=record.name, is_in_place=True)
-
-    def _find_existing_data(
-        self, project: str, claim: DirectoryClaim, inventories: Sequence[DataInventory]
-    ) -> str:
-        snapshot = self._states.current().snapshot
-        # An earlier deployment has mounted the path itself.
-        pin = snapshot.volume_pins.get(VolumeKey(project, claim.path))
-        if pin is not None and not pin.is_removed and pin.node_id in snapshot.nodes:
-            return pin.node_id
-        wanted = {name.lower() for name in claim.nodes}
-        names = [
-            record.name
-            for record in snapshot.nodes.values()
-            if not wanted or not wanted.isdisjoint((record.name.lower(), record.node_id))
-        ]
-        return choose_existing_data(project, claim, inventories, names)
 
     async def _pin(self, key: VolumeKey, node_id: NodeId) -> None:
         """Store the pin of an adopted directory, and wait until this scheduler's mirror has it."""

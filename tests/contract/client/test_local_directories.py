@@ -26,6 +26,7 @@ from dray.scheduler.features.directories.distribution import copy_version
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.interface import Put
 from dray.views import DataEntry, DataInventory, DirectoryClaim, ProjectFile
 from tests.contract.client.commands import run_command
@@ -199,27 +200,31 @@ async def test_a_bundle_does_the_same(tmp_path):
             await client.apply_compose(build("3"))
 
 
-async def test_a_database_that_a_node_has_at_the_same_path_is_used_in_place(tmp_path):
-    """Unless several have one; a dry run claims nothing."""
+async def test_a_path_at_which_a_node_has_a_database_stays_a_bind_mount(tmp_path):
+    """A new volume would hide it."""
     path = str(tmp_path / "laptop/conf")
-    inventory = [DataInventory((DataEntry(path, True, "PostgreSQL"),))]
-    claim = DirectoryClaim(VolumeSpec("./conf", NAME, local=LocalDirectory()), path)
     async with two_nodes(tmp_path) as (rig, client):
-        inventories = rig.made.first.relays.inventories
-        inventories.update({node_id(1): inventory, node_id(2): inventory})
-        with pytest.raises(FailedPrecondition, match="several nodes"):
-            await client.locate_directories("shop", [claim])
-        del inventories[node_id(1)]
-        for dry_run in (True, False):
+        inventory = DataInventory((DataEntry(path, True, "PostgreSQL"),))
+        rig.made.first.relays.inventories[node_id(2)] = [inventory]
+        assert (await rig.up())[0] == 0
+        [service] = (await client.get_project("shop")).spec.services
+        assert [mount.source for mount in service.task.container.mounts] == [path]
+        assert rig.made.first.mirror.snapshot.volume_pins[VolumeKey("shop", path)].node_name == "n2"
+
+
+async def test_a_directory_of_a_node_becomes_a_volume_in_place(tmp_path):
+    """Once, and only for its own project; a dry run claims nothing."""
+    path = str(tmp_path / "laptop/conf")
+    claim = DirectoryClaim(VolumeSpec("./conf", NAME, local=LocalDirectory()), path, ("n2",), True)
+    async with two_nodes(tmp_path) as (rig, client):
+        for dry_run in (True, False, False):
             response = await client.locate_directories("shop", [claim], dry_run=dry_run)
             assert (response.locations[0].node, response.locations[0].is_in_place) == ("n2", True)
             assert response.volumes == (() if dry_run else (NAME,))
         volume = await rig.nodes[node_id(2)].runtime.find_volume(NAME)
         assert dict(volume.options)["device"] == path
         with pytest.raises(FailedPrecondition, match="other data on n2"):
-            await client.locate_directories(
-                "shop", [replace(claim, nodes=("n1",), is_required=True)]
-            )
+            await client.locate_directories("shop", [replace(claim, nodes=("n1",))])
         with pytest.raises(InvalidRequest):
             await client.locate_directories("bank", [claim])
 
