@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import shlex
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -211,8 +212,11 @@ def list_problems(diagnosis: HostDiagnosis) -> Iterator[tuple[str, str]]:
         *diagnosis.repair_plan.transient_problems,
     ):
         yield text, ""
-    for step in diagnosis.repair_plan.steps:
-        yield step.problem, format_repair_command(step, diagnosis.config, diagnosis.observed)
+    for problem, steps in itertools.groupby(diagnosis.repair_plan.steps, lambda step: step.problem):
+        commands = (
+            format_repair_command(step, diagnosis.config, diagnosis.observed) for step in steps
+        )
+        yield problem, "; ".join(commands)
     if diagnosis.observed.is_nft_table_intact:
         yield from _table_problems(diagnosis)
     connectivity = diagnosis.connectivity or ConnectivityReport()
@@ -263,7 +267,7 @@ def format_repair_command(
         RepairStepKind.IP_COMMAND: "ip ",
         RepairStepKind.BRIDGE_COMMAND: "bridge ",
         RepairStepKind.SYSCTL: "sysctl -w ",
-        RepairStepKind.FORWARD_RULE: f"iptables -I {observed.forward_chain} ",
+        RepairStepKind.FORWARD_RULE: "iptables ",
         RepairStepKind.ACCEPT_RULE: "iptables ",
         RepairStepKind.DOCKER_NFT_RULE: "nft ",
         RepairStepKind.REBUILD_NFT_TABLE: (

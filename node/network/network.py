@@ -207,7 +207,7 @@ class OverlayNetwork:
         if steps is None:
             return False
         try:
-            await self._host_worker.run(kernel.apply_steps, steps, "")
+            await self._host_worker.run(kernel.apply_steps, steps)
         except CommandFailed:
             return False  # something has changed the host since the last check
         await self._table_writer.write()
@@ -230,20 +230,19 @@ class OverlayNetwork:
             if not repair_plan.steps:
                 break
             self._repair_count += 1
-            for step in repair_plan.steps[:LOGGED_REPAIRS_MAX]:
-                self._log.info("repairing network", reason=step.problem)
-            await self._apply_plan(config, repair_plan, observed)
+            problems = list(dict.fromkeys(step.problem for step in repair_plan.steps))
+            for problem in problems[:LOGGED_REPAIRS_MAX]:
+                self._log.info("repairing network", reason=problem)
+            await self._apply_plan(config, repair_plan)
         else:
             raise CommandFailed(f"{repair_plan.steps[0].problem}, and repairing it did not help")
         if repair_plan.transient_problems:
             raise Unavailable("; ".join(repair_plan.transient_problems))
         await self._table_writer.write()
 
-    async def _apply_plan(
-        self, config: NetworkConfig, repair_plan: RepairPlan, observed: ObservedNetwork
-    ) -> None:
+    async def _apply_plan(self, config: NetworkConfig, repair_plan: RepairPlan) -> None:
         # First: an engine with the nftables backend wants a host that forwards packets.
-        await self._host_worker.run(kernel.apply_steps, repair_plan.steps, observed.forward_chain)
+        await self._host_worker.run(kernel.apply_steps, repair_plan.steps)
         for step in repair_plan.steps:
             if step.kind is RepairStepKind.REMOVE_DOCKER_NETWORK:
                 await self._docker_networks.remove()

@@ -135,6 +135,7 @@ _ROWS: Final = (
     Capability("bridge", _NETWORK, "iproute2", {"fedora": "iproute"}),
     Capability("ip", _NETWORK, "iproute2", {"fedora": "iproute"}),
     Capability("iptables", _NETWORK, "iptables", {"fedora": "iptables-nft"}),
+    Capability("iptables-restore", _NETWORK, "iptables", {"fedora": "iptables-nft"}),
     Capability("modprobe", _NETWORK, "kmod"),
     Capability("nft", _NETWORK, "nftables"),
     *(
@@ -173,6 +174,7 @@ _ROWS: Final = (
         probe=Probe(path="dev/net/tun"),
     ),
     Capability("ip6tables", (Use.IPV6,), "iptables", {"fedora": "iptables-nft"}),
+    Capability("ip6tables-restore", (Use.IPV6,), "iptables", {"fedora": "iptables-nft"}),
     Capability("btrfs", _REPLICATION, "btrfs-progs", _BTRFS_PACKAGES, _NO_BTRFS),
     Capability("mkfs.btrfs", _REPLICATION, "btrfs-progs", _BTRFS_PACKAGES, _NO_BTRFS),
     Capability(

@@ -3,9 +3,7 @@
 An accept in dray's table does not override a drop in another table. So dray's filter decides first
 (`ruleset.py`), and a few accept rules in other chains let the permitted packets through:
 
-- `FORWARD`: packets to containers and through the tunnel. The rules go in `DOCKER-USER`, which
-  Docker preserves, or in `FORWARD` itself if Docker does not manage that chain, as with its
-  nftables backend.
+- `FORWARD`: packets to containers and through the tunnel; see `forward_rules.py`.
 - `INPUT`: DNS queries from containers and pings from other nodes, which ufw would drop, and the
   tunnel's packets after WireGuard has decrypted them, with gossip of nodes behind NAT.
 - `PREROUTING` of the `raw` table: Docker 28.2 and later drops packets to a container's address
@@ -22,6 +20,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from dray.cluster.ports import GOSSIP_PORT, NODE_UDP_PORTS, TUNNEL_PORT, WIREGUARD_PORTS
+from dray.node.network.core.forward_rules import DRAY_FORWARD_RULES
 from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.steps import RepairStep, RepairStepKind
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
@@ -30,9 +29,6 @@ from dray.node.network.core.wireguard import INTERFACE_PREFIX
 DOCKER_NFT_TABLE: Final = "docker-bridges"  # of Docker's nftables backend
 DOCKER_RAW_CHAIN: Final = "raw-PREROUTING"
 _DOCKER_FORWARD_CHAIN: Final = f"filter-forward-in__{BRIDGE_NAME}"
-_DOCKER_USER_CHAIN: Final = "DOCKER-USER"
-# Docker's iptables backend jumps from FORWARD to one of these: since 28.0.1, and before.
-_DOCKER_IPTABLES_CHAINS: Final = ("DOCKER-FORWARD", "DOCKER-ISOLATION-STAGE-1")
 _DNS_PORT: Final = 53
 _DECRYPTED_MATCH: Final = f"INPUT -i {INTERFACE_PREFIX}+ -p udp -m udp --dport {TUNNEL_PORT}"
 _MESH_INPUT_MATCHES: Final = tuple(
@@ -42,14 +38,11 @@ _MESH_INPUT_MATCHES: Final = tuple(
         f"tcp -m tcp --dport {GOSSIP_PORT}",
     )
 )
-_RELAYED_MATCH: Final = f"-i {INTERFACE_PREFIX}+ -o {INTERFACE_PREFIX}+"
 # What `plan_accept_rules` has added for whichever subnet the node had, as `iptables -S` prints it.
 _DRAY_RULE_PATTERN: Final = re.compile(
-    rf"-A (?:(?:FORWARD|DOCKER-USER) -[io] (?:{BRIDGE_NAME}|{TUNNEL_NAME})"
-    rf"|INPUT -d \S+ -i {BRIDGE_NAME} -p (?:udp -m udp|tcp -m tcp) --dport {_DNS_PORT}"
+    rf"-A (?:INPUT -d \S+ -i {BRIDGE_NAME} -p (?:udp -m udp|tcp -m tcp) --dport {_DNS_PORT}"
     rf"|INPUT -d \S+ -i {TUNNEL_NAME} -p icmp -m icmp --icmp-type 8"
     rf"|{'|'.join(map(re.escape, (_DECRYPTED_MATCH, *_MESH_INPUT_MATCHES)))}"
-    rf"|(?:FORWARD|DOCKER-USER) {re.escape(_RELAYED_MATCH)}"
     rf"|PREROUTING -d \S+ -i {TUNNEL_NAME}) -j ACCEPT"
 )
 _DRAY_RULE_HANDLE_PATTERN: Final = re.compile(
@@ -57,20 +50,8 @@ _DRAY_RULE_HANDLE_PATTERN: Final = re.compile(
 )
 
 
-def select_forward_chain(forward_rules: Sequence[str]) -> str:
-    """Return the chain for dray's forwarding rules, given the rules of `FORWARD`.
-
-    When a running host changes to the nftables backend, Docker removes its accept rules but leaves
-    the policy DROP and the jump to `DOCKER-USER`. So that jump alone does not show its backend.
-    """
-    targets = {rule.removeprefix("-A FORWARD -j ") for rule in forward_rules}
-    is_managed = _DOCKER_USER_CHAIN in targets and not targets.isdisjoint(_DOCKER_IPTABLES_CHAINS)
-    return _DOCKER_USER_CHAIN if is_managed else "FORWARD"
-
-
 def plan_accept_rules(layout: AddressLayout, observed: ObservedNetwork) -> Iterator[RepairStep]:
     """Yield steps for the rules that are missing in the host's other firewall chains."""
-    yield from _plan_forward_rules(observed)
     yield from _plan_input_rules(layout, observed)
     network = observed.docker_network
     if network is not None and not network.is_nat_unprotected:
@@ -90,25 +71,6 @@ def plan_mesh_accept_rules(observed: ObservedNetwork) -> Iterator[RepairStep]:
     for match in _MESH_INPUT_MATCHES:
         if f"-A {match} -j ACCEPT" not in observed.input_rules:
             yield RepairStep(RepairStepKind.ACCEPT_RULE, f"-I {match} -j ACCEPT", problem)
-    chain = observed.forward_chain
-    before_return = _rules_before(observed.forward_rules, f"-A {chain} -j RETURN")
-    if f"-A {chain} {_RELAYED_MATCH} -j ACCEPT" not in before_return:
-        yield RepairStep(RepairStepKind.FORWARD_RULE, f"{_RELAYED_MATCH} -j ACCEPT", problem)
-
-
-def _plan_forward_rules(observed: ObservedNetwork) -> Iterator[RepairStep]:
-    chain = observed.forward_chain
-    matches = [f"-o {BRIDGE_NAME}", f"-i {TUNNEL_NAME}", f"-o {TUNNEL_NAME}"]
-    if chain == "FORWARD":
-        matches.append(f"-i {BRIDGE_NAME}")  # Docker's own rules accept this otherwise
-    before_return = _rules_before(observed.forward_rules, f"-A {chain} -j RETURN")
-    for match in matches:
-        if f"-A {chain} {match} -j ACCEPT" not in before_return:
-            yield RepairStep(
-                RepairStepKind.FORWARD_RULE,
-                f"{match} -j ACCEPT",
-                f"the host's firewall does not accept containers' packets ({match})",
-            )
 
 
 def _plan_input_rules(layout: AddressLayout, observed: ObservedNetwork) -> Iterator[RepairStep]:
@@ -158,7 +120,9 @@ def _rules_before(rules: Sequence[str], end: str) -> Sequence[str]:
 
 def find_dray_rules(rules: Iterable[str]) -> list[str]:
     """Return dray's own rules among iptables rules; see `ObservedNetwork`."""
-    return [rule for rule in rules if _DRAY_RULE_PATTERN.fullmatch(rule)]
+    return [
+        rule for rule in rules if rule in DRAY_FORWARD_RULES or _DRAY_RULE_PATTERN.fullmatch(rule)
+    ]
 
 
 def find_dray_rule_handles(listing: str) -> list[int]:

@@ -102,9 +102,8 @@ class ObservedNetwork:
         links: Interfaces by name.
         routes: Routes of the main table.
         sysctls: The sysctls that exist, by name.
-        forward_chain: The iptables chain for forwarded packets: "DOCKER-USER", or "FORWARD" if
-            Docker's is not used.
-        forward_rules: Its rules, as `iptables -S` prints them.
+        forward_rules: Rules of the iptables chain FORWARD, as `iptables -S` prints them.
+        user_rules: Those of DOCKER-USER.
         is_engine_reachable: Whether the Docker Engine responds.
         docker_network: dray's Docker network; None if it is missing or unknown.
         detached_veths: Interfaces of that network's containers that are not attached to its bridge.
@@ -122,8 +121,8 @@ class ObservedNetwork:
     links: Mapping[str, Link]
     routes: tuple[Route, ...]
     sysctls: Mapping[str, str]
-    forward_chain: str = "DOCKER-USER"
     forward_rules: tuple[str, ...] = ()
+    user_rules: tuple[str, ...] = ()
     is_engine_reachable: bool = True
     docker_network: DockerNetwork | None = None
     detached_veths: tuple[str, ...] = ()

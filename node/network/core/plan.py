@@ -29,6 +29,7 @@ from dray.node.network.core.accept_rules import (
     plan_mesh_accept_rules,
     plan_wireguard_accept_rule,
 )
+from dray.node.network.core.forward_rules import plan_forward_rules
 from dray.node.network.core.mesh.layout import MESH_MTU, is_mesh_pair
 from dray.node.network.core.observed import (
     DockerNetwork,
@@ -138,6 +139,9 @@ def plan_network_repairs(
     steps += _plan_tunnel(config, observed, mtu - count_wireguard_bytes(config))
     steps += _plan_routes(config, observed, path_mtus, has_bridge=not waiting)
     steps += _plan_sysctls(observed)
+    steps += plan_forward_rules(
+        observed.forward_rules, observed.user_rules, has_mesh=config.has_mesh
+    )
     steps += plan_accept_rules(build_address_layout(config), observed)
     if list_key_numbers(config.encryption):
         steps += plan_wireguard_accept_rule(observed)

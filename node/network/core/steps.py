@@ -23,7 +23,7 @@ class RepairStepKind(enum.Enum):
     SYSCTL = 6
     """`command` is "name=value"."""
     FORWARD_RULE = 7
-    """`command` is an iptables rule for the top of `ObservedNetwork.forward_chain`."""
+    """`command` has the arguments of `iptables`; all such steps of a plan are one transaction."""
     REBUILD_NFT_TABLE = 8
     """Rewrite dray's nftables table."""
     ACCEPT_RULE = 9

@@ -1,7 +1,7 @@
 """Makes the host an IPv6 router for its containers, and undoes that. The functions block.
 
-Nothing here runs until the node has a task with IPv6. What dray changes outside its own interfaces
-is recorded first, in the run directory: a reboot resets both.
+The host is no router until the node has a task with IPv6. What that changes outside dray's own
+interfaces is recorded first, in the run directory: a reboot resets both.
 """
 
 from __future__ import annotations
@@ -9,13 +9,15 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from dray.cluster.ipv6 import map_to_ipv6
-from dray.errors import FailedPrecondition
+from dray.errors import DrayError, FailedPrecondition
 from dray.machine.tools import CommandFailed, run_tool
+from dray.node.network.core.forward_rules import DRAY_FORWARD_RULES, USER_CHAIN, plan_forward_rules
 from dray.node.network.core.ipv6_plan import (
     IPV6_MTU_MIN,
     ROUTER_ADDRESS,
@@ -25,8 +27,10 @@ from dray.node.network.core.ipv6_plan import (
     list_router_advertisement_users,
     plan_tunnel_entries,
 )
+from dray.node.network.core.ipv6_port_rules import plan_port_jumps
 from dray.node.network.core.observed import (
     find_links_with_address,
+    parse_iptables_rules,
     parse_links,
     parse_neighbours,
     parse_routes,
@@ -34,14 +38,13 @@ from dray.node.network.core.observed import (
 from dray.node.network.core.plan import UNREACHABLE_ROUTE_METRIC
 from dray.node.network.core.table.ipv6 import TABLE6
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME
+from dray.node.network.linux.kernel import change_filter_rules
 from dray.node.network.linux.removal import remove_empty_chain
 from dray.utils.atomic_files import write_file
 
 _SETTINGS: Final = Path("/proc/sys/net/ipv6/conf")
 _RECORD_NAME: Final = "ipv6-host.json"
 _IP6TABLES: Final = ("ip6tables", "-w", "5")
-# Every packet of the containers enters or leaves through the bridge.
-_ACCEPT_RULES: Final = tuple(f"FORWARD -{way} {BRIDGE_NAME} -j ACCEPT" for way in "io")
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,10 +113,26 @@ def configure_router(changes: HostChanges, gateway_cidr: str) -> None:
         for name in changes.accept_ra_raised:
             _write_setting(name, "accept_ra", "2")
         _write_setting("all", "forwarding", "1")
-    rules = run_tool(*_IP6TABLES, "-S", "FORWARD").splitlines()
-    for rule in _ACCEPT_RULES:
-        if f"-A {rule}" not in rules:
-            run_tool(*_IP6TABLES, "-I", *rule.split())
+    chains = parse_iptables_rules(run_tool(*_IP6TABLES, "-S"))
+    steps = plan_forward_rules(chains.get("FORWARD", ()), chains.get(USER_CHAIN, ()), is_ipv6=True)
+    change_filter_rules([step.command for step in steps], is_ipv6=True)
+
+
+def filter_proxy_ports(
+    listeners: Iterable[tuple[str, str, int]], *, keeps_others: bool = False
+) -> None:
+    """Apply the administrator's rules in `DOCKER-USER` to these ports of the proxy.
+
+    Raises:
+        DrayError: The rules could not be written.
+    """
+    try:
+        listing = run_tool(*_IP6TABLES, "-S")
+    except DrayError:  # without ip6tables, the host has no such rules
+        return
+    change_filter_rules(
+        plan_port_jumps(listing, listeners, keeps_others=keeps_others), is_ipv6=True
+    )
 
 
 def _is_bridge_configured(range6: str, gateway_cidr: str) -> bool:
@@ -182,10 +201,8 @@ def undo_changes(run_dir: Path) -> None:
         for name in changes.accept_ra_raised:
             _write_setting(name, "accept_ra", "1")
     rules = run_tool(*_IP6TABLES, "-S", "FORWARD").splitlines()
-    for rule in _ACCEPT_RULES:
-        if f"-A {rule}" in rules:
-            run_tool(*_IP6TABLES, "-D", *rule.split())
-    if set(rules) <= {"-P FORWARD ACCEPT", *(f"-A {rule}" for rule in _ACCEPT_RULES)}:
+    change_filter_rules([f"-D{r[2:]}" for r in rules if r in DRAY_FORWARD_RULES], is_ipv6=True)
+    if set(rules) <= {"-P FORWARD ACCEPT", *DRAY_FORWARD_RULES}:
         remove_empty_chain("filter", "FORWARD", "ip6")
     if run_tool("ip", "-6", "route", "show", "exact", changes.range6):
         metric = f"metric {UNREACHABLE_ROUTE_METRIC}"

@@ -35,7 +35,7 @@ class NodeIpv6:
 
     def __init__(self, run_dir: Path, claims: PortClaims) -> None:
         self._port_claims = claims
-        self._proxy = PortProxyClient(run_dir)
+        self._proxy = PortProxyClient(run_dir, host.filter_proxy_ports)
         self.router = ContainerRouter(run_dir)
 
     @property
@@ -64,6 +64,7 @@ class NodeIpv6:
 def remove_ipv6(run_dir: Path) -> None:
     """Remove what `NodeIpv6` has added to the host."""
     stop_port_proxy(run_dir)
+    host.filter_proxy_ports(())
     undo_changes(run_dir)
 
 

@@ -10,12 +10,12 @@ import json
 import os
 import socket
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
 from dray.cluster.port_reports import PortRefusal
-from dray.errors import Unavailable
+from dray.errors import DrayError, Unavailable
 from dray.model import UNPUBLISHED
 from dray.node.dns.handover import kill_peer, short_socket_path
 from dray.node.network.core.ipam import derive_proxy_target, normalize_host_ip
@@ -38,8 +38,14 @@ def has_host_ipv6() -> bool:
 class PortProxyClient:
     """Keeps the proxy's listeners in step with the node's published ports."""
 
-    def __init__(self, run_dir: Path) -> None:
-        """Start nothing yet; `run_dir` gets the control socket."""
+    def __init__(self, run_dir: Path, filter_ports: Callable[..., None] | None = None) -> None:
+        """Start nothing yet.
+
+        Args:
+            run_dir: Gets the control socket.
+            filter_ports: `host.filter_proxy_ports`; no port opens unless it succeeds.
+        """
+        self._filter_ports = filter_ports
         self._path = run_dir / SOCKET_NAME
         self._sent: tuple[Mapping[PortClaim, str], bool] | None = None
         self.problems: tuple[str, ...] = ()
@@ -67,8 +73,10 @@ class PortProxyClient:
         }
         listeners = [(*key, derive_proxy_target(claim.host_ip)) for key, claim in claims.items()]
         try:
+            if self._filter_ports is not None:
+                self._filter_ports(claims, keeps_others=keeps_others)
             failures = self._configure(listeners, keeps_others=keeps_others)
-        except Unavailable as error:
+        except DrayError as error:
             self.problems = (f"published ports do not answer on IPv6: {error}",)
             return
         failed = [(claims[kind, host, port], reason) for kind, host, port, reason in failures]

@@ -13,7 +13,8 @@ from typing import Final
 
 from dray.errors import DrayError
 from dray.machine.tools import TOOL_SEARCH_PATH, CommandFailed, run_tool
-from dray.node.network.core.accept_rules import DOCKER_NFT_TABLE, select_forward_chain
+from dray.node.network.core.accept_rules import DOCKER_NFT_TABLE
+from dray.node.network.core.forward_rules import USER_CHAIN
 from dray.node.network.core.observed import (
     Link,
     ObservedNetwork,
@@ -50,15 +51,14 @@ def read_network_state() -> ObservedNetwork:
         DrayError: A tool is missing or failed.
     """
     rules = parse_iptables_rules(run_tool(*IPTABLES_COMMAND, "-S"))
-    chain = select_forward_chain(rules.get("FORWARD", ()))
     links = parse_links(run_tool("ip", "-j", "-d", "address", "show"))
     neighbours, ends = _read_tunnel_entries() if TUNNEL_NAME in links else ({}, {})
     return ObservedNetwork(
         links=links,
         routes=read_routes(),
         sysctls=dict(_read_sysctls((*REQUIRED_SYSCTLS, _BRIDGE_NETFILTER_SYSCTL))),
-        forward_chain=chain,
-        forward_rules=rules.get(chain, ()),
+        forward_rules=rules.get("FORWARD", ()),
+        user_rules=rules.get(USER_CHAIN, ()),
         input_rules=rules.get("INPUT", ()),
         raw_prerouting_rules=_read_raw_prerouting_rules(),
         tunnel_neighbours=neighbours,
@@ -75,11 +75,8 @@ def read_routes() -> tuple[Route, ...]:
     return parse_routes(run_tool("ip", "-j", "-4", "route", "show", "table", "main"))
 
 
-def apply_steps(steps: Sequence[RepairStep], forward_chain: str) -> None:
+def apply_steps(steps: Sequence[RepairStep]) -> None:
     """Apply the kernel steps of a plan, in the order of `_STEP_ORDER`.
-
-    Args:
-        forward_chain: `ObservedNetwork.forward_chain`.
 
     Raises:
         DrayError: A step failed; all others were tried.
@@ -89,7 +86,7 @@ def apply_steps(steps: Sequence[RepairStep], forward_chain: str) -> None:
         commands = [step.command for step in steps if step.kind is kind]
         try:
             if commands:
-                _apply_commands(kind, commands, forward_chain)
+                _apply_commands(kind, commands)
         except DrayError as error:
             errors.append(error)
     if errors:
@@ -112,7 +109,7 @@ def _read_int(file: Path) -> int:
         return 0
 
 
-def _apply_commands(kind: RepairStepKind, commands: list[str], chain: str) -> None:
+def _apply_commands(kind: RepairStepKind, commands: list[str]) -> None:
     if kind is RepairStepKind.LOAD_KERNEL_MODULE:
         for module in commands:
             run_tool("modprobe", module)
@@ -125,14 +122,26 @@ def _apply_commands(kind: RepairStepKind, commands: list[str], chain: str) -> No
         for command in commands:
             set_sysctl(*command.split("=", 1))
     elif kind is RepairStepKind.FORWARD_RULE:
-        for rule in commands:
-            run_tool(*IPTABLES_COMMAND, "-I", chain, *rule.split())
+        change_filter_rules(commands)
     elif kind is RepairStepKind.ACCEPT_RULE:
         for rule in commands:
             run_tool(*IPTABLES_COMMAND, *rule.split())
     elif kind is RepairStepKind.DOCKER_NFT_RULE:
         for command in commands:
             run_tool("nft", command)
+
+
+def change_filter_rules(commands: Sequence[str], *, is_ipv6: bool = False) -> None:
+    """Run iptables commands as one transaction, so that no packet sees a rule being moved.
+
+    Raises:
+        DrayError: Nothing was changed.
+    """
+    if commands:
+        program = "ip6tables-restore" if is_ipv6 else "iptables-restore"
+        run_tool(
+            program, "-w", "5", "--noflush", text="\n".join(("*filter", *commands, "COMMIT\n"))
+        )
 
 
 def _read_tunnel_entries() -> tuple[dict[str, str], dict[str, str]]:

@@ -6,11 +6,14 @@ tried with whatever engine the machine has.
 
 from __future__ import annotations
 
+import json
+import sys
 from collections.abc import Iterator
 
 import pytest
 
-from tests.integration.network.rig import Cluster, Node, kept_cluster
+from tests.integration.network.rig import CLIENT, PORT, Cluster, Node, kept_cluster
+from tests.lab import wait_for
 
 pytestmark = pytest.mark.timeout(300)  # a lab with containers, on a machine that does much else
 
@@ -49,6 +52,28 @@ def test_containers_connect_despite_dockers_bridge_filter(cluster: Cluster) -> N
     finally:
         for node in cluster.nodes:
             iptables(node, *(f"-t raw -D {rule}" for rule in drops[node.host.index]))
+
+
+def test_the_admins_rules_close_published_ports_and_spare_the_cluster(cluster: Cluster) -> None:
+    """Also for replicas on other nodes, and below the accepts that earlier releases wrote."""
+    closed, opened, client = cluster.nodes
+
+    def request(node: Node) -> set[str]:
+        tries = json.dumps([("tcp", node.config.address, 8080, 100)] * 30)
+        output = client.host.exec([sys.executable, "-c", CLIENT, "1", ""], stdin_text=tries).stdout
+        return {outcome[0] for outcome in json.loads(output)} & set(cluster.boxes)
+
+    old = [f"-I DOCKER-USER -o {name} -j ACCEPT" for name in ("dray0", "dray-vx")]
+    iptables(closed, "-I DOCKER-USER -p tcp -j DROP", *old)
+    try:
+        wait_for(lambda: not closed.ask("diagnose").steps, "the old rules are gone", deadline_s=40)
+        assert request(closed) == set()
+        assert request(opened) == set(cluster.boxes)
+        tries = [("tcp", box.address, PORT, 100) for box in cluster.boxes.values()]
+        for box in cluster.boxes.values():
+            assert {outcome[0] for outcome in box.reach(tries, timeout_s=3.0)} == set(cluster.boxes)
+    finally:
+        iptables(closed, "-D DOCKER-USER -p tcp -j DROP")
 
 
 def test_containers_connect_behind_a_default_deny_firewall(cluster: Cluster) -> None:

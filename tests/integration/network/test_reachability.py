@@ -205,7 +205,7 @@ FAULTS: dict[str, tuple[Callable[[Node], object], ...]] = {
     "rules": (
         wipe("nft", "delete", "table", "ip", "dray"),
         wipe("nft", "flush", "chain", "ip", "dray", "forward"),
-        wipe("iptables", "-F", "DOCKER-USER"),
+        wipe("iptables", "-D", "FORWARD", "-o", "dray-vx", "-j", "ACCEPT"),
     ),
     "engine": (
         restart_engine,
@@ -315,13 +315,13 @@ def test_a_stale_tunnel_routes_and_table_are_diagnosed_and_repaired(cluster: Clu
         "nft add table ip dray",
     ):
         node.host.exec(command.split())
-    node.host.exec(["sh", "-c", "iptables -F DOCKER-USER || iptables -F FORWARD"])
+    node.host.exec(["iptables", "-D", "FORWARD", "-i", "dray-vx", "-j", "ACCEPT"])
     node.start()
     said = node.ask("doctor", node.config)
     for problem in (
         "problem  the tunnel dray-vx has wrong options",
         "repair   ip link delete dray-vx",
-        "problem  the host's firewall does not accept containers' packets (-i dray-vx)",
+        "problem  dray's rules in the host's firewall are missing or out of order",
         "problem  the filter and balancing rules are missing",
     ):
         assert problem in said

@@ -59,8 +59,8 @@ def test_each_repair_step_has_a_complete_command() -> None:
         RepairStep(
             RepairStepKind.SYSCTL, "net.ipv4.ip_forward=1", ""
         ): "sysctl -w net.ipv4.ip_forward=1",
-        RepairStep(RepairStepKind.FORWARD_RULE, "-i dray-vx -j ACCEPT", ""): (
-            "iptables -I DOCKER-USER -i dray-vx -j ACCEPT"
+        RepairStep(RepairStepKind.FORWARD_RULE, "-I FORWARD 1 -i dray-vx -j ACCEPT", ""): (
+            "iptables -I FORWARD 1 -i dray-vx -j ACCEPT"
         ),
         RepairStep(RepairStepKind.REMOVE_DOCKER_NETWORK, "dray", ""): "docker network rm dray",
         RepairStep(RepairStepKind.CREATE_DOCKER_NETWORK, "1450", ""): (

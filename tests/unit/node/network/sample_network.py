@@ -49,8 +49,14 @@ ROUTES = (
     PEER_TWO,
     replace(PEER_TWO, destination="10.192.6.0/23", gateway="10.192.6.0"),
 )
-RULES = tuple(
-    f"-A DOCKER-USER {match} -j ACCEPT" for match in ("-o dray0", "-i dray-vx", "-o dray-vx")
+RULES = (
+    "-A FORWARD -i dray-vx -j ACCEPT",
+    "-A FORWARD -i dray0 -o dray-vx -j ACCEPT",
+    "-A FORWARD -i dray0 -o dray0+ -j ACCEPT",
+    "-A FORWARD -j DOCKER-USER",
+    "-A FORWARD -o dray0 -j ACCEPT",
+    "-A FORWARD -o dray-vx -j ACCEPT",
+    "-A FORWARD -j DOCKER-FORWARD",
 )
 INPUT_RULES = (
     "-d 10.192.2.1/32 -i dray0 -p udp -m udp --dport 53 -j ACCEPT",
@@ -62,7 +68,7 @@ RIGHT = ObservedNetwork(
     LINKS,
     ROUTES,
     {**REQUIRED_SYSCTLS, "net.bridge.bridge-nf-call-iptables": "0"},
-    forward_rules=(*RULES, "-A DOCKER-USER -j RETURN"),
+    forward_rules=RULES,
     docker_network=DOCKER,
     tunnel_neighbours={"10.192.4.0": HARDWARE_TWO, "10.192.6.0": HARDWARE_THREE},
     tunnel_fdb={HARDWARE_TWO: "192.0.2.2", HARDWARE_THREE: "192.0.2.3"},

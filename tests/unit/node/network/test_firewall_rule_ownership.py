@@ -6,10 +6,9 @@ from dray.node.network.core.accept_rules import (
     find_dray_rule_handles,
     find_dray_rules,
     plan_accept_rules,
-    select_forward_chain,
 )
+from dray.node.network.core.forward_rules import plan_forward_rules
 from dray.node.network.core.observed import DockerNetwork, ObservedNetwork
-from dray.node.network.core.steps import RepairStepKind
 from dray.node.network.core.table.ruleset import AddressLayout
 
 LAYOUT = AddressLayout("10.192.2.0/23", "10.192.0.0/11", "10.224.0.0/16")
@@ -27,17 +26,14 @@ OTHERS = [
 
 def test_every_added_rule_is_recognized() -> None:
     """Whichever chain it is for, and whatever other rules lie around it."""
-    added = []
-    for chain in ("FORWARD", "DOCKER-USER"):
-        observed = ObservedNetwork(
-            {}, (), {}, chain, docker_network=NETWORK, raw_prerouting_rules=()
-        )
-        for step in plan_accept_rules(LAYOUT, observed):
-            if step.kind is RepairStepKind.FORWARD_RULE:
-                added.append(f"-A {chain} {step.command}")
-            else:
-                added.append(f"-A {step.command.partition('-I ')[2]}")
-    assert len(added) == 4 + 3 + 2 * 4
+    observed = ObservedNetwork({}, (), {}, docker_network=NETWORK, raw_prerouting_rules=())
+    added = [
+        f"-A {step.command.partition('-I ')[2]}" for step in plan_accept_rules(LAYOUT, observed)
+    ]
+    forward = plan_forward_rules((), ("-A DOCKER-USER -j DROP",), has_mesh=True)
+    added += [f"-A FORWARD {step.command.split(maxsplit=3)[3]}" for step in forward]
+    added += ["-A DOCKER-USER -o dray0 -j ACCEPT"]  # of an earlier release
+    assert len(added) == 4 + 10 + 1
     assert find_dray_rules([*OTHERS, *added]) == added
 
 
@@ -50,12 +46,3 @@ def test_only_drays_rules_are_found_in_dockers_chain() -> None:
 	}
 }"""
     assert find_dray_rule_handles(listing) == [31]
-
-
-def test_docker_user_is_used_only_while_docker_manages_forward() -> None:
-    """After a switch to nftables the jump remains, but nothing accepts what containers send."""
-    user = "-A FORWARD -j DOCKER-USER"
-    for own in ("-A FORWARD -j DOCKER-FORWARD", "-A FORWARD -j DOCKER-ISOLATION-STAGE-1"):
-        assert select_forward_chain([user, own]) == "DOCKER-USER"
-        assert select_forward_chain([own]) == "FORWARD"
-    assert select_forward_chain([user, "-A FORWARD -j ufw-before-forward"]) == "FORWARD"

@@ -29,7 +29,6 @@ from tests.unit.node.network.sample_network import (
     PEER_TWO,
     RIGHT,
     ROUTES,
-    RULES,
     TUNNEL,
     TUNNEL_COMMAND,
     without_link,
@@ -131,16 +130,9 @@ CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
         replace(RIGHT, sysctls={**RIGHT.sysctls, "net.ipv4.ip_forward": "0"}),
         ["net.ipv4.ip_forward=1"],
     ),
-    "rules-behind-return": (
-        replace(RIGHT, forward_rules=("-A DOCKER-USER -j RETURN", *RULES)),
-        ["-o dray0 -j ACCEPT", "-i dray-vx -j ACCEPT", "-o dray-vx -j ACCEPT"],
-    ),
-    "no-docker-rules": (
-        replace(RIGHT, forward_chain="FORWARD", forward_rules=()),
-        [
-            "-o dray0 -j ACCEPT", "-i dray-vx -j ACCEPT", "-o dray-vx -j ACCEPT",
-            "-i dray0 -j ACCEPT",
-        ],
+    "rule-of-an-earlier-release": (
+        replace(RIGHT, user_rules=("-A DOCKER-USER -o dray0 -j ACCEPT",)),
+        ["-D DOCKER-USER -o dray0 -j ACCEPT"],
     ),
     "table": (replace(RIGHT, is_nft_table_intact=False), [""]),
     "no-module": (replace(RIGHT, sysctls=REQUIRED_SYSCTLS), ["br_netfilter"]),
