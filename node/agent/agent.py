@@ -178,7 +178,7 @@ class Agent:
         """Make an agent without tasks."""
         self._settings = settings
         self._parts = parts
-        self._clock = parts.clock
+        self._clock = clock = parts.clock
         self.tasks = TaskTable(parts.clock, parts.log, parts.disk.write_tasks)
         self.assigned: AssignedTasks | None = None
         self.cluster_id: ClusterId | None = None
@@ -195,9 +195,7 @@ class Agent:
         self._excused_container_ids: set[str] = set()  # unhealthy only because of a pause
         self._container_excused = ChangeSignal()
         self.log_reader_counts = LogReaderCounts()
-        self.log_archive = LogArchive(
-            parts.disk.path, settings.log_retention, parts.clock, parts.log
-        )
+        self.log_archive = LogArchive(parts.disk.path, settings.log_retention, clock, parts.log)
         self._log_archiver = LogArchiver(self.log_archive, parts.runtime, parts.clock, parts.log)
         self._write_leases = WriteLeaseGate(parts.fence)
         self.steps = TaskStepExecutor(

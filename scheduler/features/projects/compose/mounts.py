@@ -13,7 +13,7 @@ from typing import Final
 
 from dray.cluster.directories import make_directory_key
 from dray.compose import Loaded, Problem
-from dray.compose.mounts.directory_plan import ShippedPath, plan_directories
+from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath, plan_directories
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_BYTES_MAX,
     COPIED_DIRECTORY_FILES_MAX,
@@ -91,6 +91,26 @@ def resolve_bundle_mounts(
             text = f"{bind.path} is not copied: the node's {node_paths[bind.mount.source]} stays"
             warnings.append(make_mount_problem(loaded.config, bind, f"{text} mounted", ""))
     project = replace_mounts_with_copies(loaded.project, sources, plan.copied_mounts)
+    project, shipments = _attach_bundle_versions(
+        dataclasses.replace(directories, project=project), files, directory, deployed, warnings
+    )
+    loaded = dataclasses.replace(
+        loaded,
+        project=_replace_sources(project, node_paths),
+        refusals=tuple(refusals),
+        warnings=tuple(warnings),
+    )
+    return loaded, tuple(shipments)
+
+
+def _attach_bundle_versions(
+    plan: DirectoryPlan,
+    files: BundleFiles,
+    directory: str,
+    deployed: ProjectSpec,
+    warnings: list[Problem],
+) -> tuple[ProjectSpec, list[Shipment]]:
+    """Return the project with the versions of its directories, and add to `warnings`."""
 
     def label(path: str) -> str:
         return make_directory_key(path, directory)
@@ -107,14 +127,7 @@ def resolve_bundle_mounts(
             warnings.append(Problem(None, "", text, "`dray up --send-data` sends it"))
         return version
 
-    project, shipments = attach_versions(directories, project, deployed, None, read, label)
-    loaded = dataclasses.replace(
-        loaded,
-        project=_replace_sources(project, node_paths),
-        refusals=tuple(refusals),
-        warnings=tuple(warnings),
-    )
-    return loaded, tuple(shipments)
+    return attach_versions(plan, plan.project, deployed, None, read, label)
 
 
 def _match_deployed_paths(

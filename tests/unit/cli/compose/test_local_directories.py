@@ -13,7 +13,7 @@ from dray.compose.mounts.local_mounts import COPIED_DIRECTORY_FILES_MAX, LocalMo
 from dray.compose.mounts.mount_plan import ClusterFacts
 from dray.deploy.local_files import read_mount_source
 from dray.model import MountKind
-from tests.unit.cli.compose.test_local_mounts import loaded, write
+from tests.unit.cli.compose.local_projects import loaded, write
 
 
 def plan(directory, *volumes, others="[]", more="", **facts):

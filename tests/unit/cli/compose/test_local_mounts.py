@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.compose import Loaded, LoadRequest, load
+from dray.compose import Loaded
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_FILES_MAX,
     LocalFile,
@@ -19,28 +19,13 @@ from dray.compose.mounts.local_mounts import (
 )
 from dray.compose.mounts.mount_plan import ClusterFacts, MountPlan, plan_mounts
 from dray.deploy.local_files import build_cluster_facts, read_mount_source
-from dray.files import DiskFiles
 from dray.model import ContainerSpec, Mount, MountKind, ProjectSpec
 from tests.support.builders import an_info
+from tests.unit.cli.compose.local_projects import loaded, write
 from tests.unit.cli.views.builders import a_node_view
 
 REMOTE = ClusterFacts()
 ON_HOST1 = "deploy: {placement: {constraints: [node.hostname == Host1]}}"
-
-
-def loaded(folder: Path, *volumes: str, others: str = "[]", more: str = "") -> Loaded:
-    """Load a project whose `web` mounts volumes, beside a service that may mount others."""
-    lines = "".join(f"      - {volume}\n" for volume in volumes)
-    folder.mkdir(exist_ok=True)
-    file = folder / "compose.yaml"
-    file.write_text(
-        f"name: shop\nservices:\n  web:\n    image: nginx\n    volumes:\n{lines}    {more}\n"
-        f"  zoo: {{image: nginx, volumes: {others}}}\n"
-    )
-    home = (("HOME", str(folder.parent / "home")),)
-    result = load(LoadRequest((str(file),), environment=home), DiskFiles())
-    assert isinstance(result, Loaded), result
-    return result
 
 
 def planned(
@@ -63,12 +48,6 @@ def refusal(folder: Path, *volumes: str, others: str = "[]") -> str:
     """Return the first refusal of a new project; empty: there is none."""
     refusals = planned(loaded(folder, *volumes, others=others))[0].refusals
     return refusals[0].message if refusals else ""
-
-
-def write(file: Path, content: str = "x") -> None:
-    """Write a file and the directories above it."""
-    file.parent.mkdir(parents=True, exist_ok=True)
-    file.write_text(content)
 
 
 def test_files_become_configs_and_secrets(tmp_path: Path) -> None:
