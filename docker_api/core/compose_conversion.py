@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
+from dray.cluster.directories import is_directory_key
 from dray.docker_api.core.names import ProjectResources, get_user_labels
 from dray.docker_api.core.values import (
     CaseInsensitiveFields,
@@ -196,6 +197,8 @@ class ComposeFileBuilder:
             (key for key, volume in declared.items() if volume.name == name),
             name.removeprefix(prefix),
         )
+        if is_directory_key(key):  # no key of a file may have a slash
+            key = name.partition("{{")[0]
         driver = get_object(options, "DriverConfig")
         self.top_level_sections.setdefault("volumes", {})[key] = _drop_empty(
             {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
@@ -118,7 +119,8 @@ def _escape_dollars(value: Any) -> Any:
 
 def _to_partial_project(project: ProjectSpec, spec: Json, names: ProjectResources) -> ProjectSpec:
     """Set the fields that Compose cannot express, and drop resources that are already stored."""
-    service = flag_file_templates(project.services[0], names)
+    keys = {v.name.partition("{{")[0]: key for key, v in names.volumes.items() if v.local}
+    service = flag_file_templates(_rename_volumes(project.services[0], keys), names)
     task = service.task
     template = get_object(spec, "TaskTemplate")
     has_no_networks = not template.get("Networks") and not spec.get("Networks")
@@ -152,10 +154,23 @@ def _to_partial_project(project: ProjectSpec, spec: Json, names: ProjectResource
             for network in project.networks
             if network.key in used and network.key not in names.networks
         ),
-        volumes=tuple(volume for volume in project.volumes if volume.key not in names.volumes),
+        volumes=tuple(v for v in project.volumes if keys.get(v.key, v.key) not in names.volumes),
         configs=tuple(config for config in project.configs if config.key not in names.configs),
         secrets=tuple(secret for secret in project.secrets if secret.key not in names.secrets),
     )
+
+
+def _rename_volumes(service: ServiceSpec, keys: Mapping[str, str]) -> ServiceSpec:
+    """Give the mounts of local directories their keys, for which their names have stood in."""
+    container = service.task.container
+    mounts = tuple(
+        dataclasses.replace(mount, source=keys.get(mount.source, mount.source))
+        for mount in container.mounts
+    )
+    task = dataclasses.replace(
+        service.task, container=dataclasses.replace(container, mounts=mounts)
+    )
+    return dataclasses.replace(service, task=task)
 
 
 def flag_file_templates(service: ServiceSpec, names: ProjectResources) -> ServiceSpec:

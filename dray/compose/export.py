@@ -111,10 +111,12 @@ def export_project(project: ProjectSpec) -> _Config:
 
 
 def _restore_local_paths(project: ProjectSpec) -> ProjectSpec:
-    """Return a project with bind mounts in place of the volumes of local directories."""
+    """Return a project with bind mounts in place of the volumes and trees of local paths."""
     is_file = {volume.key: volume.local.is_file for volume in project.volumes if volume.local}
 
     def restore(mount: Mount) -> Mount:
+        if mount.kind is MountKind.TMPFS and mount.files_digest:
+            return Mount(MountKind.BIND, "", mount.target, True)  # `dray up` asks for its source
         if mount.kind is not MountKind.VOLUME or mount.source not in is_file:
             return mount
         part = mount.volume.subpath if mount.volume and not is_file[mount.source] else ""
@@ -123,12 +125,12 @@ def _restore_local_paths(project: ProjectSpec) -> ProjectSpec:
         return Mount(MountKind.BIND, source, mount.target, mount.read_only, bind=bind)
 
     services = []
-    for service in project.services if is_file else ():
+    for service in project.services:
         container = service.task.container
         container = dataclasses.replace(container, mounts=tuple(map(restore, container.mounts)))
         task = dataclasses.replace(service.task, container=container)
         services.append(dataclasses.replace(service, task=task))
-    return dataclasses.replace(project, services=tuple(services)) if services else project
+    return dataclasses.replace(project, services=tuple(services))
 
 
 def hide_sensitive_values(config: _Config) -> int:

@@ -210,7 +210,8 @@ class CheckoutDirectories:
 
     def _is_known(self, volume: VolumeSpec) -> bool:
         deployed = self._cluster.deployed_project
-        is_deployed = deployed is not None and any(v.key == volume.key for v in deployed.volumes)
+        services = deployed.services if deployed else ()
+        is_deployed = any(m.source == volume.key for s in services for m in s.task.container.mounts)
         return is_deployed or volume.name in self._cluster.stored_volumes
 
     def _describe_new(self) -> None:

@@ -85,7 +85,7 @@ class LocalDirectories:
                 if volume is not None:
                     directory = await self._open(parts.project, volume.name)
                     if volume.name not in updated:
-                        await self._update_for_task(parts.project, volume, directory)
+                        await self._update_for_task(parts.project, volume, directory, mount)
                         updated.add(volume.name)
                     prepared.append(await self._mount_part(mount, volume, directory, is_tenant))
                 elif mount.kind is MountKind.TMPFS and mount.files_digest:
@@ -104,12 +104,15 @@ class LocalDirectories:
         return tuple(prepared)
 
     async def _update_for_task(
-        self, project: str, volume: VolumeSpec, directory: VolumeDirectory
+        self, project: str, volume: VolumeSpec, directory: VolumeDirectory, mount: Mount
     ) -> None:
         """Update a volume; only its first version is worth keeping a service down for."""
         assert volume.local is not None
         if not (digest := volume.local.digest):
             return
+        if content := mount.files_digest:
+            store = VersionStore(self._root, project)
+            digest = await self._call(project, store.derive_file_version, digest, content)
         try:
             report = await self._call(project, lambda: directory.update(digest, is_dry_run=False))
         except DrayError as error:

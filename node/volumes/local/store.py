@@ -17,6 +17,8 @@ from typing import IO, Final
 from dray.cluster.directories import (
     FRAME_HEADER,
     MANIFEST_BYTES_MAX,
+    EntryFlag,
+    EntryKind,
     Manifest,
     encode_selection,
     is_digest,
@@ -27,6 +29,7 @@ from dray.machine.disk_space import free_bytes_min
 from dray.names import check_project_name
 from dray.node.volumes.staging import sync_file_system
 from dray.node.volumes.tree import remove_tree
+from dray.utils.atomic_files import write_file
 
 CONTENT_TTL_S: Final = 86_400.0  # after the leader has last asked for a version
 TREE_TTL_S: Final = 3_600.0  # after a container has last had it
@@ -65,6 +68,24 @@ class VersionStore:
         except FileNotFoundError:
             return None
 
+    def derive_file_version(self, digest: str, content: str) -> str:
+        """Return the version of a single file with another content; if that is not here, `digest`.
+
+        A task names only its file's content, so that another checkout replaces no container. After
+        a rollback it needs the earlier one.
+        """
+        manifest, path = self.read_manifest(digest), self.locate("contents", content)
+        if manifest is None or manifest.entries[-1].content == content or not path.exists():
+            return digest
+        root, file = manifest.entries[0], manifest.entries[-1]
+        if file.kind is not EntryKind.FILE or file.flags & (EntryFlag.DATA | EntryFlag.PLACEHOLDER):
+            return digest
+        file = file._replace(content=content, size_bytes=path.stat().st_size)
+        encoded = Manifest((root, file), manifest.origin).encode()
+        derived = hashlib.sha256(encoded).hexdigest()
+        write_file(self.locate("manifests", derived), encoded)
+        return derived
+
     def list_missing(self, manifest: Manifest) -> bytes:
         """Return the selection of a manifest's contents that are not here."""
         contents = manifest.list_contents()
@@ -89,7 +110,7 @@ class VersionStore:
         needed: set[str] = set()
         old_bytes = 0
         for path, used_unix_s in self._list("manifests"):
-            if now_unix_s - used_unix_s < CONTENT_TTL_S:
+            if now_unix_s - used_unix_s < CONTENT_TTL_S and is_digest(path.name):
                 needed.update(d for d, _ in parse_manifest(path.read_bytes()).list_contents())
                 continue
             old_bytes += path.stat().st_size

@@ -21,6 +21,9 @@ from dray.errors import InvalidRequest, NotFound
 from dray.model import (
     Healthcheck,
     HealthcheckKind,
+    LocalDirectory,
+    Mount,
+    MountKind,
     NetworkMode,
     NetworkSpec,
     ProjectSpec,
@@ -28,6 +31,8 @@ from dray.model import (
     ServiceExtensions,
     ServiceModeKind,
     ServiceSpec,
+    VolumeOptions,
+    VolumeSpec,
 )
 from tests.unit.docker_api.sample_service import NAMES, PROJECT, SPEC, WHOLE
 
@@ -63,6 +68,23 @@ def test_an_image_update_keeps_dray_only_settings() -> None:
     assert replace(found, task=own.task) == own
     image = own.task.container.image
     assert replace(found.task, container=replace(found.task.container, image=image)) == own.task
+
+
+def test_an_update_keeps_the_mounts_of_local_directories() -> None:
+    """Docker has no words for their keys and versions."""
+    volume = VolumeSpec("./data", "shop_data-01234567", local=LocalDirectory("a" * 64))
+    names = replace(NAMES, volumes={volume.key: volume})
+    mounts = (
+        Mount(MountKind.VOLUME, "./data", "/data", volume=VolumeOptions(nocopy=True)),
+        Mount(MountKind.TMPFS, "", "/src", True, files_digest="b" * 64),
+    )
+    container = replace(WHOLE.task.container, mounts=mounts)
+    own = replace(WHOLE, task=replace(WHOLE.task, container=container))
+    spec = service_spec_to_json(own, names)
+    spec["TaskTemplate"]["ContainerSpec"]["Mounts"].append({"Type": "tmpfs", "Target": "/tmp"})
+    request = apply_service_changes(own, spec, names, KNOWN)
+    assert request.service.task.container.mounts[:2] == mounts
+    assert not request.project.volumes
 
 
 def test_go_zero_values_count_as_unset() -> None:

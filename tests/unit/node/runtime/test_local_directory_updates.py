@@ -202,6 +202,19 @@ def test_a_mounted_file_keeps_its_inode(rig):
         assert mounted.read() == "new"
 
 
+def test_a_rollback_restores_a_single_file(rig):
+    """Its task names the earlier content, while the project has the later version."""
+    write(rig.local, {"a": "good"})
+    [(good, _)] = rig.upload().manifest.list_contents()
+    rig.up()
+    write(rig.local, {"a": "bad"})
+    rig.up()
+    latest = rig.upload().digest
+    assert rig.store.derive_file_version(latest, "0" * 64) == latest
+    rig.directory.update(rig.store.derive_file_version(latest, good), is_dry_run=False)
+    assert read(rig.volume) == {"a": "good"}
+
+
 def test_a_file_and_a_directory_replace_each_other(rig):
     """In one update."""
     write(rig.local, {"a": "1", "b/c": "2"})
