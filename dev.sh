@@ -275,7 +275,7 @@ verb_test() {
     need_environment
     exec "$python_bin" -m tests.tools.runner "$@"
   fi
-  ready "${HOSTS[@]}" "${COMPILERS[@]}" "${PROXIES[@]}" "${BACKUPS[@]}" shellcheck tmux curl
+  ready "${HOSTS[@]}" "${COMPILERS[@]}" "${PROXIES[@]}" "${BACKUPS[@]}" shellcheck tmux curl docker-compose
   [ "$(id -u)" -eq 0 ] || sudo -v || die "the layers that make hosts need root"
   exec "$python_bin" -m tests.tools.runner "$@"
 }

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import re
+from collections.abc import Mapping
 from hashlib import sha256
-from typing import Final
+from typing import Any, Final
 
 from dray.names import dns_label
 
@@ -18,8 +20,10 @@ __all__ = [
     "PROJECT_IMAGE_HOST",
     "SPACE_FREED_KEY",
     "abbreviate_digests",
+    "compute_content_digest",
     "full_name",
     "has_same_content",
+    "imported_reference",
     "is_copy",
     "is_digest",
     "is_meant",
@@ -74,6 +78,24 @@ def sent_reference(reference: str, image_id: str) -> str:
     if not tag or tag == "latest":
         return f"{name}:{content}"
     return f"{name}:{tag[: _TAG_LENGTH_MAX - len(content) - 1]}-{content}"
+
+
+def imported_reference(reference: str, image_id: str) -> str:
+    """Return the name of an image that `dray import compose` found only on a node."""
+    name, tag = reference.partition("@")[0], "latest"
+    if ":" in name.rpartition("/")[2]:
+        name, _, tag = name.rpartition(":")
+    content = f"-compose-dray-{image_id.removeprefix('sha256:')[:12]}"
+    return f"{name}:{tag[: _TAG_LENGTH_MAX - len(content)]}{content}"
+
+
+def compute_content_digest(inspection: Mapping[str, Any]) -> str:
+    """Return a digest of the parts of an inspected image that affect a running container."""
+    parts = {key: inspection.get(key) for key in ("Os", "Architecture", "Variant", "RootFS")}
+    # Engines differ in which unset fields they include.
+    config = inspection.get("Config") or {}
+    parts["Config"] = {key: value for key, value in config.items() if value}
+    return f"sha256:{sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()}"
 
 
 def is_sent(reference: str) -> bool:

@@ -35,6 +35,7 @@ from dray.node.features.monitoring.feature import declare_monitoring
 from dray.node.features.networking.feature import declare_networking
 from dray.node.features.reboots.feature import declare_reboots
 from dray.node.features.support.feature import declare_support
+from dray.node.features.takeovers.feature import declare_takeovers
 from dray.node.features.upgrades.feature import NodeUpgrader, declare_upgrades
 from dray.node.features.volumes.feature import declare_volumes
 from dray.node.resources.memory_kills import KernelLog, MemoryKills
@@ -124,6 +125,7 @@ async def _run_features(node: Node) -> None:
         declare_images(),
         declare_reboots(),
         declare_support(),
+        declare_takeovers(),
         declare_upgrades(node, upgrader),
     )
     await node.run(features, partial(shut_down, node, upgrader.is_switching))

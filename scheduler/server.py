@@ -56,6 +56,7 @@ from dray.scheduler.features.reboots.feature import REBOOTS
 from dray.scheduler.features.risks.feature import RISKS
 from dray.scheduler.features.support.feature import SUPPORT
 from dray.scheduler.features.sync.feature import SYNC
+from dray.scheduler.features.takeovers.feature import TAKEOVERS
 from dray.scheduler.features.upgrades.feature import UPGRADES
 from dray.scheduler.features.usage.feature import USAGE
 from dray.scheduler.features.volumes.feature import VOLUMES
@@ -114,6 +115,7 @@ FEATURES: Final = (
     REBOOTS,
     VOLUMES,
     SYNC,
+    TAKEOVERS,
     INGRESS,
     WEB,
     IMAGES,

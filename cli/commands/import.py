@@ -1,4 +1,4 @@
-"""Migrate stacks from Docker Swarm to this cluster, one at a time."""
+"""Take over a running Docker Compose project, or the stacks of a Docker Swarm."""
 
 from __future__ import annotations
 
@@ -8,7 +8,12 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.arguments import add_actions, add_format_flag, add_timeout_flag
+from dray.cli.base.arguments import (
+    add_actions,
+    add_compose_flags,
+    add_format_flag,
+    add_timeout_flag,
+)
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import DrayError
@@ -19,6 +24,9 @@ if TYPE_CHECKING:
 
 
 EXAMPLES = {
+    "dray import compose": "take over the running project of this directory's compose.yaml",
+    "dray import compose shop": "the same, with the files that Compose used on the server",
+    "dray import compose shop --undo": "let Compose run it again",
     "dray import swarm": "write Compose files and a migration plan; change nothing",
     "dray import swarm shop --apply": "migrate the stack shop",
 }
@@ -28,8 +36,14 @@ _FOLDER: Final = "swarm"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add an action for each supported source; there is only `swarm`."""
+    """Add an action for each supported source."""
     actions = add_actions(parser)
+    _add_compose_arguments(
+        actions.add_parser(
+            "compose",
+            help="take over a project that `docker compose` runs on a node",
+        )
+    )
     swarm = actions.add_parser(
         "swarm", help="write the stacks of a Docker Swarm as Compose files, with a plan of the move"
     )
@@ -60,10 +74,42 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format_flag(swarm)
 
 
+def _add_compose_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "project",
+        nargs="?",
+        metavar="PROJECT",
+        help="use the files that Compose used for this project on its node (default: local files)",
+    )
+    add_compose_flags(parser)
+    parser.add_argument("--node", default="", help="the node, if several have the project")
+    acting = parser.add_mutually_exclusive_group()
+    for flag, text in (
+        ("--dry-run", "only show the plan"),
+        ("--undo", "remove the project, keep its data, and start Compose's containers again"),
+        ("--finish", "remove Compose's stopped containers, which ends the way back"),
+    ):
+        acting.add_argument(flag, action="store_true", help=text)
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help="accept differences between files and containers, unless they lose data",
+    )
+    parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
+    add_timeout_flag(
+        parser, "how long the services may take to serve; after that, Compose runs them again"
+    )
+    add_format_flag(parser)
+
+
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
-    """Read the Swarm, write its files, show the plan, and carry it out if asked to."""
+    """Show the plan of an import, and carry it out if asked to."""
     import asyncio
 
+    if args.action == "compose":
+        from dray.cli.workflows.takeover.importing import import_compose
+
+        return asyncio.run(import_compose(args, context))
     if not args.docker_host.startswith("unix:///"):
         raise UsageError(f"--docker-host {args.docker_host} must have the form unix:///PATH")
     if args.stacks and not args.apply:

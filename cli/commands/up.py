@@ -248,6 +248,10 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
 
     project = deployment.loaded.project
     async with open_client(context) as client:
+        if deployment.is_first:
+            from dray.cli.workflows.takeover.notice import warn_if_compose_runs
+
+            await warn_if_compose_runs(client, context, project.name)
         needs_proxies = False
         if any(service.dray.ingress for service in project.services):
             from dray.cli.workflows.ingress import auto_enable

@@ -91,7 +91,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "daemon": "run this node's daemons, on a host without systemd",
         "scheduler": "run a scheduler on this host",
         "docker-api": "serve the Docker API of the whole cluster",
-        "import": "migrate stacks from Docker Swarm to this cluster",
+        "import": "take over a running Compose project, or the stacks of a Swarm",
         "secure": "add certificates to a cluster that has none",
     },
     "Other": {

@@ -19,6 +19,7 @@ from dray.api.v1 import cluster_pb2, node_pb2, spec_pb2, state_pb2, types_pb2
 from dray.client.alerts import AlertCalls
 from dray.client.large import ChunkedProjectCalls, split_into_apply_requests
 from dray.client.protection import ProtectionCalls
+from dray.client.takeovers import TakeoverCalls
 from dray.client.unary import DEFAULT_WRITE, Write
 from dray.client.upgrades import UpgradeCalls
 from dray.client.volumes import VolumeCalls
@@ -44,7 +45,15 @@ __all__ = ["Client", "Write"]
 _COMPOSE_EXTRA_TIMEOUT_S: Final = 390.0  # to load files and pull images
 
 
-class Client(AlertCalls, VolumeCalls, UpgradeCalls, WebCalls, ProtectionCalls, ChunkedProjectCalls):
+class Client(
+    AlertCalls,
+    TakeoverCalls,
+    VolumeCalls,
+    UpgradeCalls,
+    WebCalls,
+    ProtectionCalls,
+    ChunkedProjectCalls,
+):
     """A client of one cluster.
 
     Use it from one event loop. Close it with `close`, or use it as a context manager.

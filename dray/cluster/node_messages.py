@@ -44,6 +44,7 @@ from dray.views.images import ImageFetch, ImageIdentity, ImageLookup, ImageQuery
 from dray.views.nodes import Orphan
 from dray.views.storage import DataQuery, SecondServer, StorageQuery, StorageRemoval
 from dray.views.streams import CopyOptions, DnsQuery, ExecStart, LogQuery, PortTarget
+from dray.views.takeovers import ComposeCommand
 from dray.views.usage import UsageQuery
 
 __all__ = [
@@ -766,6 +767,7 @@ class OpenRelay:
         inspect_data: Report what some volumes and host paths contain.
         directory: Work on a local directory of a project.
         reboot_host: Reboot the host; FAILED_PRECONDITION: it cannot.
+        compose: Report, stop or start the containers of `docker compose`.
     """
 
     relay_id: bytes = b""
@@ -798,6 +800,7 @@ class OpenRelay:
     inspect_data: DataQuery | None = None
     directory: DirectoryCommand | None = None
     reboot_host: RebootOrder | None = None
+    compose: ComposeCommand | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,6 +36,7 @@ from dray.api.v1 import (
     spec_pb2,
     state_pb2,
     stream_pb2,
+    takeover_pb2,
     types_pb2,
 )
 from dray.convert import fields
@@ -58,6 +59,7 @@ _API_DESCRIPTORS: Final[dict[str, Descriptor]] = {
     **directories_pb2.DESCRIPTOR.message_types_by_name,
     **node_pb2.DESCRIPTOR.message_types_by_name,
     **stream_pb2.DESCRIPTOR.message_types_by_name,
+    **takeover_pb2.DESCRIPTOR.message_types_by_name,
     **types_pb2.DESCRIPTOR.message_types_by_name,
     "GossipMember": node_pb2.Member.DESCRIPTOR,
 }

@@ -19,6 +19,7 @@ SERVICE_SPEC_BYTES_MAX: Final = 262_144  # a service: 15 of the largest share on
 PROJECT_CHUNK_BYTES: Final = (
     1_048_576  # of a chunked transfer; a chunk ends with the item that exceeds it
 )
+HOST_FILE_BYTES_MAX: Final = 3_000_000  # of a file that `dray import compose` reads from a node
 SOURCE_BYTES_MAX: Final = 2_048  # of a `ProjectSource`: a page of 1,000 projects fits in a message
 PROJECT_BYTES_MAX: Final = 536_870_912  # a project: a quarter of what etcd holds by default
 

@@ -339,7 +339,12 @@ class Deployment:
         )
         pull = "missing" if options.no_recreate else options.pull
         project = await pin_images(
-            client, project, credentials, lambda text: output.warn(f"warning: {text}"), pull=pull
+            client,
+            project,
+            credentials,
+            lambda text: output.warn(f"warning: {text}"),
+            pull=pull,
+            recreated=self._recreated,
         )
         if not options.dry_run:  # these fail before anything is changed
             await check_existing_compose_volumes(client, project)

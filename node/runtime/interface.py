@@ -855,11 +855,11 @@ class Runtime(Protocol):
         """Add labels to an existing volume, in place of those that were added before."""
         ...
 
-    async def keep_mounted_volumes(self, container_id: str) -> None:
+    async def keep_mounted_volumes(self, container_id: str, cluster_id: str = "") -> None:
         """Protect the volumes that outlive a task's container from `docker volume prune`.
 
         The protection survives restarts of the engine, is no user of the volume, and does not
-        prevent `remove_volume`.
+        prevent `remove_volume`. A container that is no task's needs `cluster_id`.
 
         Raises:
             FailedPrecondition: The engine refuses, as it does on a full disk.

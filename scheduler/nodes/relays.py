@@ -27,6 +27,7 @@ from dray.names import ID_BYTES, NodeId, id_text
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.state.core.interfaces import RelayInput, RelayOutput
 from dray.views import (
+    ComposeReport,
     DataInventory,
     DirectoryReport,
     DnsAnswer,
@@ -262,6 +263,8 @@ def _decode_output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOut
             return from_proto(request.inventory, DataInventory, name="inventory")
         case "directory":
             return from_proto(request.directory, DirectoryReport, name="directory")
+        case "compose":
+            return from_proto(request.compose, ComposeReport, name="compose")
         case "removed":
             return from_proto(request.removed, StorageRemoved, name="removed")
         case "usage":

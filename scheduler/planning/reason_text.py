@@ -210,6 +210,8 @@ def _describe_project_reason(reason: reasons.ProjectReason) -> str:
             return f"keeps running unchanged: {key}{owner} cannot be read"
         case reasons.AssignmentUnreadable(node):
             return f"may have tasks on node {node}, whose stored assignment cannot be read: waiting"
+        case reasons.ComposeStillRuns(node):
+            return f"waits until the containers of `docker compose` on {node} have stopped"
         case reasons.ScheduleInvalid(error):
             return f"does not run: {error}"
         case reasons.ProjectFailing(failure):

@@ -426,6 +426,13 @@ class RecordUnreadable:
 
 
 @dataclass(frozen=True, slots=True)
+class ComposeStillRuns:
+    """The project is taken over, and its containers of `docker compose` may still run."""
+
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
 class AssignmentUnreadable:
     """The stored assignment of a node is damaged."""
 
@@ -463,6 +470,7 @@ class VolumesBeingReleased:
 ProjectReason: TypeAlias = (
     RecordUnreadable
     | AssignmentUnreadable
+    | ComposeStillRuns
     | ScheduleInvalid
     | ProjectFailing
     | VolumesBeingDeleted

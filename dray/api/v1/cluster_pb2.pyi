@@ -26,6 +26,7 @@ from dray.api.v1 import node_pb2 as _node_pb2
 from dray.api.v1 import spec_pb2 as _spec_pb2
 from dray.api.v1 import state_pb2 as _state_pb2
 from dray.api.v1 import stream_pb2 as _stream_pb2
+from dray.api.v1 import takeover_pb2 as _takeover_pb2
 from dray.api.v1 import types_pb2 as _types_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -7655,6 +7656,369 @@ class UpdateDirectoryResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___UpdateDirectoryResponse: _TypeAlias = UpdateDirectoryResponse  # noqa: Y015
+
+@_typing.final
+class ListComposeProjectsRequest(_message.Message):
+    """python module: dray.views.takeovers
+
+    Asks which projects of `docker compose` have containers on the nodes.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Only the project of this name; empty: all."""
+    node: _builtins.str
+    """Only on this node; empty: on the first 200."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        name: _builtins.str = ...,
+        node: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "name", b"name", "node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListComposeProjectsRequest: _TypeAlias = ListComposeProjectsRequest  # noqa: Y015
+
+@_typing.final
+class ListComposeProjectsResponse(_message.Message):
+    """The projects of `docker compose` on the nodes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header; its warnings name the nodes that could not be asked."""
+
+    @_builtins.property
+    def projects(self) -> _containers.RepeatedCompositeFieldContainer[_takeover_pb2.ComposeProject]:
+        """By name and node."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        projects: _abc.Iterable[_takeover_pb2.ComposeProject] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "projects", b"projects"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListComposeProjectsResponse: _TypeAlias = ListComposeProjectsResponse  # noqa: Y015
+
+@_typing.final
+class ReadComposeFileRequest(_message.Message):
+    """Asks what is at a path on a node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    BYTES_MAX_FIELD_NUMBER: _builtins.int
+    IS_MOUNTED_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """The node, by name or id."""
+    path: _builtins.str
+    """The absolute path."""
+    bytes_max: _builtins.int
+    """How much of a file is read, up to 3 MB."""
+    is_mounted: _builtins.bool
+    """Also report it as the source of a bind mount."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        node: _builtins.str = ...,
+        path: _builtins.str = ...,
+        bytes_max: _builtins.int = ...,
+        is_mounted: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_max", b"bytes_max", "header", b"header", "is_mounted", b"is_mounted", "node", b"node", "path", b"path"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadComposeFileRequest: _TypeAlias = ReadComposeFileRequest  # noqa: Y015
+
+@_typing.final
+class ReadComposeFileResponse(_message.Message):
+    """What is at a path on a node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    FILE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def file(self) -> _takeover_pb2.HostFile:
+        """Absent: nothing."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        file: _takeover_pb2.HostFile | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["file", b"file", "header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file", b"file", "header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadComposeFileResponse: _TypeAlias = ReadComposeFileResponse  # noqa: Y015
+
+@_typing.final
+class StartTakeoverRequest(_message.Message):
+    """Asks for a project to replace the containers that `docker compose` runs under its name."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    REGISTRY_CREDENTIALS_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    BUILT_SERVICES_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    ACCEPTS_DIFFERENCES_FIELD_NUMBER: _builtins.int
+    DIRECTORIES_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """The node of the containers."""
+    timeout_s: _builtins.float
+    """How long the tasks may take to serve, up to a day."""
+    accepts_differences: _builtins.bool
+    """Go on although the project differs from the containers, unless data would be left behind."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    @_builtins.property
+    def project(self) -> _spec_pb2.ProjectSpec:
+        """The project as its files have it, at most 4 MiB. It gets the containers' images and numbers."""
+
+    @_builtins.property
+    def registry_credentials(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegistryCredential]:
+        """As in `ApplyProjectRequest`."""
+
+    @_builtins.property
+    def source(self) -> _spec_pb2.ProjectSource:
+        """Likewise."""
+
+    @_builtins.property
+    def built_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services whose images `dray up` builds."""
+
+    @_builtins.property
+    def directories(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryClaim]:
+        """The paths on the node that the project's local directories stand for; at most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _spec_pb2.ProjectSpec | None = ...,
+        registry_credentials: _abc.Iterable[Global___RegistryCredential] | None = ...,
+        source: _spec_pb2.ProjectSource | None = ...,
+        node: _builtins.str = ...,
+        built_services: _abc.Iterable[_builtins.str] | None = ...,
+        timeout_s: _builtins.float = ...,
+        accepts_differences: _builtins.bool = ...,
+        directories: _abc.Iterable[_directories_pb2.DirectoryClaim] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source", b"source", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_differences", b"accepts_differences", "built_services", b"built_services", "directories", b"directories", "header", b"header", "node", b"node", "project", b"project", "registry_credentials", b"registry_credentials", "source", b"source", "timeout_s", b"timeout_s", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StartTakeoverRequest: _TypeAlias = StartTakeoverRequest  # noqa: Y015
+
+@_typing.final
+class StartTakeoverResponse(_message.Message):
+    """What a takeover does, or would do."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    DIFFERENCES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[_takeover_pb2.ServiceTakeover]:
+        """By name."""
+
+    @_builtins.property
+    def differences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """How the project differs from the containers. Only a dry run has them without accepting them."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        services: _abc.Iterable[_takeover_pb2.ServiceTakeover] | None = ...,
+        differences: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["differences", b"differences", "header", b"header", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StartTakeoverResponse: _TypeAlias = StartTakeoverResponse  # noqa: Y015
+
+@_typing.final
+class GetTakeoverRequest(_message.Message):
+    """Asks for a project's latest takeover."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetTakeoverRequest: _TypeAlias = GetTakeoverRequest  # noqa: Y015
+
+@_typing.final
+class GetTakeoverResponse(_message.Message):
+    """A project's latest takeover."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    TAKEOVER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def takeover(self) -> _takeover_pb2.Takeover:
+        """Absent: it has none."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        takeover: _takeover_pb2.Takeover | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "takeover", b"takeover"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "takeover", b"takeover"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetTakeoverResponse: _TypeAlias = GetTakeoverResponse  # noqa: Y015
+
+@_typing.final
+class EndTakeoverRequest(_message.Message):
+    """Asks for the containers that a takeover has stopped to run again, or to be removed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    IS_UNDO_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    is_undo: _builtins.bool
+    """Remove the project without its data, and start the containers. Else remove those."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        is_undo: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_undo", b"is_undo", "project", b"project", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EndTakeoverRequest: _TypeAlias = EndTakeoverRequest  # noqa: Y015
+
+@_typing.final
+class EndTakeoverResponse(_message.Message):
+    """The takeover has entered its last step."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EndTakeoverResponse: _TypeAlias = EndTakeoverResponse  # noqa: Y015
 
 @_typing.final
 class OidcRule(_message.Message):

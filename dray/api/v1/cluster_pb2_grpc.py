@@ -530,6 +530,31 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryResponse.FromString,
                 _registered_method=True)
+        self.ListComposeProjects = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListComposeProjects',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListComposeProjectsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListComposeProjectsResponse.FromString,
+                _registered_method=True)
+        self.ReadComposeFile = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ReadComposeFile',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ReadComposeFileRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ReadComposeFileResponse.FromString,
+                _registered_method=True)
+        self.StartTakeover = channel.unary_unary(
+                '/dray.api.v1.ClusterService/StartTakeover',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartTakeoverRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartTakeoverResponse.FromString,
+                _registered_method=True)
+        self.GetTakeover = channel.unary_unary(
+                '/dray.api.v1.ClusterService/GetTakeover',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetTakeoverRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetTakeoverResponse.FromString,
+                _registered_method=True)
+        self.EndTakeover = channel.unary_unary(
+                '/dray.api.v1.ClusterService/EndTakeover',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.EndTakeoverRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.EndTakeoverResponse.FromString,
+                _registered_method=True)
         self.RemoveStorage = channel.unary_stream(
                 '/dray.api.v1.ClusterService/RemoveStorage',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveStorageRequest.SerializeToString,
@@ -1380,6 +1405,41 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListComposeProjects(self, request, context):
+        """Lists the projects of `docker compose` on the nodes. From `wire_minor` 17 on, like the next.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadComposeFile(self, request, context):
+        """Reads one of the files of such a project from its node.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StartTakeover(self, request, context):
+        """Deploys a project in place of its containers of `docker compose`; does not wait.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetTakeover(self, request, context):
+        """Returns a project's latest takeover.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EndTakeover(self, request, context):
+        """Returns a project to `docker compose`, or removes the containers that were kept for that.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveStorage(self, request, context):
         """Removes images, volumes and what is kept for builds from a node's engine.
         """
@@ -2073,6 +2133,31 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.UpdateDirectory,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryResponse.SerializeToString,
+            ),
+            'ListComposeProjects': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListComposeProjects,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListComposeProjectsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListComposeProjectsResponse.SerializeToString,
+            ),
+            'ReadComposeFile': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadComposeFile,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ReadComposeFileRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ReadComposeFileResponse.SerializeToString,
+            ),
+            'StartTakeover': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartTakeover,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartTakeoverRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartTakeoverResponse.SerializeToString,
+            ),
+            'GetTakeover': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetTakeover,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetTakeoverRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetTakeoverResponse.SerializeToString,
+            ),
+            'EndTakeover': grpc.unary_unary_rpc_method_handler(
+                    servicer.EndTakeover,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.EndTakeoverRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.EndTakeoverResponse.SerializeToString,
             ),
             'RemoveStorage': grpc.unary_stream_rpc_method_handler(
                     servicer.RemoveStorage,
@@ -4889,6 +4974,141 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/UpdateDirectory',
             dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.UpdateDirectoryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListComposeProjects(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListComposeProjects',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListComposeProjectsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListComposeProjectsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadComposeFile(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ReadComposeFile',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ReadComposeFileRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ReadComposeFileResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StartTakeover(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/StartTakeover',
+            dray_dot_api_dot_v1_dot_cluster__pb2.StartTakeoverRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.StartTakeoverResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetTakeover(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/GetTakeover',
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetTakeoverRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetTakeoverResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EndTakeover(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/EndTakeover',
+            dray_dot_api_dot_v1_dot_cluster__pb2.EndTakeoverRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.EndTakeoverResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -269,6 +269,16 @@ class ClusterServiceStub:
     """Uploads a version of a local directory, which a project may then refer to."""
     UpdateDirectory: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateDirectoryRequest, _cluster_pb2.UpdateDirectoryResponse]
     """Brings the edits of an uploaded version into the volume of a local directory."""
+    ListComposeProjects: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListComposeProjectsRequest, _cluster_pb2.ListComposeProjectsResponse]
+    """Lists the projects of `docker compose` on the nodes. From `wire_minor` 17 on, like the next."""
+    ReadComposeFile: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ReadComposeFileRequest, _cluster_pb2.ReadComposeFileResponse]
+    """Reads one of the files of such a project from its node."""
+    StartTakeover: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.StartTakeoverRequest, _cluster_pb2.StartTakeoverResponse]
+    """Deploys a project in place of its containers of `docker compose`; does not wait."""
+    GetTakeover: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetTakeoverRequest, _cluster_pb2.GetTakeoverResponse]
+    """Returns a project's latest takeover."""
+    EndTakeover: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.EndTakeoverRequest, _cluster_pb2.EndTakeoverResponse]
+    """Returns a project to `docker compose`, or removes the containers that were kept for that."""
     RemoveStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]
@@ -551,6 +561,16 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Uploads a version of a local directory, which a project may then refer to."""
     UpdateDirectory: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateDirectoryRequest, _cluster_pb2.UpdateDirectoryResponse]  # type: ignore[assignment]
     """Brings the edits of an uploaded version into the volume of a local directory."""
+    ListComposeProjects: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListComposeProjectsRequest, _cluster_pb2.ListComposeProjectsResponse]  # type: ignore[assignment]
+    """Lists the projects of `docker compose` on the nodes. From `wire_minor` 17 on, like the next."""
+    ReadComposeFile: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ReadComposeFileRequest, _cluster_pb2.ReadComposeFileResponse]  # type: ignore[assignment]
+    """Reads one of the files of such a project from its node."""
+    StartTakeover: _aio.UnaryUnaryMultiCallable[_cluster_pb2.StartTakeoverRequest, _cluster_pb2.StartTakeoverResponse]  # type: ignore[assignment]
+    """Deploys a project in place of its containers of `docker compose`; does not wait."""
+    GetTakeover: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetTakeoverRequest, _cluster_pb2.GetTakeoverResponse]  # type: ignore[assignment]
+    """Returns a project's latest takeover."""
+    EndTakeover: _aio.UnaryUnaryMultiCallable[_cluster_pb2.EndTakeoverRequest, _cluster_pb2.EndTakeoverResponse]  # type: ignore[assignment]
+    """Returns a project to `docker compose`, or removes the containers that were kept for that."""
     RemoveStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]  # type: ignore[assignment]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _aio.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]  # type: ignore[assignment]
@@ -1424,6 +1444,46 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.UpdateDirectoryResponse, _abc.Awaitable[_cluster_pb2.UpdateDirectoryResponse]]:
         """Brings the edits of an uploaded version into the volume of a local directory."""
+
+    @_abc_1.abstractmethod
+    def ListComposeProjects(
+        self,
+        request: _cluster_pb2.ListComposeProjectsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListComposeProjectsResponse, _abc.Awaitable[_cluster_pb2.ListComposeProjectsResponse]]:
+        """Lists the projects of `docker compose` on the nodes. From `wire_minor` 17 on, like the next."""
+
+    @_abc_1.abstractmethod
+    def ReadComposeFile(
+        self,
+        request: _cluster_pb2.ReadComposeFileRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ReadComposeFileResponse, _abc.Awaitable[_cluster_pb2.ReadComposeFileResponse]]:
+        """Reads one of the files of such a project from its node."""
+
+    @_abc_1.abstractmethod
+    def StartTakeover(
+        self,
+        request: _cluster_pb2.StartTakeoverRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.StartTakeoverResponse, _abc.Awaitable[_cluster_pb2.StartTakeoverResponse]]:
+        """Deploys a project in place of its containers of `docker compose`; does not wait."""
+
+    @_abc_1.abstractmethod
+    def GetTakeover(
+        self,
+        request: _cluster_pb2.GetTakeoverRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.GetTakeoverResponse, _abc.Awaitable[_cluster_pb2.GetTakeoverResponse]]:
+        """Returns a project's latest takeover."""
+
+    @_abc_1.abstractmethod
+    def EndTakeover(
+        self,
+        request: _cluster_pb2.EndTakeoverRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.EndTakeoverResponse, _abc.Awaitable[_cluster_pb2.EndTakeoverResponse]]:
+        """Returns a project to `docker compose`, or removes the containers that were kept for that."""
 
     @_abc_1.abstractmethod
     def RemoveStorage(

@@ -28,6 +28,7 @@ from dray.api.v1 import replication_pb2 as _replication_pb2
 from dray.api.v1 import spec_pb2 as _spec_pb2
 from dray.api.v1 import state_pb2 as _state_pb2
 from dray.api.v1 import stream_pb2 as _stream_pb2
+from dray.api.v1 import takeover_pb2 as _takeover_pb2
 from dray.api.v1 import types_pb2 as _types_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -2458,6 +2459,7 @@ class OpenRelay(_message.Message):
     INSPECT_DATA_FIELD_NUMBER: _builtins.int
     DIRECTORY_FIELD_NUMBER: _builtins.int
     REBOOT_HOST_FIELD_NUMBER: _builtins.int
+    COMPOSE_FIELD_NUMBER: _builtins.int
     TRANSFER_FIELD_NUMBER: _builtins.int
     relay_id: _builtins.bytes
     """Random, 16 bytes; names the relay and is the proof that it was asked for. Used once."""
@@ -2584,6 +2586,12 @@ class OpenRelay(_message.Message):
         """
 
     @_builtins.property
+    def compose(self) -> _takeover_pb2.ComposeCommand:
+        """Report, stop or start the containers of `docker compose`.
+        python: last
+        """
+
+    @_builtins.property
     def transfer(self) -> _replication_pb2.TransferGrant:
         """The relay's `archive` pieces are for or from another node. Absent: they are the leader's."""
 
@@ -2619,13 +2627,14 @@ class OpenRelay(_message.Message):
         inspect_data: Global___DataQuery | None = ...,
         directory: _directories_pb2.DirectoryCommand | None = ...,
         reboot_host: Global___RebootOrder | None = ...,
+        compose: _takeover_pb2.ComposeCommand | None = ...,
         transfer: _replication_pb2.TransferGrant | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports", "daemon_logs", "task_image", "store_bundle", "send_bundle", "tunnel_connection", "inspect_data", "directory", "reboot_host"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports", "daemon_logs", "task_image", "store_bundle", "send_bundle", "tunnel_connection", "inspect_data", "directory", "reboot_host", "compose"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 
@@ -2805,6 +2814,7 @@ class RelayRequest(_message.Message):
     TRANSFER_FIELD_NUMBER: _builtins.int
     INVENTORY_FIELD_NUMBER: _builtins.int
     DIRECTORY_FIELD_NUMBER: _builtins.int
+    COMPOSE_FIELD_NUMBER: _builtins.int
     archive: _builtins.bytes
     """A piece of a tar archive or of a connection, at most 64 KiB."""
     @_builtins.property
@@ -2879,6 +2889,10 @@ class RelayRequest(_message.Message):
     def directory(self) -> _directories_pb2.DirectoryReport:
         """The response to a command for a local directory."""
 
+    @_builtins.property
+    def compose(self) -> _takeover_pb2.ComposeReport:
+        """Projects or containers of `docker compose`."""
+
     def __init__(
         self,
         *,
@@ -2901,12 +2915,13 @@ class RelayRequest(_message.Message):
         transfer: _replication_pb2.TransferReport | None = ...,
         inventory: Global___DataInventory | None = ...,
         directory: _directories_pb2.DirectoryReport | None = ...,
+        compose: _takeover_pb2.ComposeReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "compose", b"compose", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "compose", b"compose", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image", "backup", "tunnel", "replica", "transfer", "inventory", "directory"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image", "backup", "tunnel", "replica", "transfer", "inventory", "directory", "compose"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 

@@ -19,7 +19,13 @@ from dray.compose.mounts.mount_plan import (
     looks_like_config_file,
     runs_on_this_host,
 )
-from dray.deploy.directories.scan import DiskSource, LocalVersion, ScanOptions, read_version
+from dray.deploy.directories.scan import (
+    DiskSource,
+    LocalVersion,
+    ScanOptions,
+    SourceFiles,
+    read_version,
+)
 from dray.deploy.directories.shipping import Shipping
 from dray.deploy.directories.versions import attach_versions
 from dray.deploy.images.transfers import TransferDisplay
@@ -47,11 +53,12 @@ class CheckoutDirectories:
         cluster: ClusterFacts,
         options: DeployOptions,
         output: DeployOutput,
+        source: SourceFiles | None = None,
     ) -> None:
-        """Read nothing yet."""
+        """Read nothing yet; without `source`, the files are this host's."""
         self._plan, self._files, self._cluster = plan, files, cluster
         self._options, self._output = options, output
-        self._project, self._source = plan.project.name, DiskSource()
+        self._project, self._source = plan.project.name, source or DiskSource()
         origin = hashlib.sha256(os.fsencode(files.project_directory)).hexdigest()[:12]
         self._scan_options = ScanOptions(files.project_directory, origin, options.send_data)
         self._scans: dict[tuple[str, ScanOptions], LocalVersion] = {}

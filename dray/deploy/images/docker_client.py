@@ -7,7 +7,6 @@ else uses the `docker` SDK, which is imported only when there is something to as
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import itertools
 import json
 import re
@@ -19,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from dray.deploy.images.build_command import BuildCommand
 from dray.errors import DrayError, FailedPrecondition
-from dray.images import DOCKER_HUB
+from dray.images import DOCKER_HUB, compute_content_digest
 from dray.utils.programs import PIPE, STDOUT, run_program, start_program
 from dray.utils.secret_text import HIDDEN, hide_value
 
@@ -108,7 +107,7 @@ def _parse_inspection(reference: str, inspection: dict[str, Any]) -> LocalImage:
     name = name.removeprefix(f"{DOCKER_HUB}/")  # Docker leaves its own registry out
     digests = dict(text.split("@", 1) for text in inspection.get("RepoDigests") or ())
     # Only containerd's image store uses the registry digest as the image id.
-    content = _compute_content_digest(inspection) if image_id in digests.values() else ""
+    content = compute_content_digest(inspection) if image_id in digests.values() else ""
     layers = tuple((inspection.get("RootFS") or {}).get("Layers") or ())
     architecture = inspection.get("Architecture") or ""
     is_single = architecture and not content  # the classic store has one platform for a name
@@ -116,15 +115,6 @@ def _parse_inspection(reference: str, inspection: dict[str, Any]) -> LocalImage:
     # An engine may describe nothing of an incomplete image; all builds would then look alike.
     content = content if architecture else ""
     return LocalImage(image_id, digests.get(name, ""), content, layers, architecture, platforms)
-
-
-def _compute_content_digest(inspection: dict[str, Any]) -> str:
-    """Return a digest of the parts of an image that affect a running container."""
-    parts = {key: inspection.get(key) for key in ("Os", "Architecture", "Variant", "RootFS")}
-    # Engines differ in which unset fields they include.
-    config = inspection.get("Config") or {}
-    parts["Config"] = {key: value for key, value in config.items() if value}
-    return f"sha256:{hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()}"
 
 
 def tag_image(image_id: str, reference: str) -> None:

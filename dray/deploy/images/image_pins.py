@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from dray.clock import Clock, SystemClock
@@ -21,6 +21,7 @@ from dray.deploy.images.pin_rules import (
     decide_pin,
     get_required_lookup,
     get_stored_pin,
+    keep_imported_image,
     list_registry_lookups,
 )
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
@@ -62,6 +63,7 @@ async def pin_images(
     *,
     pull: str,
     clock: Clock | None = None,
+    recreated: Collection[str] = (),
 ) -> ProjectSpec:
     """Return the project with the pins that its services are to have.
 
@@ -70,12 +72,15 @@ async def pin_images(
         warn: Called for each image that could not be pinned.
         pull: "always" or "missing", instead of each service's `pull_policy`; empty: that counts.
         clock: None: the system's.
+        recreated: Services that get what their tag means now, in place of an imported image.
 
     Raises:
         FailedPrecondition: `pull` is "always", and the registry of an image gave no digest.
     """
     now_unix_s = (clock or SystemClock()).unix_s()
     stored = await _fetch_stored_services(client, project.name)
+    if pull != "always":
+        project = _with_imported_images(project, stored, recreated)
     needs = {
         service.name: get_required_lookup(service, stored.get(service.name), pull, now_unix_s)
         for service in project.services
@@ -128,6 +133,16 @@ async def fetch_registry_digests(
     collector = _ImageLookupCollector(client, project, credentials)
     images = await collector.inspect_registry_images(ready[:REGISTRY_LOOKUP_NODES_MAX], references)
     return {reference: info.digests for reference, info in images.items() if info.digests}
+
+
+def _with_imported_images(
+    project: ProjectSpec, stored: Mapping[str, ServiceSpec], recreated: Collection[str]
+) -> ProjectSpec:
+    services = (
+        spec if spec.name in recreated else keep_imported_image(spec, stored.get(spec.name))
+        for spec in project.services
+    )
+    return dataclasses.replace(project, services=tuple(services))
 
 
 def _with_pins(project: ProjectSpec, pins: Mapping[str, ImagePin | None]) -> ProjectSpec:

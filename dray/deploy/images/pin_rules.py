@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from dray.images import abbreviate_digests, is_digest, is_sent, names_registry
+from dray.images import abbreviate_digests, imported_reference, is_digest, is_sent, names_registry
 from dray.model import ImagePin, PullPolicy, ServiceSpec
 from dray.views import ImageInfo
 
@@ -58,6 +58,18 @@ def get_stored_pin(service: ServiceSpec, stored: ServiceSpec | None) -> ImagePin
     if stored is None or not _has_same_tag(service, stored) or not service.takes_pin:
         return None
     return stored.image_pin
+
+
+def keep_imported_image(service: ServiceSpec, stored: ServiceSpec | None) -> ServiceSpec:
+    """Return a service with the image that `dray import compose` has found for its tag."""
+    if stored is None:
+        return service
+    container, image = service.task.container, stored.task.container.image
+    if image.reference != imported_reference(container.image.reference, image.reference[-12:]):
+        return service
+    if container.image.pull_policy not in (PullPolicy.MISSING, PullPolicy.NEVER):
+        return service
+    return replace(service, task=replace(service.task, container=replace(container, image=image)))
 
 
 def _has_same_tag(service: ServiceSpec, stored: ServiceSpec | None) -> bool:

@@ -755,9 +755,9 @@ class DockerRuntime:
         if isinstance(created, Refused):
             raise Unavailable(f"cannot label volume {name}: {created.message}")
 
-    async def keep_mounted_volumes(self, container_id: str) -> None:
+    async def keep_mounted_volumes(self, container_id: str, cluster_id: str = "") -> None:
         """Protect the volumes that outlive a task's container from `docker volume prune`."""
-        await self._keepers.keep_mounted(container_id)
+        await self._keepers.keep_mounted(container_id, cluster_id)
 
     async def keep_unused_volumes(
         self, cluster_id: ClusterId, external: Collection[str] = ()

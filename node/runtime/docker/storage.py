@@ -206,12 +206,12 @@ class VolumeKeepers:
         self._released: frozenset[str] = frozenset()
         self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
 
-    async def keep_mounted(self, container_id: str) -> None:
+    async def keep_mounted(self, container_id: str, cluster_id: str = "") -> None:
         """Keep the volumes of a task's container, except those that are removed with it."""
         container = await self._find("containers", container_id, "/json")
         if container is None:
             return
-        cluster_id = (container["Config"].get("Labels") or {}).get(LABEL_CLUSTER_ID, "")
+        cluster_id = (container["Config"].get("Labels") or {}).get(LABEL_CLUSTER_ID, cluster_id)
         mounts = container.get("Mounts") or ()
         await self._keep_all([m["Name"] for m in mounts if m.get("Driver") == "local"], cluster_id)
 

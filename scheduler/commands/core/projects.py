@@ -134,7 +134,7 @@ def apply_project(
     check_project(checked, before)
     check_encrypted_networks(snapshot.cluster, checked.networks)
     check_replica_capacity(snapshot, project, wanted.spec.services, wanted.spec.networks)
-    _refuse_if_being_removed(record)
+    _refuse_if_busy(snapshot, project)
     services = tuple(services_with_current_replicas(with_image_pins(wanted.spec, before), before))
     spec = resolve_volume_names(snapshot, dataclasses.replace(wanted.spec, services=services))
     absent = before.keys() - {service.name for service in spec.services}
@@ -856,11 +856,17 @@ def _writable_project(snapshot: Snapshot, project: str, call: WriteContext) -> P
     """
     _load_project_for_write(snapshot, check_project_name(project), call)
     record = find_project(snapshot, project)
-    _refuse_if_being_removed(record)
+    _refuse_if_busy(snapshot, project)
     return record
 
 
-def _refuse_if_being_removed(record: ProjectRecord | None) -> None:
+def _refuse_if_busy(snapshot: Snapshot, project: str) -> None:
+    if (takeover := snapshot.takeovers.get(project)) and takeover.is_running:
+        raise FailedPrecondition(
+            f"project {project} is being imported from `docker compose`, or returned to it",
+            hint=f"`dray import compose {project}` waits for that",
+        )
+    record = snapshot.projects.get(project)
     if record is not None and record.is_removing:
         raise FailedPrecondition(
             f"project {record.spec.name} is being removed", hint="wait until it is removed"

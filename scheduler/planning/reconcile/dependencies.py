@@ -112,6 +112,8 @@ def _first_unmet_dependency(
             reason = None if _has_job_completed(context, key, other) else Awaited.COMPLETION
         elif dependency.condition is DependencyCondition.COMPLETED:  # not a job: it never will
             reason = None if is_update or via else Awaited.COMPLETION
+        elif _listens_again_after_takeover(context, record, key):
+            reason = None
         else:
             reason = None
             # A sidecar loses its shared namespace when the owner is replaced, so it must follow at
@@ -128,6 +130,24 @@ def _first_unmet_dependency(
         if reason and (dependency.required or not _is_waiting_in_vain(context, key, other)):
             return DependencyWait(key.service, reason, via)
     return None
+
+
+def _listens_again_after_takeover(
+    context: PlanningContext, record: ServiceRecord, other: ServiceKey
+) -> bool:
+    """Return whether a service need not wait for a dependency's first health check.
+
+    That check comes after a whole interval, 30 s by default, while the project is down. A service
+    that is restarted copes: Docker also starts it without any order after a reboot.
+    """
+    takeover = context.snapshot.takeovers.get(record.project)
+    if takeover is None or not takeover.is_running:
+        return False
+    return record.spec.task.restart.always_restarts(is_success=False) and any(
+        attempt.ports is not None and attempt.ports.is_server
+        for task in _live_tasks(context, other)
+        if (attempt := context.latest_attempt(task))
+    )
 
 
 def _awaits_ports(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -> bool:

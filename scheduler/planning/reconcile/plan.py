@@ -17,6 +17,7 @@ Guarantees, whatever the input:
 - Data pins (`volumes`): no service starts on another node with empty volumes unless it accepts
   that, and none runs on a stale copy (`stale_guard`). Services that share volumes get one node
   (`colocation_groups`). No task starts on data that its predecessor still writes (`succession`).
+- No task starts beside the containers of `docker compose` that it takes over (`takeovers`).
 - A scheduled job runs once for each scheduled time (`jobs`).
 - Services that stop together do so in reverse dependency order (`stop_order`).
 """
@@ -54,6 +55,7 @@ from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
 from dray.scheduler.planning.reconcile.stale_guard import StaleCopyGuard
 from dray.scheduler.planning.reconcile.stop_order import drop_early_stops
 from dray.scheduler.planning.reconcile.succession import wait_for_predecessors
+from dray.scheduler.planning.reconcile.takeovers import restrict_to_takeover
 from dray.scheduler.planning.reconcile.verdicts import housekeeping_changes, store_key_of_change
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -109,6 +111,7 @@ def reconcile(
         plan = _plan_service_or_job(context, key, record)
         guard.correct_plan(key, plan)
         wait_for_predecessors(context, key, plan)
+        restrict_to_takeover(context, key, plan)
         if context.corrupt_records.assignment_revision_by_node:
             _skip_possibly_assigned_slots(context, key, plan)
         stops += plan.stop_actions

@@ -295,6 +295,7 @@ def _projects_changed_in_store(before: Snapshot, after: Snapshot) -> set[str]:
         *differing_keys(before.cron_verdicts, after.cron_verdicts),
     )
     projects = set(differing_keys(before.projects, after.projects))
+    projects |= set(differing_keys(before.takeovers, after.takeovers))
     projects |= {key.project for key in services}
     projects |= {key.project for key in differing_keys(before.job_verdicts, after.job_verdicts)}
     if before.moves is not after.moves:

@@ -30,6 +30,7 @@ from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import ObservedState, TaskIndex
 from dray.scheduler.state.core.traffic import TrafficRates
 from dray.views import (
+    ComposeReport,
     DataInventory,
     DirectoryReport,
     DnsAnswer,
@@ -147,6 +148,7 @@ RelayOutput: TypeAlias = (
     | LogNotice
     | ExecOutput
     | MembersAnswer
+    | ComposeReport
     | DataInventory
     | DirectoryReport
     | DnsAnswer

@@ -35,7 +35,7 @@ from dray.scheduler.store.core.volume_records import (
     ProtectionRecord,
 )
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
-from dray.views import Reboot, Silence, Upgrade, User
+from dray.views import Reboot, Silence, Takeover, Upgrade, User
 
 KEY_ROOT: Final = "/dray/v1/"
 CA_KEY: Final = KEY_ROOT + "authority"
@@ -92,6 +92,7 @@ class KeyKind(enum.Enum):
     SCHEDULER = "schedulers", 1, records.SchedulerRecord, "schedulers"
     PROJECT = "projects", 1, records.ProjectRecord, "projects"
     SYNC = "syncs", 1, records.SyncRecord, "syncs"
+    TAKEOVER = "takeovers", 1, Takeover, "takeovers"
     BACKUP_TARGET = "backup-targets", 1, BackupTargetRecord, "backup_targets"
     BACKUP_STATUS = "status/backups", 2, BackupStatus, "backup_statuses", VolumeKey
     PROTECTION = "protection", 0, ProtectionRecord, "protection"
@@ -193,6 +194,11 @@ def project_key(project: str) -> str:
 def sync_key(project: str) -> str:
     """Return the key of a project's `SyncRecord`."""
     return _build_key(KeyKind.SYNC, (project,))
+
+
+def takeover_key(project: str) -> str:
+    """Return the key of a project's `Takeover`."""
+    return _build_key(KeyKind.TAKEOVER, (project,))
 
 
 def backup_target_key(name: str) -> str:

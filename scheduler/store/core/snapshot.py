@@ -58,7 +58,7 @@ from dray.scheduler.store.core.volume_records import (
     ProtectionRecord,
 )
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
-from dray.views import Reboot, Silence, Upgrade, User
+from dray.views import Reboot, Silence, Takeover, Upgrade, User
 
 _Key = TypeVar("_Key")
 
@@ -131,6 +131,7 @@ class Snapshot:
         protection: The defaults for backups, replicas and failover; None: there are none.
         alert_targets: The URLs that are notified of problems, by name.
         silences: The silences, also expired ones, by the last part of their key.
+        takeovers: The latest takeover from `docker compose`, by project.
         upgrade: The latest upgrade of dray, or None.
         reboot: The latest rolling reboot of the hosts, or None.
         web: The settings of the shared dashboard, or None.
@@ -186,6 +187,7 @@ class Snapshot:
     problem_log: ProblemLog | None = None
     upgrade: Upgrade | None = None
     reboot: Reboot | None = None
+    takeovers: Mapping[str, Takeover] = field(default_factory=dict)
     web: WebRecord | None = None
     web_sessions: Mapping[str, WebSessionRecord] = field(default_factory=dict)
     usage: Mapping[ServiceKey, UsageRecord] = field(default_factory=dict)

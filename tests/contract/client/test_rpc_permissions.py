@@ -72,6 +72,8 @@ TABLE = {
     "SetUser RemoveUser CreateDeployKey ListDeployKeys RemoveDeployKey GetAuthority "
     "ReplaceAuthority RetireAuthorities GetSecretsKeys RotateSecretsKey RetireSecretsKeys": "admin",
     "GetSupportReport GetDaemonLogs": "admin",
+    "ListComposeProjects GetTakeover": OPERATORS,
+    "ReadComposeFile StartTakeover EndTakeover": "admin",
     "SetBackupTarget RemoveBackupTarget BackUpCluster": "admin",
     "SetAlertTarget RemoveAlertTarget TestAlertTarget": "admin",
     "UploadBundle StartUpgrade UpdateWeb": "admin",

@@ -114,7 +114,10 @@ def explain_failed_conversion(group: VolumeGroup) -> str:
 
 
 def may_convert(snapshot: Snapshot, group: VolumeGroup) -> bool:
-    """Return whether a conversion stops no services unasked."""
+    """Return whether a conversion stops no services unasked, and Compose's containers are gone."""
+    takeover = snapshot.takeovers.get(group.key.project)
+    if takeover and takeover.keeps_containers and takeover.node_id == group.node_id:
+        return False
     return not explain_failed_conversion(group) or not list_group_tasks(snapshot, group)
 
 

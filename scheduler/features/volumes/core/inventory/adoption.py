@@ -92,6 +92,7 @@ class _Decision:
         self._snapshot = snapshot
         self._search = search
         self._now_unix_s = now_unix_s
+        self._takeover = snapshot.takeovers.get(search.project)
         self._result = Adoption()
         self._unfound: set[str] = set()
         self._notes: list[str] = []
@@ -113,8 +114,9 @@ class _Decision:
             if uses := [use for use in group if id(use) in wanted]:
                 self._decide_group(group, sorted(uses, key=self._weigh, reverse=True))
         for record in self._search.new_services:
-            leftovers = list(self._list_compose_leftovers(record))
-            self._result.warnings += leftovers or self._list_orphans(record)
+            if not (self._takeover and self._takeover.is_running):  # it brings all of their data
+                leftovers = list(self._list_compose_leftovers(record))
+                self._result.warnings += leftovers or self._list_orphans(record)
             if has_anonymous_database(record.spec):
                 self._result.warnings.append(
                     f"{record.spec.name} keeps its database in an anonymous volume, and starts "
@@ -163,6 +165,7 @@ class _Decision:
                     found = f"{_label(use.name)} on {self._describe({node_id: entry})}"
                     self._notes.append(f"note: {service} uses the existing data in {found}")
             if self._is_database(use):
+                entry = self._omit_taken_over(entry)
                 self._result.obstacles += _list_rival_servers(use, entry, node)
                 self._result.obstacles += self._list_rival_tasks(use, entry, node)
                 self._notes += _list_stopped_servers(entry, node)
@@ -212,6 +215,19 @@ class _Decision:
                 "may be in what a removed project has left: "
                 f"{join_truncated(places, _ORPHANS_SHOWN_MAX)}"
             )
+
+    def _omit_taken_over(self, entry: DataEntry) -> DataEntry:
+        """Return an entry without the containers that a takeover stops, or has stopped for good."""
+        takeover = self._takeover
+        if takeover is None or not takeover.keeps_containers:
+            return entry
+        names = {container.name for container in takeover.containers}
+        writers = (
+            writer
+            for writer in entry.writers
+            if writer.container not in names or (writer.is_running and not takeover.is_running)
+        )
+        return replace(entry, writers=tuple(writers))
 
     def _is_missing_external(self, use: DataUse, nodes: Collection[NodeId]) -> bool:
         """Return whether some nodes all lack an external volume, and no project will create it."""
@@ -332,6 +348,8 @@ class _Decision:
         return bool(record and node and not may_be_eligible(record.spec, replace(node, taints=())))
 
     def _is_eligible(self, spec: ServiceSpec, node_id: NodeId) -> bool:
+        if self._takeover and self._takeover.is_running:
+            return node_id == self._takeover.node_id
         record, inventory = self._snapshot.nodes[node_id], self._inventories.get(node_id)
         if inventory is None or inventory.info is None:
             return may_be_eligible(spec, record)
@@ -529,11 +547,16 @@ def _list_rival_servers(use: DataUse, entry: DataEntry, node: str) -> Iterator[F
         if (is_predecessor and spec.mode.kind not in JOB_KINDS) or (
             directory and writer.server_directory == directory
         ):
+            hint = (
+                "remove that container first: `docker compose down` without --volumes, or "
+                f"`docker stop {writer.container}` and `docker rm {writer.container}`"
+            )
+            if is_predecessor:
+                hint = f"`dray import compose` takes the running project over; or {hint}"
             yield FailedPrecondition(
                 f"container {writer.container} on {node} uses the database in {_label(use.name)}, "
                 f"and {spec.name} would corrupt it as a second server",
-                hint=f"remove that container first: `docker compose down` without --volumes, or "
-                f"`docker stop {writer.container}` and `docker rm {writer.container}`",
+                hint=hint,
                 context={"field": f"services.{spec.name}"},
             )
 

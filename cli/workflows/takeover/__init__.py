@@ -1,0 +1,1 @@
+"""Takes over a running project of `docker compose`: `dray import compose`."""

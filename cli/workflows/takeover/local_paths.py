@@ -1,0 +1,193 @@
+"""Lets the local paths of a project mean what its containers mount, whatever a checkout has.
+
+They become what `dray up` makes of them, so that the next one replaces no container: a writable
+path is a volume, here in place, and a small read-only one is copied from the node. The others stay
+bind mounts of that node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import posixpath
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from dray.compose.mounts.directory_plan import DirectoryPlan, plan_directories
+from dray.compose.mounts.local_mounts import (
+    LocalFile,
+    LocalMountSources,
+    MountSource,
+    MountSourceKind,
+    replace_mounts_with_copies,
+)
+from dray.compose.mounts.mount_plan import (
+    ClusterFacts,
+    iter_bind_mounts,
+    list_parent_directories,
+    plan_mounts,
+)
+from dray.convert.wire import CONTENT_BYTES_MAX
+from dray.deploy.directories.checkout import CheckoutDirectories
+from dray.deploy.directories.scan import Status
+from dray.deploy.local_files import fetch_cluster_facts
+from dray.deploy.options import DeployOptions, ExistingDirectory
+from dray.model import Mount, MountKind, ProjectSpec
+from dray.views import DirectoryClaim
+
+if TYPE_CHECKING:
+    from dray.cli.workflows.takeover.node_files import NodeFiles
+    from dray.client import Client
+    from dray.compose import Loaded
+    from dray.deploy.options import DeployOutput
+    from dray.views import ComposeProject, HostFile
+
+
+@dataclass(frozen=True, slots=True)
+class LocalPaths:
+    """A project without local paths.
+
+    Attributes:
+        claims: The paths on the node that its new volumes stand for.
+        directories: Sends what tells later edits from what containers have written.
+    """
+
+    project: ProjectSpec
+    claims: tuple[DirectoryClaim, ...]
+    directories: CheckoutDirectories
+
+
+async def resolve_local_paths(
+    client: Client,
+    output: DeployOutput,
+    loaded: Loaded,
+    checkout: str | None,
+    running: ComposeProject,
+    node_files: NodeFiles,
+) -> LocalPaths:
+    """Return a project with the files of its node; `checkout` is None if it was loaded there."""
+    mapping = _NodePaths(loaded, checkout or running.directory, running.directory, node_files)
+    this_node = (await fetch_cluster_facts(client, None)).local_node_identifiers
+    cluster = ClusterFacts(None, this_node, has_directories=True, is_takeover=True)
+    plan, project = await asyncio.to_thread(mapping.plan, cluster, output)
+    options = DeployOptions(existing_directory=ExistingDirectory(running.node, mapping.there))
+    source = None if checkout else _SingleFiles(node_files)
+    directories = CheckoutDirectories(plan, mapping.files, cluster, options, output, source)
+    project = await directories.prepare(client, project, running.services)
+    volumes = {volume.key: volume for volume in project.volumes}
+    claims = tuple(
+        DirectoryClaim(volumes[path.key], mapping.locate(path.path))
+        for path in plan.paths
+        if not path.services.keys().isdisjoint(running.services)
+    )
+    return LocalPaths(project, claims, directories)
+
+
+class _NodePaths:
+    """Reads the local paths of a project from its node. It blocks."""
+
+    def __init__(self, loaded: Loaded, here: str, there: str, node_files: NodeFiles) -> None:
+        self._loaded = loaded
+        self._node_files = node_files
+        self._here, self.there = here, there or here
+        self.files = LocalMountSources(here, self._read, loaded.local_sources, self._is_link)
+        written = (b.path for b in iter_bind_mounts(loaded.project) if not b.mount.read_only)
+        self._above_written = {above for path in written for above in list_parent_directories(path)}
+
+    def locate(self, path: str) -> str:
+        """Return the path on the node that a local one stands for."""
+        return posixpath.normpath(posixpath.join(self.there, posixpath.relpath(path, self._here)))
+
+    def plan(
+        self, cluster: ClusterFacts, output: DeployOutput
+    ) -> tuple[DirectoryPlan, ProjectSpec]:
+        """Return the volumes, and the project with them and with its copies."""
+        project = self._loaded.project
+        plan = plan_directories(project, self.files, cluster)
+        # A tree would have to be uploaded, and a file that cannot be linked would be an old copy.
+        unfit = {
+            path.path
+            for path in plan.paths
+            if not path.key or (path.is_file and not self._can_be_linked(path.path))
+        }
+        if excluded := {b.mount.source for b in iter_bind_mounts(project) if b.path in unfit}:
+            plan = plan_directories(project, self.files, cluster, excluded)
+        mounts = plan_mounts(plan.project, self._loaded.config, self.files, cluster)
+        for note in mounts.notes:
+            if note.startswith("copied"):
+                output.warn(f"note: {note}")
+        project = replace_mounts_with_copies(plan.project, self.files, mounts.copied_mounts)
+        return plan, self._rebase(project, output)
+
+    def _rebase(self, project: ProjectSpec, output: DeployOutput) -> ProjectSpec:
+        """Return the project with the node's paths in the local bind mounts that are left."""
+        kept = {
+            bind.mount.source: self.locate(bind.path)
+            for bind in iter_bind_mounts(project)
+            if self.files.is_local_bind_mount(bind.mount)
+        }
+        for path in sorted(kept.values()):
+            output.warn(f"warning: {path} stays a bind mount, which keeps its services on the node")
+
+        def rebase(mount: Mount) -> Mount:
+            source = kept.get(mount.source) if mount.kind is MountKind.BIND else None
+            return replace(mount, source=source) if source else mount
+
+        services = []
+        for service in project.services:
+            container = service.task.container
+            container = replace(container, mounts=tuple(map(rebase, container.mounts)))
+            services.append(replace(service, task=replace(service.task, container=container)))
+        backups = (replace(p, volume=kept.get(p.volume, p.volume)) for p in project.backups)
+        return replace(project, services=tuple(services), backups=tuple(backups))
+
+    def _fetch(self, path: str) -> HostFile | None:
+        return self._node_files.fetch(self.locate(path), is_mounted=True)
+
+    def _is_link(self, path: str) -> bool:
+        return (file := self._node_files.fetch(self.locate(path))) is not None and file.is_link
+
+    def _can_be_linked(self, path: str) -> bool:
+        file = self._fetch(path)
+        return file is not None and file.mount is not None and file.mount.can_be_linked
+
+    def _read(self, path: str) -> MountSource:
+        if (file := self._fetch(path)) is None or (mount := file.mount) is None:
+            return MountSource(MountSourceKind.MISSING, not_copyable_reason="does not exist")
+        kind = MountSourceKind.FILE if stat.S_ISREG(file.mode) else MountSourceKind.OTHER
+        if stat.S_ISDIR(file.mode):
+            kind = MountSourceKind.EMPTY_DIRECTORY if mount.is_empty else MountSourceKind.DIRECTORY
+        if posixpath.normpath(path) in self._above_written:  # then one volume has both
+            return MountSource(kind, not_copyable_reason="contains a path that is written to")
+        if mount.not_copyable_reason:
+            return MountSource(kind, not_copyable_reason=mount.not_copyable_reason)
+        files = {f.path: LocalFile(f.content, f.mode, f.uid, f.gid) for f in mount.files}
+        return MountSource(kind, files)
+
+
+class _SingleFiles:
+    """The `SourceFiles` of a node. Its directories are not listed: they may be full of data."""
+
+    def __init__(self, node_files: NodeFiles) -> None:
+        self._node_files = node_files
+
+    def read_status(self, path: str, *, follows_links: bool = False) -> Status:
+        file = self._fetch(path)
+        return Status(file.mode, file.size_bytes, (file.uid, file.gid))
+
+    def list_names(self, path: str) -> list[str]:
+        raise OSError(errno.ENOTSUP, "it is not read")
+
+    def read_link(self, path: str) -> str:
+        raise OSError(errno.ENOTSUP, "it is not read")
+
+    def read_pieces(self, path: str) -> Iterator[bytes]:
+        yield self._fetch(path).content
+
+    def _fetch(self, path: str) -> HostFile:
+        file = self._node_files.fetch(path, CONTENT_BYTES_MAX)
+        if file is None or (stat.S_ISREG(file.mode) and file.size_bytes > CONTENT_BYTES_MAX):
+            raise OSError(errno.ENOTSUP, "it is not read")
+        return file

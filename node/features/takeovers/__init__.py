@@ -1,0 +1,1 @@
+"""Reports, stops and restarts the containers of `docker compose` for the leader."""

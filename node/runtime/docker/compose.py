@@ -1,0 +1,95 @@
+"""Reads and changes the containers of `docker compose` through the Docker Engine's API.
+
+They are no tasks, so `Runtime` does not know them: it starts no container twice, for example.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from pathlib import Path
+from typing import Any, Final
+
+from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
+from dray.node.runtime.docker.core.answers import EngineJson
+from dray.node.runtime.docker.core.compose import summarize_projects
+from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT
+from dray.views import ComposeProject
+
+PROJECTS_MAX: Final = 100
+_RESPONSE_TIMEOUT_S: Final = 60.0
+
+
+class ComposeEngine:
+    """One engine. Its refusals are `EngineApiError`s; `Unavailable` means that it is down."""
+
+    def __init__(self, socket_path: Path) -> None:
+        self._socket_path = socket_path
+        self._client = EngineClient(socket_path, answer_timeout_s=_RESPONSE_TIMEOUT_S)
+
+    async def list_projects(self, name: str) -> tuple[ComposeProject, ...]:
+        """Return the projects that have containers; all, if `name` is empty."""
+        label = f"{LABEL_COMPOSE_PROJECT}={name}" if name else LABEL_COMPOSE_PROJECT
+        return tuple(summarize_projects(await self.list_containers(label))[:PROJECTS_MAX])
+
+    async def list_containers(self, label: str = "") -> list[EngineJson]:
+        """Return the containers with a label, or all of them, running or not."""
+        query = {"all": "1", "filters": json.dumps({"label": [label]} if label else {})}
+        entries: list[EngineJson] = await self._client.call("GET", "/containers/json", query=query)
+        return entries
+
+    async def inspect(self, container_id: str) -> EngineJson | None:
+        """Return a container's description; None: it does not exist."""
+        details: EngineJson | None = await self._call("GET", container_id, "/json")
+        return details
+
+    async def inspect_image(self, image_id: str) -> EngineJson:
+        """Return an image's description."""
+        path = f"/images/{quote_path_segment(image_id)}/json"
+        details: EngineJson = await self._client.call("GET", path)
+        return details
+
+    async def set_restart_policy(self, container_id: str, policy: str) -> None:
+        """Set what `docker update --restart` sets."""
+        name, _, retries = policy.partition(":")
+        body = {"RestartPolicy": {"Name": name, "MaximumRetryCount": int(retries or 0)}}
+        await self._call("POST", container_id, "/update", body=body, blames_request=True)
+
+    async def stop(self, container_id: str, grace_s: float) -> None:
+        """Stop a container with its own signal, and wait for its end."""
+        client = EngineClient(self._socket_path, answer_timeout_s=grace_s + _RESPONSE_TIMEOUT_S)
+        try:
+            query = {"t": str(math.ceil(grace_s))}
+            await self._call("POST", container_id, "/stop", client, query=query)
+        finally:
+            client.close()
+
+    async def start(self, container_id: str) -> None:
+        """Start a container, unless it runs."""
+        await self._call("POST", container_id, "/start", blames_request=True)
+
+    async def remove(self, container_id: str) -> None:
+        """Remove a stopped container, and keep its anonymous volumes."""
+        await self._call("DELETE", container_id, "")
+
+    def close(self) -> None:
+        """End all connections."""
+        self._client.close()
+
+    async def _call(
+        self,
+        method: str,
+        container_id: str,
+        suffix: str,
+        client: EngineClient | None = None,
+        **options: Any,
+    ) -> Any:
+        """Send a request about a container; one that does not exist gives None."""
+        path = f"/containers/{quote_path_segment(container_id)}{suffix}"
+        try:
+            return await (client or self._client).call(method, path, **options)
+        except EngineApiError as error:
+            # A start also gets this status if a network of the container is missing.
+            if error.status != 404 or suffix == "/start":
+                raise
+        return None

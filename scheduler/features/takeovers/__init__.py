@@ -1,0 +1,1 @@
+"""Takes over running projects of `docker compose`, and returns them if that fails."""

@@ -1,0 +1,1 @@
+"""Decides what a takeover deploys, and which step comes next."""

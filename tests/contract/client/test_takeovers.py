@@ -1,0 +1,233 @@
+"""The leader takes a Compose project over, and returns it, without ever allowing two writers."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from dray.client import Write
+from dray.errors import AlreadyExists, FailedPrecondition, Unavailable
+from dray.model import AttemptState, Health, Mount, MountKind, ServiceKey, TaskPorts
+from dray.names import RequestId
+from dray.scheduler.features.takeovers import loop
+from dray.scheduler.planning.reconcile import CreateTask, reconcile
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.views import (
+    ComposeAction,
+    ComposeContainer,
+    ComposeProcess,
+    ComposeReport,
+    ComposeSetup,
+    DataEntry,
+    DataInventory,
+    DataWriter,
+    TakeoverPhase,
+)
+from tests.contract.client.rig import DEADLINE_S, FakeRelay, cluster, running
+from tests.contract.sync.rig import FENCE, run_in_background
+from tests.support.builders import CountingIds, a_node, a_slot, a_task, an_id, node_id
+from tests.unit.dray.compose.loading import load_project
+
+TARGET = "/var/lib/postgresql/data"
+FILE = f"""
+services:
+  db: {{image: postgres, volumes: ["data:{TARGET}"], healthcheck: {{test: [CMD, "true"]}}}}
+  web: {{image: web, restart: always, depends_on: {{db: {{condition: service_healthy}}}}}}
+volumes: {{data: {{}}}}
+"""
+DB, WEB = a_task(1, a_slot(1, "db")), a_task(2, a_slot(1, "web"))
+
+
+def a_container(service, image, *mounts, **changes):
+    """Return a container that serves."""
+    setup = ComposeSetup(image, f"sha256:{'a' * 64}", mounts=mounts)
+    container = ComposeContainer(service, f"shop-{service}-1", service, 1, True, True, setup=setup)
+    return replace(container, **{"restart_policy": "always", **changes})
+
+
+class Rig:
+    """Two nodes, of which n2 runs the project under Compose."""
+
+    def __init__(self, made, client):
+        self.made, self.client, self.term = made, client, AsyncExitStack()
+        self.actions, self.errors = [], {}
+        data = Mount(MountKind.VOLUME, "shop_data", TARGET)
+        self.containers = (
+            a_container("db", "postgres", data, listening_ports=(5432,)),
+            a_container("web", "web"),
+        )
+        writer = DataWriter("shop-db-1", "shop", "db", TARGET, True, ".")
+        entry = DataEntry("shop_data", True, "PostgreSQL")
+        relays = made.first.relays
+        relays.inventories[node_id(1)] = [DataInventory((entry,))]  # an old copy
+        relays.inventories[node_id(2)] = [DataInventory((replace(entry, writers=(writer,)),))]
+        self._open, relays.open = relays.open, self.open
+
+    @asynccontextmanager
+    async def open(self, node, request):
+        """Play the node's part."""
+        if (command := request.compose) is None:
+            async with self._open(node, request) as relay:
+                yield relay
+            return
+        self.actions.append(command.action)
+        script = self.errors.get(command.action) or [ComposeReport(containers=self.containers)]
+        yield FakeRelay(script, request)
+
+    @property
+    def snapshot(self):
+        """The store."""
+        return self.made.first.mirror.snapshot
+
+    async def start(self, text=FILE, write=None, **options):
+        """Begin a takeover."""
+        project = await asyncio.to_thread(load_project, text)
+        return await self.client.start_takeover(project, "n2", write or Write(), **options)
+
+    async def begin_term(self):
+        """End the loop, and start one that knows only what is stored."""
+        await self.term.aclose()
+        running_loop = loop.TakeoverLoop(self.made.first.app, FENCE).run()
+        await self.term.enter_async_context(run_in_background(running_loop))
+
+    async def wait(self, phase, has_problem=False):
+        """Return the takeover once it is in a phase; the planner keeps up meanwhile."""
+        async with asyncio.timeout(DEADLINE_S):
+            while True:
+                snapshot = self.snapshot
+                self.made.lead(planned_revision=snapshot.revision)
+                takeover = snapshot.takeovers["shop"]
+                if (takeover.phase, bool(takeover.problem)) == (phase, has_problem):
+                    return takeover
+                await self.made.first.mirror.wait_changed(snapshot.revision)
+
+    def plan_starts(self):
+        """Return the nodes on which the planner would start tasks, by service."""
+        plan = reconcile(self.snapshot, self.made.observed, 0.0, CountingIds())
+        return {a.slot.service: a.pinned_to for a in plan.actions if isinstance(a, CreateTask)}
+
+    async def run_tasks(self, *reports):
+        """Assign the tasks of some reports."""
+        await self.made.assign({2: [DB, WEB][: len(reports)]})
+        self.made.report(*reports)
+        self.made.lead()
+
+    async def take_over(self):
+        """Run a whole takeover."""
+        await self.start()
+        await self.begin_term()
+        await self.wait(TakeoverPhase.STARTING)
+        await self.run_tasks(running(DB, health=Health.HEALTHY), running(WEB))
+        await self.wait(TakeoverPhase.DONE)
+
+
+@asynccontextmanager
+async def two_nodes():
+    """Give a rig, with a client of the scheduler that does not lead."""
+    async with cluster(2) as made:
+        await made.register(a_node(1), a_node(2))
+        made.lead()
+        async with made.client(made.schedulers[1]) as client:
+            rig = Rig(made, client)
+            async with rig.term:
+                yield rig
+
+
+@pytest.fixture(autouse=True)
+def _short_intervals(monkeypatch):
+    monkeypatch.setattr(loop, "RETRY_INTERVAL_S", 0.02)
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+
+
+async def test_tasks_start_on_the_node_only_after_it_has_confirmed_the_stop():
+    """A lost node and a new leader only delay it; nothing else changes the project meanwhile."""
+    async with two_nodes() as rig:
+        await rig.start(write=Write(dry_run=True))
+        assert (rig.actions, rig.snapshot.projects) == ([ComposeAction.INSPECT], {})
+        write = Write(request_id=RequestId(an_id(7)))
+        await rig.start(write=write)
+        await rig.start(write=write)
+        assert rig.snapshot.volume_pins[VolumeKey("shop", "shop_data")].node_name == "n2"
+        rig.errors[ComposeAction.STOP] = [Unavailable("the connection was lost")]
+        await rig.begin_term()
+        await rig.wait(TakeoverPhase.STOPPING, has_problem=True)
+        assert not rig.plan_starts()
+        with pytest.raises(FailedPrecondition, match="is being imported"):
+            await rig.client.scale_services("shop", {"web": 2})
+        await rig.begin_term()
+        rig.errors.clear()
+        await rig.wait(TakeoverPhase.STARTING)
+        assert rig.plan_starts() == {"db": node_id(2)}
+        assert rig.snapshot.port_verdicts[ServiceKey("shop", "db")].expected.listening == (5432,)
+        starting = running(DB, health=Health.STARTING)
+        await rig.run_tasks(starting)
+        assert not rig.plan_starts()
+        await rig.run_tasks(replace(starting, ports=TaskPorts((5432,), is_server=True)))
+        assert rig.plan_starts() == {"web": node_id(2)}
+        await rig.run_tasks(running(DB, health=Health.HEALTHY), running(WEB))
+        await rig.wait(TakeoverPhase.DONE)
+        with pytest.raises(AlreadyExists):
+            await rig.start()
+
+
+async def test_compose_runs_again_only_after_the_failed_tasks_are_gone():
+    """If its containers do not start, that is stored, and a user may have it tried again."""
+    async with two_nodes() as rig:
+        await rig.start()
+        await rig.begin_term()
+        await rig.wait(TakeoverPhase.STARTING)
+        await rig.run_tasks(replace(running(DB), state=AttemptState.FAILED, exit_code=1))
+        assert "db does not serve" in (await rig.wait(TakeoverPhase.RETURNING)).failure
+        record = rig.snapshot.projects["shop"]
+        assert (record.is_removing, record.remove_volumes) == (True, False)
+        await rig.begin_term()
+        assert ComposeAction.RESUME not in rig.actions
+        rig.errors[ComposeAction.RESUME] = [FailedPrecondition("shop-db-1 has exited")]
+        await rig.made.assign({2: []})
+        await rig.wait(TakeoverPhase.RETURNED, has_problem=True)
+        rig.errors.clear()
+        await rig.client.end_takeover("shop", is_undo=True)
+        await rig.wait(TakeoverPhase.RETURNED)
+
+
+async def test_a_refused_stop_returns_the_project_before_any_task_starts():
+    """As when Compose has recreated a container since the plan."""
+    async with two_nodes() as rig:
+        await rig.start()
+        rig.errors[ComposeAction.STOP] = [FailedPrecondition("Compose has started shop-db-2")]
+        await rig.begin_term()
+        assert "shop-db-2" in (await rig.wait(TakeoverPhase.RETURNED)).failure
+        assert rig.actions[-2:] == [ComposeAction.STOP, ComposeAction.RESUME]
+
+
+async def test_replication_ends_the_way_back():
+    """Docker would refuse to replace a volume of the stopped containers."""
+    async with two_nodes() as rig:
+        await rig.take_over()
+        await rig.client.end_takeover("shop", Write(dry_run=True), is_undo=True)
+        text = FILE.replace("{data: {}}", "{data: {x-dray: {copies: 2}}}")
+        await rig.client.apply_project(await asyncio.to_thread(load_project, text))
+        await rig.wait(TakeoverPhase.CLOSED)
+        assert rig.actions[-1] is ComposeAction.REMOVE
+        with pytest.raises(FailedPrecondition, match="volume data is replicated"):
+            await rig.client.end_takeover("shop", is_undo=True)
+
+
+async def test_what_can_be_foreseen_is_refused_before_anything_stops():
+    """Also for a client that asks for no plan first."""
+    async with two_nodes() as rig:
+        elsewhere = "deploy: {placement: {constraints: [node.hostname == n1]}}, restart:"
+        with pytest.raises(FailedPrecondition, match="web could not start on n2"):
+            await rig.start(FILE.replace("restart:", elsewhere))
+        with pytest.raises(FailedPrecondition, match="the container has shop_data at"):
+            await rig.start(FILE.replace("data: {}", "data: {name: new}"), accepts_differences=True)
+        db, web = rig.containers
+        setup = replace(web.setup, process=ComposeProcess((("PASSWORD", "hunter2"),)))
+        rig.containers = (db, replace(web, setup=setup))
+        with pytest.raises(FailedPrecondition, match="variables differ: PASSWORD") as refusal:
+            await rig.start()
+        assert "hunter2" not in str(refusal.value)
+        assert (set(rig.actions), rig.snapshot.projects) == ({ComposeAction.INSPECT}, {})

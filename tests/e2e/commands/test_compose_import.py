@@ -1,0 +1,120 @@
+"""`dray import compose` refuses, returns to Compose, survives interruptions, and is undone."""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+import pytest
+
+from tests.e2e.cluster import Cluster
+from tests.e2e.docker_compose import ComposeProject
+
+COMPOSE: Final = """
+x-box: &box {image: "dray-test/busybox:1", init: true}
+services:
+  seed:
+    <<: *box
+    command: [sh, -c, "echo seeded >>/data/log"]
+    volumes: ["data:/data"]
+  db:
+    <<: *box
+    container_name: the-db
+    restart: always
+    command: [sh, -c, "echo started | tee -a /data/log >>/anonymous/log; exec sleep 1d"]
+    environment: {LEVEL: "${LEVEL}"}
+    volumes: ["data:/data", /anonymous]
+    depends_on: {seed: {condition: service_completed_successfully}}
+  web:
+    image: dray-test/web:1
+    profiles: [front]
+    restart: on-failure:3
+    ports: ["8087:80"]
+    depends_on: [db]
+    healthcheck: {test: [CMD, "true"], interval: 1s}
+  report:
+    <<: *box
+    restart: always
+    command: [sleep, 1d]
+    volumes: ["reports:/reports"]
+volumes: {data: {}, reports: {}}
+"""
+UNDER_COMPOSE: Final = {
+    "seed": ("exited", "no"),
+    "db": ("running", "always"),
+    "web": ("running", "on-failure"),
+    "report": ("exited", "always"),
+}
+
+
+@pytest.mark.timeout(400)
+def test_an_import_keeps_the_data_whichever_way_it_ends(cluster: Cluster) -> None:
+    """The project is on the worker, and the commands run on the manager, which lacks its files."""
+    host = cluster.lab.host(2)
+    site = ComposeProject(host, "site", {"docker-compose.yml": COMPOSE, ".env": "LEVEL=1\n"})
+    command = ("import", "compose", "site", "--yes")
+    try:
+        site.compose("--profile", "front", "up", "-d")
+        site.compose("stop", "report")
+        file = ("-f", f"{site.directory}/docker-compose.yml")
+        assert "dray import compose" in cluster.try_dray("up", "--dry-run", *file, on=host)[2]
+
+        site.write(".env", "LEVEL=2\n")
+        status, _, errors = cluster.try_dray(*command)
+        assert (status, "db: variables differ: LEVEL" in errors) == (1, True), errors
+        site.write(".env", "LEVEL=1\n")
+        site.write("docker-compose.yml", COMPOSE.replace(", /anonymous", ""))
+        status, _, errors = cluster.try_dray(*command, "--force")
+        assert (status, "at /anonymous" in errors) == (1, True), errors
+
+        site.write("docker-compose.yml", COMPOSE.replace("exec sleep 1d", "echo broken; exit 7"))
+        status, _, errors = cluster.try_dray(*command, "--force", "--timeout", "5s", limit_s=120.0)
+        assert (status, "db does not serve" in errors) == (3, True), errors
+        assert site.list_states() == UNDER_COMPOSE
+        assert _is_served(cluster, host)
+        site.write("docker-compose.yml", COMPOSE)
+
+        host.exec(["docker", "exec", "the-db", "sh", "-c", "echo mark >/anonymous/log"])
+        _import_with_interruptions(cluster, site, command)
+        assert set(site.list_states().values()) == {("exited", "no")}
+        assert _is_served(cluster, host)
+        assert cluster.dray("exec", "site/db", "cat", "/anonymous/log") == "mark\nstarted\n"
+        assert cluster.dray("exec", "site/db", "grep", "-c", "seeded", "/data/log") == "1\n"
+        assert not cluster.tasks("site", "report")
+        up = ("up", "--profile", "front", *file, "--format", "json", "db", "web")
+        changes = json.loads(cluster.dray(*up, on=host))["services"]
+        assert {change["change"] for change in changes} == {"unchanged"}, changes
+
+        cluster.dray("exec", "site/db", "sh", "-c", "echo later >/anonymous/log")
+        cluster.dray(*command, "--undo", limit_s=120.0)
+        assert site.list_states() == UNDER_COMPOSE
+        assert _is_served(cluster, host)
+        log = host.exec(["docker", "exec", "the-db", "cat", "/anonymous/log"]).stdout
+        assert log == "later\nstarted\n"
+
+        cluster.dray(*command, limit_s=120.0)
+        volumes = _list_volumes(site)
+        site.compose("--profile", "front", "down", "--volumes", check=False)
+        assert (site.list_states(), _list_volumes(site)) == ({}, volumes)
+        assert _is_served(cluster, host)
+    finally:
+        cluster.try_dray("down", "-p", "site", "--timeout", "60s")
+        site.compose("--profile", "front", "down", "--volumes", check=False)
+
+
+def _import_with_interruptions(cluster: Cluster, site: ComposeProject, command) -> None:
+    """Kill the command and the node's daemon as soon as Compose's containers are being stopped."""
+    manager = cluster.lab.host(1)
+    with cluster.following(cluster.lab.directory / "import.log", *command, on=manager):
+        cluster.wait(lambda: site.list_states()["db"][1] == "no", "the import has begun")
+    cluster.start_node(site.host)  # in place of the running one
+    cluster.dray(*command, limit_s=120.0)
+
+
+def _is_served(cluster: Cluster, host) -> bool:
+    request = ["curl", "-sf", "--max-time", "5", f"http://{host.address}:8087/"]
+    return not cluster.lab.host(1).exec(request, check=False).returncode
+
+
+def _list_volumes(site: ComposeProject) -> list[str]:
+    return site.host.exec(["docker", "volume", "ls", "-q"]).stdout.split()

@@ -1,0 +1,164 @@
+"""A project is adapted to the containers that Compose runs, and compared with them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.deploy.images.pin_rules import keep_imported_image
+from dray.model import Mount, MountKind, PublishedPort
+from dray.scheduler.features.takeovers.core.plan import plan_takeover
+from dray.views import ComposeContainer, ComposeProcess, ComposeSetup
+from tests.unit.dray.compose.loading import load_project
+
+IMAGE_ID, DIGEST = f"sha256:{'a' * 64}", f"sha256:{'d' * 64}"
+ANONYMOUS = Mount(MountKind.VOLUME, "b" * 64, "/data")
+
+
+def a_container(service="web", number=1, *, state="running", ports=(), **setup):
+    """Return a container of the image `app`."""
+    is_running = state in ("running", "unhealthy")
+    return ComposeContainer(
+        f"{service}{number}",
+        f"shop-{service}-{number}",
+        service,
+        number,
+        is_running,
+        state == "running",
+        state == "completed",
+        ports=ports,
+        setup=replace(ComposeSetup("app", IMAGE_ID, content_digest=IMAGE_ID), **setup),
+    )
+
+
+def plan_web(keys, *containers, built=(), rest=""):
+    """Return the plan for one service with these keys."""
+    project = load_project(f"services: {{web: {{image: app, {keys}}}}}\n{rest}")
+    return plan_takeover(project, containers, built, (), 5.0)
+
+
+def test_each_service_continues_as_it_is():
+    """Scaled, stopped, completed, failed, never started, or no longer in the file."""
+    project = load_project("""
+services:
+  seed: {image: app}
+  broken: {image: app}
+  new: {image: app}
+  once: {image: app}
+  web:
+    image: app
+    depends_on:
+      seed: {condition: service_completed_successfully}
+      broken: {condition: service_completed_successfully}
+      new: {condition: service_started}
+""")
+    containers = [
+        *(a_container(number=n) for n in (2, 3)),
+        a_container(state="stopped"),
+        *(a_container(name, state="completed") for name in ("seed", "once", "old")),
+        a_container("broken", state="failed"),
+    ]
+    plan = plan_takeover(project, containers, (), (), 5.0)
+    services = {service.name: service for service in plan.project.services}
+    assert {n: s.mode.replicas for n, s in services.items()} == {"once": 0, "seed": 1, "web": 2}
+    assert (
+        [other.service for other in services["web"].depends_on] == plan.completed_jobs == ["seed"]
+    )
+    assert (plan.obstacles, plan.differences, len(plan.containers)) == ([], [], len(containers))
+    stages = {container.service: container.stage for container in plan.containers}
+    assert stages["web"] > stages["seed"]
+    assert not any(container.setup for container in plan.containers)
+
+
+@pytest.mark.parametrize(
+    ("keys", "setup", "built", "reference"),
+    [
+        ("", {"registry_digest": DIGEST}, (), f"app@{DIGEST}"),
+        ("", {}, (), "app:latest-compose-dray-aaaaaaaaaaaa"),
+        ("pull_policy: never", {"registry_digest": DIGEST}, (), "app:latest-compose-dray-"),
+        ("build: .", {"image": "shop_web"}, ("web",), "app:dray-aaaaaaaaaaaa"),
+        ("", {"image": "host:5000/old:1"}, (), "host:5000/old:1-compose-dray-aaaaaaaaaaaa"),
+    ],
+)
+def test_a_service_gets_the_image_that_runs(keys, setup, built, reference):
+    """Whatever its tag means by now."""
+    plan = plan_web(keys, a_container(**setup), built=built)
+    image = plan.project.services[0].pinned_image.reference
+    assert image.startswith(reference)
+    assert plan.image_tags == ({} if "@" in image else {image: IMAGE_ID})
+
+
+def test_a_later_deployment_keeps_an_imported_image_until_the_tag_changes():
+    """So an unchanged file replaces no container."""
+    (stored,) = plan_web("", a_container()).project.services
+    for image, is_kept in (("app", True), ("app:2", False), ("app, pull_policy: always", False)):
+        (service,) = load_project(f"services: {{web: {{image: {image}}}}}").services
+        assert keep_imported_image(service, stored).keeps_tasks_of(stored) is is_kept
+
+
+def test_slots_inherit_anonymous_volumes_and_chosen_ports():
+    """Those of the image too."""
+    ports = (PublishedPort(80, 32_770),)
+    container = a_container(number=4, ports=ports, mounts=(ANONYMOUS,), image_volumes=("/data/",))
+    plan = plan_web("ports: ['80']", container)
+    assert plan.containers[0].adopted_volumes == ((ANONYMOUS.source, "web.1.import@/data"),)
+    assert (plan.project.services[0].ports, plan.differences) == (ports, [])
+
+
+@pytest.mark.parametrize(
+    ("keys", "containers", "text"),
+    [
+        ("", [a_container(mounts=(ANONYMOUS,))], "mounts nothing there"),
+        ("volumes: ['data:/data']", [a_container(mounts=(ANONYMOUS,))], "mounts shop_data there"),
+        (
+            "volumes: ['/srv/new:/data']",
+            [a_container(state="stopped", mounts=(Mount(MountKind.BIND, "/srv/old", "/data"),))],
+            "has /srv/old at /data",
+        ),
+        ("volumes: [/data]", [a_container(number=n, mounts=(ANONYMOUS,)) for n in (1, 2)], "share"),
+        ("", [a_container(), a_container("old")], "no service old"),
+        ("", [a_container(), a_container("")], "docker compose run"),
+    ],
+)
+def test_data_is_never_left_behind_or_shared_with_a_running_container(keys, containers, text):
+    """No flag accepts these."""
+    (obstacle,) = plan_web(keys, *containers, rest="volumes: {data: {}}").obstacles
+    assert text in obstacle
+
+
+@pytest.mark.parametrize(
+    ("keys", "container", "text"),
+    [
+        ("environment: {A: b}", a_container(), "variables differ: A"),
+        ("", a_container(process=ComposeProcess((("A", "b"),))), "variables differ: A"),
+        ("command: [b]", a_container(process=ComposeProcess(command=("a",))), "command differs"),
+        ("user: www", a_container(), "the user is www"),
+        ("ports: ['81:80']", a_container(), "publishes 81/tcp"),
+        ("", a_container(ports=(PublishedPort(80, 81),)), "does not publish 81/tcp"),
+        ("", a_container(image="app:old"), "it keeps app:old"),
+        ("", a_container(neighbours=("traefik",)), "traefik on the project's Docker networks"),
+        (
+            "secrets: [key]",
+            a_container(
+                mounts=(Mount(MountKind.BIND, "/srv/key", "/run/secrets/key", True),),
+                file_digests=(("/run/secrets/key", "0" * 64),),
+            ),
+            "has other content than /srv/key",
+        ),
+    ],
+)
+def test_a_file_that_has_drifted_is_noticed(keys, container, text):
+    """A user may accept these."""
+    plan = plan_web(keys, container, rest="secrets: {key: {file: key.txt}}")
+    (difference,) = plan.differences
+    assert text in difference
+    assert not plan.obstacles
+
+
+def test_what_a_container_has_from_its_image_is_no_difference():
+    """Nor is a range of ports."""
+    process = ComposeProcess((("A", "b"),), ("/entry",), ("serve",), "www")
+    ports = tuple(PublishedPort(n, n + 1000, host_ip="::") for n in range(7000, 7200))
+    container = a_container(ports=ports, process=process, image_process=process)
+    assert not plan_web("ports: ['8000-8199:7000-7199']", container).differences
