@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dray import views
 from dray.api.v1 import backup_pb2, cluster_pb2, directories_pb2, spec_pb2
@@ -18,7 +18,9 @@ from dray.client.streams import StreamCalls
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import from_proto, to_proto
 from dray.errors import DrayError, ErrorCode
-from dray.model import VolumeSpec
+
+if TYPE_CHECKING:
+    from dray.model import VolumeSpec
 
 _V = TypeVar("_V")
 _RESUME_ATTEMPTS_MAX: Final = 30  # a second apart; an election takes about ten

@@ -53,7 +53,12 @@ class ProjectFiles:
 
         They run no command on this host, and get none of its variables.
         """
-        if not project.directory or not project.files or not all(map(files.exists, project.files)):
+        # Compose 1 names them relative to a working directory that it does not record.
+        paths = [
+            path if files.exists(path) else f"{project.directory}/{os.path.basename(path)}"
+            for path in project.files
+        ]
+        if not project.directory or not paths or not all(map(files.exists, paths)):
             raise NotFound(
                 f"{project.node} lacks the Compose files of {project.name}: "
                 + (", ".join(project.files) or "its containers do not name them"),
@@ -63,7 +68,7 @@ class ProjectFiles:
         variables = {"PWD": project.directory, "HOME": home[0] if home else "/root"}
         selection = replace(
             selection,
-            files=project.files,
+            files=paths,
             project_name=project.name,
             project_directory=project.directory,
             env_files=project.env_files,
