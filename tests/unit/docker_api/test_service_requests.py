@@ -81,7 +81,7 @@ def test_an_update_keeps_the_mounts_of_local_directories() -> None:
     container = replace(WHOLE.task.container, mounts=mounts)
     own = replace(WHOLE, task=replace(WHOLE.task, container=container))
     spec = service_spec_to_json(own, names)
-    spec["TaskTemplate"]["ContainerSpec"]["Mounts"].append({"Type": "tmpfs", "Target": "/tmp"})
+    spec["TaskTemplate"]["ContainerSpec"]["Mounts"].append({"Type": "tmpfs", "Target": "/run"})
     request = apply_service_changes(own, spec, names, KNOWN)
     assert request.service.task.container.mounts[:2] == mounts
     assert not request.project.volumes
