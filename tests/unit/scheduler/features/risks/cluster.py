@@ -45,7 +45,7 @@ class Cluster:
         self.zones = dict(enumerate(zones, 1))
         self.tasks = {number: [] for number in self.zones}
         self.records, self.volumes, self.drained = [], [], []
-        self.drains, self.usage = {}, {}
+        self.drains, self.usage, self.protection = {}, {}, None
         self.pins, self.attempts, self.conditions = {}, {}, {}
 
     def run(
@@ -87,6 +87,7 @@ class Cluster:
             volume_pins=self.pins,
             projects={"shop": ProjectRecord(ProjectSpec("shop", volumes=tuple(self.volumes)))},
             drains=self.drains,
+            protection=self.protection,
             mod_revisions={drain_key(node_id(n)): turn for turn, n in enumerate(self.drained, 1)},
         )
         reports = {

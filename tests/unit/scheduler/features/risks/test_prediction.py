@@ -20,7 +20,8 @@ from dray.scheduler.features.risks.core.facts import ImageCopies, Managers
 from dray.scheduler.features.risks.core.prediction import predict_risks
 from dray.scheduler.features.risks.core.rehearsal import run_steps
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.core.volume_records import VolumeReplication
+from dray.scheduler.store.core.volume_records import ProtectionRecord, VolumeReplication
+from dray.views import ProtectionDefaults
 from tests.support.builders import (
     a_key,
     node_id,
@@ -165,3 +166,14 @@ def test_a_drain_waits_for_temporary_obstacles():
     members.drained = moving.drained = pinned.drained = empty.drained = [1]
     assert [item.judge(1) for item in (members, moving, pinned)] == ["wait", "wait", "refused"]
     assert empty.judge(1, managers=replace(THREE_MANAGERS, etcd=(N1, N2))) == "wait"
+
+
+def test_a_default_volume_loss_removes_the_outage_of_a_replicated_volume():
+    """The fix names only the setting that is missing."""
+    state = VolumeReplication(True, (N2,), (WriteLease(b"x", (N2, N3), True),))
+    cluster = Cluster().run("db", 1, data=True, replication=state)
+    ages_s = {VolumeKey("shop", "shop_db"): {N2: 5}}
+    fix = cluster.predict(replica_ages_s=ages_s)["n1 outage volume"]
+    assert fix.startswith("dray cluster protect --volume-loss 1m;")
+    cluster.protection = ProtectionRecord((ProtectionDefaults(volume_loss_max_s=60.0),))
+    assert "n1 outage volume" not in cluster.predict(replica_ages_s=ages_s)
