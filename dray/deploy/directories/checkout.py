@@ -79,6 +79,9 @@ class CheckoutDirectories:
             paths = self._selected
             claims = await asyncio.to_thread(lambda: [self._claim(path) for path in paths])
             self._claims = [claim for claim in claims if claim is not None]
+            if any(claim.prefers_caller_node and not claim.nodes for claim in self._claims):
+                # This host has the project's data, so its other directories are no checkout's.
+                self._claims = list(map(self._prefer_this_host, self._claims))
             if self._claims:
                 found = await client.locate_directories(self._project, self._claims, dry_run=True)
                 keys = (claim.volume.key for claim in self._claims)
@@ -105,7 +108,9 @@ class CheckoutDirectories:
         )
         self._shipping = Shipping(self._project, shipments, self._source, self._output.warn)
         self._describe_new()
-        data = [self._label(path) for item in shipments for path in item.version.data_paths]
+        adopted = {key for key, location in self._locations.items() if location.left_unix_s}
+        unsent = (item for item in shipments if not (item.volume and item.volume.key in adopted))
+        data = [self._label(path) for item in unsent for path in item.version.data_paths]
         if data and not self._cluster.is_takeover:
             self._output.warn(
                 "warning: not sent, because it looks like data (--send-data sends it): "
@@ -142,6 +147,12 @@ class CheckoutDirectories:
         """Bring the edits to the running containers of the volumes that were applied."""
         if not self._options.dry_run:
             await self._shipping.update(client, applied.volumes)
+
+    def _prefer_this_host(self, claim: DirectoryClaim) -> DirectoryClaim:
+        path = next(path for path in self._plan.paths if path.key == claim.volume.key)
+        is_constrained = any(service.placement.constraints for service in path.services.values())
+        is_wanted = claim.has_local_content and not is_constrained
+        return replace(claim, prefers_caller_node=True) if is_wanted else claim
 
     def _list_adoptions(self) -> list[DirectoryClaim]:
         """Return the claims that were granted; their nodes are final, as scans depend on them."""
@@ -229,7 +240,8 @@ class CheckoutDirectories:
             if claim.volume.key in new:
                 new.remove(claim.volume.key)
             label = f"{self._project}/{claim.volume.key}"
-            self._output.warn(f"note: volume {label} is {claim.path} on {claim.nodes[0]}")
+            verb = "starts as" if claim.volume.local and claim.volume.local.is_file else "is"
+            self._output.warn(f"note: volume {label} {verb} {claim.path} on {claim.nodes[0]}")
         if new:
             self._output.warn(
                 "note: writable, so kept as volumes on the node of their services: "
