@@ -43,4 +43,4 @@ def test_a_directory_keeps_local_edits_and_what_containers_wrote(cluster, tmp_pa
     cluster.dray(*up)
     assert cluster.dray(*read) == "two 600000\n"
     cluster.dray("down", "-p", "dirs")
-    cluster.dray("volume", "rm", "dirs/./data")
+    cluster.dray("volume", "rm", "dirs/./data", "--yes")
