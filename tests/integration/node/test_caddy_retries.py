@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from pathlib import Path
 from typing import Final
 
@@ -13,7 +14,7 @@ from dray.cluster.node_messages import IngressConfig
 from dray.node.features.ingress.core import caddy
 from tests.integration.node.caddy_routes import UNUSED_VIP, one_route
 from tests.lab.ports import free_port
-from tests.support.servers.caddy import Replica, run_proxy, send_request, wait_until
+from tests.support.servers.caddy import Replica, reload_proxy, run_proxy, send_request, wait_until
 
 ADDRESSES: Final = ("127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5")
 
@@ -106,3 +107,35 @@ async def test_each_route_has_its_own_retry_timeout(
         assert (await send_request(proxy.ports["http"], "http://b.test/x")).status == 503
         async with Replica(ADDRESSES[0], port):
             assert (await patient).status == 200
+
+
+@contextlib.contextmanager
+def hold_connections(address: str, port: int):
+    """Leave SYNs unanswered, as a node does for a successor: the listener's backlog is full."""
+    with socket.create_server((address, port), backlog=0), socket.socket() as filler:
+        filler.setblocking(False)
+        filler.connect_ex((address, port))
+        yield
+
+
+@pytest.mark.parametrize("shared_from", [1, 100])
+async def test_a_waiting_request_outlasts_a_reload(
+    caddy_program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shared_from: int
+) -> None:
+    """Any project's change of a route reloads the proxy."""
+    monkeypatch.setattr(caddy, "SHARED_HANDLER_ROUTES_MIN", shared_from)
+    port = free_port()
+    async with run_proxy(caddy_program, one_route(port), tmp_path, ADDRESSES[:1]) as proxy:
+
+        def count_queries() -> int:
+            return proxy.dns.asked.total() + proxy.dns.asked_tcp
+
+        with hold_connections(ADDRESSES[0], port):
+            response = asyncio.create_task(send_request(proxy.ports["http"], "http://b.test/"))
+            await wait_until(count_queries)
+            await reload_proxy(tmp_path)
+            asked = count_queries()
+            await wait_until(lambda: count_queries() >= asked + 8 or response.done())
+        async with Replica(ADDRESSES[0], port) as replica:
+            assert (await response).status == 200
+    assert len(replica.requests) == 1

@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.access.authority import CertificateAuthority
-from dray.cluster.ingress import CONFIG
+from dray.cluster.ingress import CONFIG, SOCKET
 from dray.cluster.node_messages import IngressCertificate, IngressConfig
 from dray.model import ServiceKey
-from dray.node.features.ingress.core.caddy import build_caddy_config
+from dray.node.features.ingress.core.caddy import ADMIN_HOST_HEADER, build_caddy_config
 from dray.scheduler.features.ingress.pem import issue_local_certificate
+from dray.utils import http_client
 from tests.lab.ports import free_port
 from tests.support.fakes.dns_upstream import Manner, Upstream, an_upstream
 
@@ -123,6 +124,19 @@ async def run_proxy(
         await asyncio.to_thread((directory / CONFIG).write_text, text)
         async with run_caddy(program, directory, ports):
             yield Proxy(ports, dns)
+
+
+async def reload_proxy(directory: Path) -> None:
+    """Make the proxy of `run_proxy` load its configuration again."""
+    data = await asyncio.to_thread((directory / CONFIG).read_bytes)
+    headers = [
+        ("Host", ADMIN_HOST_HEADER),
+        ("Content-Type", "application/json"),
+        ("Cache-Control", "must-revalidate"),  # although it is unchanged
+    ]
+    async with http_client.connect(str(directory / SOCKET)) as transport:
+        response = await http_client.send_request(transport, "POST", "/load", headers, data)
+        assert response.status == 200
 
 
 async def _read_message(reader: asyncio.StreamReader) -> Message:

@@ -8,6 +8,10 @@ next container, and so on through all of them.
 So only the first attempt uses pooled connections, and retries use new ones, on which Go resends
 nothing. A request reaches at most two containers, and only one unless it is idempotent and took a
 pooled connection.
+
+A reload, after any project's change of a route, ends the pauses between retries of the old
+configuration, and with them the wait. Such requests go on with retries that need no pause: while a
+service's connections are held, each connect takes the whole dial timeout.
 """
 
 from __future__ import annotations
@@ -104,14 +108,42 @@ def build_proxy_handler(upstream: Upstream, settings: ProxySettings) -> Json:
         "probe_interval": "30s",
     }
     first_attempt = _build_reverse_proxy(upstream, settings, keep_alive=pooled)
-    retries = _build_reverse_proxy(upstream, settings, keep_alive={"enabled": False})
-    retries["load_balancing"] |= {
-        "try_duration": f"{upstream.wait_s}s",
-        "try_interval": f"{RETRY_INTERVAL_MS}ms",
-        "retry_match": [_MATCH_NOTHING],  # failed connects are retried regardless
-    }
+    retries = _build_retries(
+        upstream,
+        settings,
+        try_duration=f"{upstream.wait_s}s",
+        try_interval=f"{RETRY_INTERVAL_MS}ms",
+    )
+    after_reload = _build_retries(upstream, settings, retries=upstream.wait_s // DIAL_TIMEOUT_S)
     page = build_unavailable_handler(upstream.unavailable_page)
-    return _catch_connect_error(first_attempt, _catch_connect_error(retries, page))
+    resumption = {
+        "handler": "subroute",
+        "routes": [
+            {"match": [_match_younger_than(upstream.wait_s)], "handle": [after_reload]},
+            {"handle": [{"handler": "error", "error": "dial timeout"}]},
+        ],
+    }
+    wait = _catch_connect_error(retries, _catch_connect_error(resumption, page))
+    return _catch_connect_error(first_attempt, wait)
+
+
+def _match_younger_than(age_s: int) -> Json:
+    """Return a matcher for a request's age. An expression costs Caddy 100 kB per route."""
+    limit_ms = str(age_s * 1_000)
+    smaller = [rf"\d{{1,{len(limit_ms) - 1}}}"] + [
+        rf"{limit_ms[:index]}[0-{int(digit) - 1}]\d{{{len(limit_ms) - index - 1}}}"
+        for index, digit in enumerate(limit_ms)
+        if digit != "0"
+    ]
+    pattern = rf"^(?:{'|'.join(smaller)})(?:\.|$)"
+    return {"vars_regexp": {"{http.request.duration_ms}": {"pattern": pattern}}}
+
+
+def _build_retries(upstream: Upstream, settings: ProxySettings, **limits: str | int) -> Json:
+    """Return a `reverse_proxy` handler that retries only failed connects, on new connections."""
+    handler = _build_reverse_proxy(upstream, settings, keep_alive={"enabled": False})
+    handler["load_balancing"] |= {**limits, "retry_match": [_MATCH_NOTHING]}
+    return handler
 
 
 def _catch_connect_error(handler: Json, fallback: Json) -> Json:

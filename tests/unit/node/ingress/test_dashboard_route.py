@@ -30,7 +30,7 @@ def test_the_dashboards_name_leads_only_to_its_socket():
     redirect, route = (servers[name]["routes"][0] for name in ("http", "https"))
     assert redirect["match"] == route["match"] == [{"host": ["dray.example.com"]}]
     assert redirect["handle"][0]["status_code"] == 308
-    assert json.dumps(route).count('"upstreams": [{"dial": "unix//run/x/web.sock"}]') == 2
+    assert json.dumps(route).count('"upstreams": [{"dial": "unix//run/x/web.sock"}]') == 3
     assert "dynamic_upstreams" not in json.dumps(route)
 
 
