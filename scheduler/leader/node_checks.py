@@ -46,6 +46,7 @@ from dray.views import ImageLookup
 
 CHECK_TTL_S: Final = 15.0  # an image may be pruned, and a registry may come back
 RESPONSE_RETRY_S: Final = 1.0
+LATE_RESPONSE_S: Final = 2.0  # after the request; users are then told which node is silent
 ROLE_TTL_S: Final = 3.0
 ROLE_RETRY_S: Final = 60.0  # a command that hangs stays in its container
 CONCURRENT_PULLS_MAX: Final = 4  # of one project, so that a slow registry delays no other
@@ -119,8 +120,7 @@ class NodeChecks:
             check = await self._check(need)
             self._pulling.discard(need)
             self._needs_changed.set()
-            self.checks = {**self.checks, need: check}
-            self._checks_changed.set()
+            self._publish(need, check)
             await self._environment.clock.sleep(_choose_ttl_s(check))
             # A response stays true. An update needs those of all its nodes at once, however long
             # it takes to collect them.
@@ -129,6 +129,10 @@ class NodeChecks:
             if check == ImageCheck() or need not in self._needs:
                 return
             self._pulling.add(need)
+
+    def _publish(self, need: NodeNeed, check: NodeCheck) -> None:
+        self.checks = {**self.checks, need: check}
+        self._checks_changed.set()
 
     def _forget(self, need: NodeNeed) -> None:
         del self._running[need]
@@ -147,11 +151,24 @@ class NodeChecks:
                     return RoleCheck(failure=_REMOVED)
                 return await query_role(self._environment.relays, record, need)
             case ResponseNeed():
-                if record is None or await self._is_responding(need.node_id, record):
-                    return ResponseCheck.RESPONDED
-                return ResponseCheck.SILENT
+                return (
+                    await self._check_response(need, record) if record else ResponseCheck.RESPONDED
+                )
             case _:
                 assert_never(need)
+
+    async def _check_response(self, need: ResponseNeed, record: ServiceRecord) -> ResponseCheck:
+        """Wait for a node's response, and publish it as silent while that is late."""
+
+        async def publish_when_late() -> None:
+            await self._environment.clock.sleep(LATE_RESPONSE_S)
+            self._publish(need, ResponseCheck.SILENT)
+
+        async with asyncio.TaskGroup() as group:
+            timer = group.create_task(publish_when_late())
+            has_responded = await self._is_responding(need.node_id, record)
+            timer.cancel()
+        return ResponseCheck.RESPONDED if has_responded else ResponseCheck.SILENT
 
     async def _is_responding(self, node_id: NodeId, record: ServiceRecord) -> bool:
         """Return whether a node's daemon and engine respond; an image look-up involves both."""

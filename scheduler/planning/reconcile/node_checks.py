@@ -36,7 +36,7 @@ class ResponseNeed(NamedTuple):
 
 
 class ResponseCheck(enum.Enum):
-    """Whether a node's daemon and engine have responded."""
+    """Whether a node's daemon and engine have responded; no result: it has just been asked."""
 
     RESPONDED = enum.auto()
     SILENT = enum.auto()

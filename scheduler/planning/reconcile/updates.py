@@ -50,7 +50,6 @@ from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
 
-LATE_RESPONSE_S: Final = 2.0
 UNFINISHED_ROLLOUT_STATES: Final = ACTIVE_ROLLOUT_STATES | {RolloutState.PAUSED}
 
 PORT_REPORT_TIMEOUT_S: Final = (
@@ -133,7 +132,7 @@ def confirm_reports(
     checks, held = context.observed.node_checks, context.assigned_tasks.get(key, {})
     if checks is None:
         return True
-    silent = []
+    is_confirmed, silent = True, []
     live = (item for number in slots for item in held.get(number, ()) if not item.task.stop)
     for node_id in {item.node_id for item in live}:
         if context.is_down(node_id) or not context.is_registered(node_id):
@@ -144,14 +143,14 @@ def confirm_reports(
         )
         context.node_needs.add(need)
         if checks.get(need) is not ResponseCheck.RESPONDED or node is None or node.is_catching_up:
+            is_confirmed = False
+        if checks.get(need) is ResponseCheck.SILENT:
             silent.append(context.node_name(node_id))
-    if silent and context.now_unix_s < after_unix_s + LATE_RESPONSE_S:
-        context.request_wakeup_at(after_unix_s + LATE_RESPONSE_S)
-    elif silent:
+    if silent:
         reason = reasons.ConfirmationPending(min(silent))
         if (note := StatusNote(f"{key.project}/{key.service}", reason)) not in notes:
             notes.append(note)
-    return not silent
+    return is_confirmed
 
 
 def _fail_waiting_slots(

@@ -11,7 +11,7 @@ from dray.clock import ManualClock, SystemClock
 from dray.errors import NotFound, PermissionDenied, ResourceExhausted, Unavailable
 from dray.images import spare_image_name
 from dray.model import ImagePin
-from dray.scheduler.leader.node_checks import CHECK_TTL_S, NodeChecks
+from dray.scheduler.leader.node_checks import CHECK_TTL_S, LATE_RESPONSE_S, NodeChecks
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.node_checks import (
     ImageNeed,
@@ -127,6 +127,10 @@ async def test_the_responses_of_many_slow_nodes_are_kept_until_all_are_there():
     needs = {ResponseNeed(a_key(), 1, node_id(number), after_unix_s=1.0) for number in range(1, 81)}
     images.request(needs, {a_key()})
     running = asyncio.create_task(images.run())
+    await clock.advance(LATE_RESPONSE_S / 2)
+    assert not images.checks
+    await clock.advance(LATE_RESPONSE_S)
+    assert set(images.checks.values()) == {ResponseCheck.SILENT}
     await clock.advance(3 * CHECK_TTL_S)
     assert {
         need for need, result in images.checks.items() if result is ResponseCheck.RESPONDED

@@ -21,8 +21,10 @@ from dray.model import (
 from dray.node.agent.core.port_check import PortObservation, check_ports
 from dray.node.agent.core.task import TaskState, build_attempt_report
 from dray.node.core.listeners import Listeners
+from dray.scheduler.planning.reasons import ConfirmationPending
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, StoreVerdict
 from dray.scheduler.planning.reconcile.listening_ports import with_expected_ports
+from dray.scheduler.planning.reconcile.node_checks import ImageCheck, ResponseCheck, ResponseNeed
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches
 from dray.scheduler.state.core.ingress.routes import list_routes
@@ -50,6 +52,7 @@ class PlainService(Leader):
             a_service().scaled(replicas), **{"update": PLAIN, "rollback": PLAIN, **spec}
         )
         self.node, self.now_s, self.states, self.programs = node or {}, 1_000.0, {}, {}
+        self.checks, self.notes = None, []
         self.deploy(program, 40)
 
     def deploy(self, program, duration_s):
@@ -101,10 +104,11 @@ class PlainService(Leader):
             for key, info in self.infos.items()
         }
         usage = {key: TaskUsage(key, memory_bytes=600) for key in attempts}
-        observed = ObservedState(nodes, attempts, usage=usage)
+        observed = ObservedState(nodes, attempts, usage=usage, node_checks=self.checks)
         planned = plan_round(
             self.snapshot, observed, self.fleet, epoch=EPOCH, now_unix_s=self.now_s, ids=self.ids
         )
+        self.notes += planned.plan.notes
         fields = {"assignments": dict(self.snapshot.assignments)}
         for batch in step_batches(self.snapshot, planned.steps, EPOCH):
             fields["assignments"] |= {item.node_id: stored(item) for item in batch.assignments}
@@ -152,6 +156,28 @@ def test_only_an_explicit_monitor_period_delays_completion(is_default, state):
         listen_after(0), 3, update=replace(PLAIN, has_default_monitor=is_default)
     )
     assert service.deploy(listen_after(0), 9).name == state
+
+
+class NodeResponses(dict):
+    """The results of checks: images are there, and every node has one result for responses."""
+
+    def __init__(self, response):
+        super().__init__()
+        self.response = response
+
+    def get(self, need, default=None):
+        """Return the result for any need."""
+        return self.response if isinstance(need, ResponseNeed) else ImageCheck()
+
+
+@pytest.mark.parametrize("response", [None, ResponseCheck.SILENT])
+def test_an_update_names_a_node_only_once_it_is_known_to_be_silent(response):
+    """The note suggests a drain, which is no advice for a node that has just been asked."""
+    service = PlainService(listen_after(0))
+    service.checks = NodeResponses(response)
+    assert service.deploy(listen_after(0), 10) is RolloutState.RUNNING
+    is_named = any(isinstance(note.reason, ConfirmationPending) for note in service.notes)
+    assert is_named is (response is ResponseCheck.SILENT)
 
 
 def with_mount(mount):
