@@ -135,6 +135,7 @@ class ClusterState:
         state, reason = self._state_and_reason(held, report)
         usage = self._task_usage(task.task_id) if with_usage else None
         record = self._service_record_of(task)
+        newest = self.snapshot.services.get(task.slot.service_key)  # routes change in place
         return Task(
             task.slot,
             state,
@@ -154,7 +155,7 @@ class ClusterState:
             is_unheard=self.leader_state is not None
             and held.node_id in self.leader_state.silent_nodes,
             is_crash_looping=self._is_crash_looping(held, report, state),
-            urls=_list_urls(record) if record else (),
+            urls=_list_urls(newest) if newest else (),
         )
 
     def _is_crash_looping(

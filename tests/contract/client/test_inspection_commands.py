@@ -113,6 +113,9 @@ async def test_service_urls_are_shown_without_changing_rows(tmp_path) -> None:
         _, out = await dray(made, "ps", "-p", "shop", "--format", "json")
         assert json.loads(out)[0]["urls"] == [url]
         assert f"URL: {url}\n" in (await run_command(made, "explain", "shop/web"))[1]
+        await asyncio.to_thread(lambda: file.write_text(file.read_text().replace("shop.", "new.")))
+        await dray(made, "up", "-d", "-f", str(file))  # replaces no task
+        assert (await run_command(made, "ps", "-p", "shop"))[2] == "shop/web: https://new.test\n"
 
 
 async def test_secrets_are_listed_with_users_and_ages() -> None:
