@@ -12,7 +12,7 @@ from collections.abc import Iterable, Set
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.model import PORT_TIMEOUT_S, Health, PortProtocol, TaskPorts, TaskSpecEntry
+from dray.model import PORT_TIMEOUT_S, Health, PortProtocol, TaskPorts, TaskSpecEntry, has_data
 from dray.node.core.listeners import Listeners, parse_tcp_ports
 
 WRONG_PORT_TIMEOUT_S: Final = 60.0  # for a container that seems to be up, but on other ports
@@ -25,6 +25,8 @@ _NAMED_PORTS_MAX: Final = 5
 _POLL_INTERVAL_MIN_S: Final = 0.05
 _WAITING_POLL_INTERVAL_MAX_S: Final = 1.0
 _POLL_INTERVAL_MAX_S: Final = 10.0
+_SKIP_HINT: Final = "to skip this, set x-dray.wait_for_ports: false"
+_LOCK_HINT: Final = "if it needs a lock that the old container holds, set x-dray.singleton: true"
 
 
 class PortStatus(enum.Enum):
@@ -49,12 +51,14 @@ class PortCheck:
         reason: Why it is not OPEN, for users.
         report: None: not measured.
         has_served: It has had all of its needed ports open.
+        has_stood_by: It has been a standby, so its age says nothing about its start time.
     """
 
     status: PortStatus = PortStatus.OPEN
     reason: str = ""
     report: TaskPorts | None = None
     has_served: bool = False
+    has_stood_by: bool = False
 
     def apply_to_report(self, health: Health) -> Health:
         """Return the health that the leader is given."""
@@ -141,8 +145,10 @@ def check_ports(before: PortCheck, entry: TaskSpecEntry, seen: PortObservation) 
         status = PortStatus.FAILED
     else:
         status = PortStatus.WAITING
-    reason = _describe_missing_ports(status, missing, opened, seen.listeners)
-    return replace(before, status=status, reason=reason, report=report)
+    has_stood_by = before.has_stood_by or status is PortStatus.STANDBY
+    hint = _SKIP_HINT if before.has_served or has_stood_by else _choose_hint(entry, seen)
+    reason = _describe_missing_ports(status, missing, opened, seen.listeners, hint)
+    return PortCheck(status, reason, report, before.has_served, has_stood_by)
 
 
 def compute_poll_interval_s(check: PortCheck, unchanged_s: float) -> float:
@@ -160,7 +166,7 @@ def _report_open_ports(
         return TaskPorts()
     if last is None or not last.is_server:
         is_start = last is not None and age_s < PORT_TIMEOUT_S and not before.has_served
-        is_start &= before.status is not PortStatus.STANDBY
+        is_start &= not before.has_stood_by
         return TaskPorts(_limit_ports(opened), (), True, round(age_s, 1) if is_start else 0.0)
     if age_s > last.startup_s + OPENING_PERIOD_S:
         opened = opened & set(last.listening)
@@ -171,8 +177,19 @@ def _limit_ports(ports: Iterable[int]) -> tuple[int, ...]:
     return tuple(sorted(ports)[:_REPORTED_PORTS_MAX])
 
 
+def _choose_hint(entry: TaskSpecEntry, seen: PortObservation) -> str:
+    """Mention locks if a container is much slower than a predecessor that may still run."""
+    expected = entry.expected_ports
+    assert expected is not None, entry.service
+    is_overdue = bool(expected.listening) and seen.age_s >= expected.standby_after_s
+    may_overlap = not (entry.singleton or has_data(entry.template.container))
+    if is_overdue and may_overlap and seen.listeners == Listeners():
+        return f"{_LOCK_HINT}; {_SKIP_HINT}"
+    return _SKIP_HINT
+
+
 def _describe_missing_ports(
-    status: PortStatus, missing: Set[int], opened: Set[int], listeners: Listeners
+    status: PortStatus, missing: Set[int], opened: Set[int], listeners: Listeners, hint: str
 ) -> str:
     ports = _format_ports(missing)
     if status is PortStatus.STANDBY:
@@ -184,7 +201,7 @@ def _describe_missing_ports(
     else:
         instead = f"it listens on {_format_ports(opened) if opened else 'no port'}"
     problem = "waits for it to listen" if status is PortStatus.WAITING else "it does not listen"
-    return f"{problem} on {ports}; {instead} (to skip this, set x-dray.wait_for_ports: false)"
+    return f"{problem} on {ports}; {instead} ({hint})"
 
 
 def _format_ports(ports: Set[int]) -> str:

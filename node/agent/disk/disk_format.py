@@ -259,13 +259,15 @@ def _port_check_to_fields(check: PortCheck) -> dict[str, Any]:
         "reason": check.reason,
         "report": None if check.report is None else _pack_value(check.report),
         "has_served": check.has_served,
+        "has_stood_by": check.has_stood_by,
     }
 
 
 def _port_check_from_fields(fields: Mapping[str, Any]) -> PortCheck:
     report = None if fields["report"] is None else _unpack_value(fields["report"], TaskPorts)
     status = PortStatus[fields["status"]]
-    return PortCheck(status, str(fields["reason"]), report, bool(fields["has_served"]))
+    has_served, has_stood_by = bool(fields["has_served"]), bool(fields.get("has_stood_by"))
+    return PortCheck(status, str(fields["reason"]), report, has_served, has_stood_by)
 
 
 def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:

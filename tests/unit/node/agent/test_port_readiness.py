@@ -111,6 +111,23 @@ def test_a_standby_gets_no_traffic_but_is_reported_as_running():
     assert result.apply_to_report(Health.NONE) is Health.NONE
 
 
+def test_the_time_as_a_standby_does_not_count_as_start_time():
+    """It waits again between the active replica's exit and its takeover."""
+    standby = check(routes=(80,), standby=True, after_s=600)
+    state = TaskState(task_id(1), a_slot(), ports=check(routes=(80,), before=standby, after_s=601))
+    (loaded,) = unpack_tasks(pack_tasks([pack_task(state)], (), "")).states
+    assert check((80,), routes=(80,), before=loaded.ports, after_s=602).report.startup_s == 0
+
+
+def test_a_successor_that_stays_silent_is_told_about_locks():
+    """Its predecessor keeps running, and may hold one."""
+    case = {"image": (80,), "known": (80,)}
+    assert "singleton" in check(after_s=20, **case).reason
+    assert "singleton" not in check(after_s=5, **case).reason
+    assert "singleton" not in check((8080,), after_s=20, **case).reason
+    assert "singleton" not in check(after_s=20, routes=(80,)).reason
+
+
 def test_a_server_stops_serving_when_all_its_ports_stay_closed():
     """A reload, or closing one of several ports, changes nothing."""
     case = {"image": (80, 81), "known": (80, 81)}
