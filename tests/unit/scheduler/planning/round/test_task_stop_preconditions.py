@@ -24,7 +24,12 @@ from dray.scheduler.planning.reconcile import (
     ObservedState,
     StoreVerdict,
 )
-from dray.scheduler.planning.reconcile.node_checks import ImageCheck, ImageNeed
+from dray.scheduler.planning.reconcile.node_checks import (
+    ImageCheck,
+    ImageNeed,
+    ResponseCheck,
+    ResponseNeed,
+)
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
@@ -85,6 +90,9 @@ class FaultyRounds(Leader):
             )
             if not self.is_stalled:
                 self.checks |= confirm_all(planned.plan.node_needs)
+            else:
+                asked = (need for need in planned.plan.node_needs if isinstance(need, ResponseNeed))
+                self.checks = dict.fromkeys(asked, ResponseCheck.SILENT) | self.checks
             assignments, rollouts = dict(self.snapshot.assignments), dict(self.snapshot.rollouts)
             for batch in step_batches(self.snapshot, planned.steps, EPOCH):
                 assignments |= {item.node_id: stored(item) for item in batch.assignments}
