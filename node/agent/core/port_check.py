@@ -146,7 +146,8 @@ def check_ports(before: PortCheck, entry: TaskSpecEntry, seen: PortObservation) 
     else:
         status = PortStatus.WAITING
     has_stood_by = before.has_stood_by or status is PortStatus.STANDBY
-    hint = _SKIP_HINT if before.has_served or has_stood_by else _choose_hint(entry, seen)
+    is_blocked = not (opened or loopback or ipv6_only or before.has_served or has_stood_by)
+    hint = _choose_blocked_hint(entry, seen.age_s) if is_blocked else _SKIP_HINT
     reason = _describe_missing_ports(status, missing, opened, seen.listeners, hint)
     return PortCheck(status, reason, report, before.has_served, has_stood_by)
 
@@ -177,15 +178,13 @@ def _limit_ports(ports: Iterable[int]) -> tuple[int, ...]:
     return tuple(sorted(ports)[:_REPORTED_PORTS_MAX])
 
 
-def _choose_hint(entry: TaskSpecEntry, seen: PortObservation) -> str:
+def _choose_blocked_hint(entry: TaskSpecEntry, age_s: float) -> str:
     """Mention locks if a container is much slower than a predecessor that may still run."""
     expected = entry.expected_ports
     assert expected is not None, entry.service
-    is_overdue = bool(expected.listening) and seen.age_s >= expected.standby_after_s
+    is_overdue = bool(expected.listening) and age_s >= expected.standby_after_s
     may_overlap = not (entry.singleton or has_data(entry.template.container))
-    if is_overdue and may_overlap and seen.listeners == Listeners():
-        return f"{_LOCK_HINT}; {_SKIP_HINT}"
-    return _SKIP_HINT
+    return f"{_LOCK_HINT}; {_SKIP_HINT}" if is_overdue and may_overlap else _SKIP_HINT
 
 
 def _describe_missing_ports(

@@ -121,7 +121,7 @@ def test_the_time_as_a_standby_does_not_count_as_start_time():
 
 def test_a_successor_that_stays_silent_is_told_about_locks():
     """Its predecessor keeps running, and may hold one."""
-    case = {"image": (80,), "known": (80,)}
+    case = {"image": (80,), "known": (80,), "loopback": (41_234,)}  # Docker's DNS server
     assert "singleton" in check(after_s=20, **case).reason
     assert "singleton" not in check(after_s=5, **case).reason
     assert "singleton" not in check((8080,), after_s=20, **case).reason
