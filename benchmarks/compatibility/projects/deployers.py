@@ -1,0 +1,136 @@
+"""Deploys a checkout with Compose on one host, or with dray from a laptop to three nodes."""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from docker.models.containers import Container
+
+from benchmarks.compatibility.projects.checkouts import Checkout, find_compose
+from benchmarks.compatibility.projects.stand_ins import (
+    PUBLISHED,
+    STAND_IN,
+    list_awaited,
+    write_stand_ins,
+)
+from tests.e2e.cluster import DRAY, Failed
+from tests.e2e.hosts import machines
+from tests.lab import Host, Lab
+from tests.lab.images import Image
+from tests.lab.registry import Registry
+
+NODES: Final = 3
+COMMAND_TIMEOUT_S: Final = 420.0
+
+
+@dataclass(frozen=True, slots=True)
+class Deployer:
+    """A program with Compose's command line.
+
+    Attributes:
+        client: Where the program runs.
+        servers: Where containers run.
+        labels: The container labels that name the project and the service.
+        registry: The address of the stand-ins; empty: the servers have them.
+    """
+
+    program: Sequence[str]
+    up: Sequence[str]
+    client: Host
+    servers: Sequence[Host]
+    labels: tuple[str, str]
+    registry: str = ""
+    environment: dict[str, str] = field(default_factory=dict)
+
+    @contextlib.contextmanager
+    def deploy(self, checkout: Checkout) -> Iterator[dict[str, list[Container]]]:
+        """Yield the containers by service, and remove the project afterwards.
+
+        Raises:
+            Failed: The command failed, or a service is not in the state that it should be in.
+        """
+        files = ("-f", str(write_stand_ins(checkout, self.registry)))
+        for volume in checkout.config.get("volumes", {}).values():
+            if volume.get("external"):  # READMEs have them created on the server
+                self.servers[0].docker.volumes.create(volume["name"])
+        try:
+            self._run(checkout, checkout.directory, *checkout.arguments, *files, *self.up)
+            yield self._find_containers(checkout)
+        finally:
+            # By name, because the containers may have written to the Compose files.
+            down = ("-p", checkout.config["name"], "down", "--volumes")
+            with contextlib.suppress(Failed):  # a refused project does not exist
+                self._run(checkout, checkout.root, *down)
+
+    def _run(self, checkout: Checkout, cwd: Path, *arguments: str) -> None:
+        result = self.client.exec(
+            [*self.program, *arguments],
+            check=False,
+            timeout_s=COMMAND_TIMEOUT_S,
+            environment=checkout.environment | self.environment,
+            cwd=cwd,
+        )
+        output = (result.stdout + result.stderr).replace(f"{checkout.root}/", "")
+        with checkout.root.with_suffix(".log").open("a") as log:
+            log.write(output)
+        if result.returncode:
+            raise Failed(output)
+
+    def _find_containers(self, checkout: Checkout) -> dict[str, list[Container]]:
+        project_label, service_label = self.labels
+        one_offs = list_awaited(checkout.config, "service_completed_successfully")
+        containers: dict[str, list[Container]] = {name: [] for name in checkout.config["services"]}
+        for host in self.servers:
+            label = f"{project_label}={checkout.config['name']}"
+            for container in host.containers(label, with_ended=True):
+                name = container.labels[service_label]
+                if container.status == ("exited" if name in one_offs else "running"):
+                    containers.setdefault(name, []).append(container)
+        if missing := [name for name, found in containers.items() if not found]:
+            raise Failed(f"`up` succeeded, but these do not run: {', '.join(missing)}")
+        return containers
+
+
+class ReadOnlyRegistry(Registry):
+    """Somebody else's registry: it serves the images in its directory, and refuses pushes."""
+
+    def _config(self) -> str:
+        readonly = "storage: {maintenance: {readonly: {enabled: true}}, "
+        return super()._config().replace("storage: {", readonly)
+
+
+@contextlib.contextmanager
+def start_compose(image: Image) -> Iterator[Deployer]:
+    """Yield Compose on a host that has the project's files."""
+    with Lab.up(1, images=(image,)) as lab:
+        host = lab.host(1)
+        _share_mounts(host)
+        labels = ("com.docker.compose.project", "com.docker.compose.service")
+        yield Deployer([find_compose()], ["up", "--detach"], host, [host], labels)
+
+
+@contextlib.contextmanager
+def start_dray(image: Image, hidden: Sequence[Path]) -> Iterator[Deployer]:
+    """Yield dray on a laptop, whose `hidden` directories are empty on the nodes."""
+    with Lab.up(NODES, images=(image,)) as lab:
+        nodes, access = lab.hosts, str(lab.directory / "config")
+        for node in nodes:
+            for directory in hidden:
+                node.exec(["mount", "-t", "tmpfs", "none", directory])
+            _share_mounts(node)
+        with Registry(lab.directory / "registry", lab=lab) as registry:
+            for name in (STAND_IN, PUBLISHED):
+                nodes[0].docker.images.remove(registry.push(nodes[0].docker, STAND_IN, name))
+        with machines(lab) as cluster, ReadOnlyRegistry(registry.directory, lab=lab):
+            cluster.form(1, access)
+            lab.add_hosts(1)
+            laptop, labels = lab.host(NODES + 1), ("dray.project", "dray.service")
+            environment = {"XDG_CONFIG_HOME": access}
+            yield Deployer(DRAY, ["up"], laptop, nodes, labels, registry.address, environment)
+
+
+def _share_mounts(host: Host) -> None:
+    """Do as systemd does; mounts with `rslave` need it."""
+    host.exec(["mount", "--make-rshared", "/"])
