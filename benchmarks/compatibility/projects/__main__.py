@@ -33,7 +33,7 @@ from benchmarks.compatibility.projects.checkouts import (
 )
 from benchmarks.compatibility.projects.deployers import Deployer, start_compose, start_dray
 from benchmarks.compatibility.projects.stand_ins import make_image
-from benchmarks.compatibility.projects.views import compare_views, find_targets, record_views
+from benchmarks.compatibility.projects.views import compare_views, find_targets
 from benchmarks.support.provenance import about
 from tests.e2e.cluster import Failed
 from tests.lab import LabError
@@ -54,9 +54,7 @@ def observe(deployer: Deployer, checkout: Checkout) -> Record:
         "local_mounts": sum(len(paths.local) for paths in targets.values()),
     }
     try:
-        with deployer.deploy(checkout) as containers:
-            record["nodes_used"] = len({c.client for group in containers.values() for c in group})
-            record["views"] = record_views(targets, containers)
+        record["views"], record["nodes_used"] = deployer.observe(checkout)
     except (Failed, LabError, APIError, OSError) as error:
         record["error"] = str(error).strip()[-ERROR_CHARACTERS_MAX:]
     shutil.rmtree(checkout.root)

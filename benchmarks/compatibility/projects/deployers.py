@@ -15,6 +15,7 @@ from benchmarks.compatibility.projects.stand_ins import (
     list_awaited,
     write_stand_ins,
 )
+from benchmarks.compatibility.projects.views import Views, find_targets, record_views
 from tests.e2e.cluster import DRAY, Failed
 from tests.e2e.hosts import machines
 from tests.lab import Host, Lab
@@ -44,27 +45,34 @@ class Deployer:
     registry: str = ""
     environment: dict[str, str] = field(default_factory=dict)
 
-    @contextlib.contextmanager
-    def deploy(self, checkout: Checkout) -> Iterator[dict[str, list[Container]]]:
-        """Yield the containers by service, and remove the project afterwards.
+    def observe(self, checkout: Checkout) -> tuple[Views, int]:
+        """Deploy a project and remove it; return its views, and on how many servers it ran.
 
         Raises:
-            Failed: The command failed, or a service is not in the state that it should be in.
+            Failed: The command failed, or a service does not run.
         """
-        files = ("-f", str(write_stand_ins(checkout, self.registry)))
+        files = (*checkout.arguments, "-f", str(write_stand_ins(checkout, self.registry)))
         for volume in checkout.config.get("volumes", {}).values():
             if volume.get("external"):  # READMEs have them created on the server
                 self.servers[0].docker.volumes.create(volume["name"])
+        # Later commands go by the name, because the containers may write to the Compose files.
+        project = ("-p", checkout.config["name"])
         try:
-            self._run(checkout, checkout.directory, *checkout.arguments, *files, *self.up)
-            yield self._find_containers(checkout)
+            self._run(checkout, checkout.directory, *files, *self.up)
+            job_logs = {
+                name: self._run(checkout, checkout.root, *project, "logs", "--no-log-prefix", name)
+                for name in list_awaited(checkout.config, "service_completed_successfully")
+            }
+            containers = self._find_containers(
+                checkout, checkout.config["services"] - job_logs.keys()
+            )
+            engines = {container.client for group in containers.values() for container in group}
+            return record_views(find_targets(checkout), containers, job_logs), len(engines)
         finally:
-            # By name, because the containers may have written to the Compose files.
-            down = ("-p", checkout.config["name"], "down", "--volumes")
             with contextlib.suppress(Failed):  # a refused project does not exist
-                self._run(checkout, checkout.root, *down)
+                self._run(checkout, checkout.root, *project, "down", "--volumes")
 
-    def _run(self, checkout: Checkout, cwd: Path, *arguments: str) -> None:
+    def _run(self, checkout: Checkout, cwd: Path, *arguments: str) -> str:
         result = self.client.exec(
             [*self.program, *arguments],
             check=False,
@@ -77,18 +85,15 @@ class Deployer:
             log.write(output)
         if result.returncode:
             raise Failed(output)
+        return result.stdout
 
-    def _find_containers(self, checkout: Checkout) -> dict[str, list[Container]]:
+    def _find_containers(self, checkout: Checkout, names: set[str]) -> dict[str, list[Container]]:
         project_label, service_label = self.labels
-        one_offs = list_awaited(checkout.config, "service_completed_successfully")
-        containers: dict[str, list[Container]] = {name: [] for name in checkout.config["services"]}
+        containers: dict[str, list[Container]] = {}
         for host in self.servers:
-            label = f"{project_label}={checkout.config['name']}"
-            for container in host.containers(label, with_ended=True):
-                name = container.labels[service_label]
-                if container.status == ("exited" if name in one_offs else "running"):
-                    containers.setdefault(name, []).append(container)
-        if missing := [name for name, found in containers.items() if not found]:
+            for container in host.containers(f"{project_label}={checkout.config['name']}"):
+                containers.setdefault(container.labels[service_label], []).append(container)
+        if missing := sorted(names - containers.keys()):
             raise Failed(f"`up` succeeded, but these do not run: {', '.join(missing)}")
         return containers
 

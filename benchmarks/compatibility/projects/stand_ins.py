@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.compatibility.projects.checkouts import Checkout
+from benchmarks.compatibility.projects.views import find_targets, format_job_script
 from dray.images import names_registry
 from tests.lab.images import Image
 
@@ -55,7 +56,7 @@ def list_awaited(config: Mapping[str, Any], condition: str) -> set[str]:
         name
         for service in config["services"].values()
         for name, dependency in service.get("depends_on", {}).items()
-        if dependency["condition"] == condition
+        if dependency["condition"] == condition and name in config["services"]
     }
 
 
@@ -66,12 +67,15 @@ def write_stand_ins(checkout: Checkout, registry: str = "") -> Path:
     (context / "Dockerfile").write_text(f"FROM {STAND_IN}\n")
     services = checkout.config["services"]
     built = {service.get("image") for service in services.values() if "build" in service}
-    one_offs = list_awaited(checkout.config, "service_completed_successfully")
+    targets = find_targets(checkout)
+    jobs = list_awaited(checkout.config, "service_completed_successfully")
     checked = list_awaited(checkout.config, "service_healthy")
     lines = ["services:"]
     for name, service in services.items():
         keys = dict.fromkeys(("command", "ulimits", "privileged", "post_start", "pre_stop"), _RESET)
-        keys["entrypoint"] = _override(["/bin/true" if name in one_offs else "/stand-in"])
+        script = format_job_script(name, targets[name]) if name in targets else "exit 0"
+        job = ["/bin/sh", "-c", script.replace("$", "$$")]
+        keys["entrypoint"] = _override(job if name in jobs else ["/stand-in"])
         passing = {"test": ["CMD", "/bin/true"], "interval": "4s"}
         keys["healthcheck"] = _override(passing if name in checked else {"disable": True})
         if not registry:

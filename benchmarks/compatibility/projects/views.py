@@ -3,15 +3,15 @@
 Each container lists its local mounts, as its own user. Then every service in turn appends a line
 to each file and creates a file in each directory, wherever it can, and all list again. The second
 listing therefore shows who may write where, and who sees the writes of whom. Of `secrets` and
-`configs` from files, only the contents are compared.
+`configs` from files, only the contents are compared. A job, whose container does not stay, lists
+and writes when it runs.
 
 dray's small read-only copies have no write bits, and their directories belong to root. That changes
 nothing that a container can read or write, so such differences are counted separately.
 """
 
-import contextlib
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import PurePosixPath
@@ -20,7 +20,6 @@ from typing import Final
 from docker.models.containers import Container
 
 from benchmarks.compatibility.projects.checkouts import Checkout
-from benchmarks.compatibility.projects.stand_ins import STAND_IN
 
 View = dict[str, str]
 """Mode, owner, link target and checksum, by path in the container."""
@@ -80,44 +79,32 @@ def find_targets(checkout: Checkout) -> dict[str, Targets]:
     return targets
 
 
+def format_job_script(name: str, targets: Targets) -> str:
+    """Return the program of a service that others wait for: it lists, writes and exits."""
+    script = (_LIST + _WRITE).format(find=targets.format_find(), name=shlex.quote(name))
+    return f"PATH=/bin\nexec 2>/dev/null{script}exit 0"
+
+
 def record_views(
-    targets: Mapping[str, Targets], containers: Mapping[str, Sequence[Container]]
+    targets: Mapping[str, Targets],
+    containers: Mapping[str, Sequence[Container]],
+    job_logs: Mapping[str, str],
 ) -> Views:
     """Return what the containers see before and after all of them have written."""
-    with contextlib.ExitStack() as stack, ThreadPoolExecutor(EXECS_MAX) as pool:
-        running = {
-            name: [stack.enter_context(_keep_running(container)) for container in containers[name]]
-            for name in targets
-        }
+    jobs = {n: [_parse_listing(job_logs[n], targets[n])] for n in targets if n in job_logs}
+    names = [name for name in targets if name not in job_logs]
 
-        def list_service(name: str) -> list[View]:
-            return [_list_files(container, targets[name]) for container in running[name]]
+    def list_service(name: str) -> list[View]:
+        script = _LIST.format(find=targets[name].format_find())
+        return [_parse_listing(_run_script(c, script), targets[name]) for c in containers[name]]
 
-        before = dict(zip(targets, pool.map(list_service, targets), strict=True))
-        for name, paths in targets.items():
-            script = _WRITE.format(find=paths.format_find(), name=shlex.quote(name))
-            _run_script(running[name][0], script)
-        after = dict(zip(targets, pool.map(list_service, targets), strict=True))
-    return {"at the start": before, "after the writes": after}
-
-
-@contextlib.contextmanager
-def _keep_running(container: Container) -> Iterator[Container]:
-    """Yield the container, or if it has exited, another with its mounts and its user."""
-    if container.status == "running":
-        yield container
-        return
-    twin = container.client.containers.run(
-        STAND_IN,
-        detach=True,
-        network_mode="none",
-        user=container.attrs["Config"]["User"],
-        volumes_from=[container.id],
-    )
-    try:
-        yield twin
-    finally:
-        twin.remove(force=True)
+    with ThreadPoolExecutor(EXECS_MAX) as pool:
+        before = dict(zip(names, pool.map(list_service, names), strict=True))
+        for name in names:
+            script = _WRITE.format(find=targets[name].format_find(), name=shlex.quote(name))
+            _run_script(containers[name][0], script)
+        after = dict(zip(names, pool.map(list_service, names), strict=True))
+    return {"at the start": jobs | before, "after the writes": after}
 
 
 def _run_script(container: Container, script: str) -> str:
@@ -128,9 +115,9 @@ def _run_script(container: Container, script: str) -> str:
     return output.removesuffix("done\n")
 
 
-def _list_files(container: Container, targets: Targets) -> View:
+def _parse_listing(listing: str, targets: Targets) -> View:
     facts: dict[str, list[str]] = {}
-    for line in _run_script(container, _LIST.format(find=targets.format_find())).splitlines():
+    for line in listing.splitlines():
         path, _, fact = line.rpartition("\t")
         facts.setdefault(path, []).append(fact)
     return {path: " ".join(known[path in targets.files :]) for path, known in facts.items()}
