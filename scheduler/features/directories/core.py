@@ -105,7 +105,6 @@ def find_existing_data(
         or not claim.has_local_content
         or any(writer.project == project for writer in entry.writers)
     )
-    wanted = {name.lower() for name in claim.nodes}
-    return next(
-        (n for n in nodes if not wanted or wanted & {n.lower(), snapshot.node_names.get(n)}), ""
-    )
+    wanted = {name.lower() for name in claim.nodes}  # an address among them matches no node
+    allowed = {r.name for r in snapshot.nodes.values() if wanted & {r.name.lower(), r.node_id}}
+    return next((node for node in nodes if not allowed or node in allowed), "")
