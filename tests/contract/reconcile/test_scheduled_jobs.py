@@ -230,7 +230,7 @@ def test_a_service_that_becomes_a_job_ends_its_tasks() -> None:
     assert not any(isinstance(each, CronVerdict) for each in world.stored.values())
 
 
-def test_a_schedule_that_never_fires_is_reported() -> None:
+def test_a_schedule_with_an_unknown_time_zone_gets_a_note_in_the_plan() -> None:
     """Another program than the loader may have asked for it."""
     world = World.of(a_job(schedule="0 0 * * *", schedule_timezone="Europe/Atlantis"))
     (note,) = world.plan().notes

@@ -192,7 +192,7 @@ def test_invalid_context_names_are_refused(home: dict[str, str], name: str) -> N
         ContextStore(config_directory(home)).read(name)
 
 
-def test_an_unwritable_directory_is_detected_before_the_token_is_spent(tmp_path: Path) -> None:
+def test_check_writable_refuses_an_unwritable_directory_and_creates_nothing(tmp_path: Path) -> None:
     """A token is good for one login; it is not spent for nothing."""
     file = tmp_path / "file"
     file.touch()

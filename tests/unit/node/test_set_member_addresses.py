@@ -71,7 +71,7 @@ def publish(world, node="b", address=ADDRESS, health=Health.HEALTHY, **changes):
 
 @pytest.mark.parametrize("health", [None, Health.STARTING, Health.UNHEALTHY, Health.HEALTHY])
 @pytest.mark.parametrize("node_state", [MemberState.ALIVE, MemberState.DEAD])
-def test_a_single_members_names_resolve_to_its_address_instead_of_the_vip(health, node_state):
+def test_a_service_with_one_member_resolves_to_that_member_not_the_vip(health, node_state):
     """The VIP leads there too, but only while there is a container."""
     world = World()
     publish(world, health=health)

@@ -77,7 +77,7 @@ async def test_omitted_layers_come_from_a_local_image():
 
 
 @pytest.mark.parametrize("damage", [{"omitted": 1}, {"encode": bytes.upper}])
-async def test_a_damaged_local_image_is_not_used(damage):
+async def test_completing_a_partial_archive_from_a_damaged_local_image_is_refused(damage):
     """The sender then falls back to the whole image."""
     partial = pack(build_image_files(LAYERS, omitted=1))
     with pytest.raises(InvalidRequest):

@@ -153,7 +153,7 @@ def test_overlapping_patterns_keep_the_tasks_own_project():
     assert resolve(deploy(*users), *users).projects == ("shop",)
 
 
-def test_a_task_loses_its_rights_with_its_user():
+def test_a_task_becomes_a_viewer_or_is_denied_when_its_user_loses_the_project():
     """It becomes a viewer, except that of a tenant, who never saw the other projects."""
     caller = resolve_task_caller(build_store(ADMIN), deploy(DEPLOYER), WRITABLE)
     assert caller == Caller(Identity(IdentityKind.USER, "dev"), None, WRITABLE)

@@ -135,7 +135,7 @@ def test_a_network_name_resolves_to_a_project_or_external_network() -> None:
     }
 
 
-def test_resources_of_an_inactive_service_may_be_missing() -> None:
+def test_only_secrets_and_configs_that_active_services_use_need_a_source() -> None:
     """Whoever does not turn a tunnel on has no token for it; what is used has to be there."""
     text = (
         "services: {web: {image: x, secrets: [%s]},"

@@ -126,7 +126,7 @@ def test_every_reason_has_advice_with_its_compose_key(name: str, check_text) -> 
     check_text(found.explanation)
 
 
-def test_node_specific_reasons_are_explained(check_text) -> None:
+def test_refusals_for_taints_ports_limits_and_pins_have_advice(check_text) -> None:
     """Taints, ports, limits of replicas, pins, addresses and readiness are explained too."""
     port = PublishedPort(80, 80, mode=PublishMode.HOST)
     on_port = a_service(ports=(port,))

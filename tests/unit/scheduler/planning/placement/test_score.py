@@ -108,7 +108,7 @@ def test_requested_gpu_models_are_kept_free() -> None:
     assert lost[1] < lost[0]
 
 
-def test_unlimited_resources_never_bind() -> None:
+def test_unlimited_memory_keeps_a_nodes_value_and_overcommitted_cpu_zeroes_it() -> None:
     """A resource that a node is not limited in, or is short of, breaks no arithmetic."""
     seen = columns([(1000, 0)] * 2, free=[(1000, UNLIMITED), (-5, UNLIMITED)])
     mix = build_task_mix(seen, [demand(500, 7)], [1.0])
