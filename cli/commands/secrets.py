@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 EXAMPLES = {
     "dray secrets set shop/db_password": "type a new value, and update the services that use it",
     "dray secrets set shop/tls_key --from-file key.pem": "take the value from a file",
+    "dray secrets rm shop/old_key": "remove a secret that no service uses",
     "dray secrets ls -p shop": "see which services use each secret, and its age",
     "dray secrets show": "check the progress of a rotation",
     "dray secrets rotate": "re-encrypt all secrets with a new key",
