@@ -160,6 +160,7 @@ VALUES: Final[dict[str, Any]] = {
     "secrets.external": True,
     "secrets.content": b"2",
     "secrets.labels": LABELS,
+    "secrets.stored_key": "pin",
     "secrets.template_driver": "golang",
 }
 # Another name is another thing: whoever uses it names it again, too.
