@@ -30,9 +30,10 @@ writable-local-directory:
     - compose up --wait
     - compose exec -T web sh -c 'echo rows >/src/table; cat /src/app.py'
     - {do: cat src/table, differs: {local-directory-is-not-shared: [exit, stdout]}}
-    - echo edited >src/app.py && compose up --wait
+    - echo edited >src/app.py
+    - compose up --wait
     - compose down --volumes
-    - compose up --wait >&2 && compose exec -T web cat /src/app.py /src/table
+    - {do: "compose up --wait >&2 && compose exec -T web cat /src/app.py /src/table", differs: {local-directory-is-not-shared: [volumes]}}
 
 local-file-is-edited:
   compose: {services: {web: {<<: *idle, volumes: ["./site.conf:/site.conf:ro"]}}}
