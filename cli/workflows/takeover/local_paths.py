@@ -77,12 +77,12 @@ async def resolve_local_paths(
     directories = CheckoutDirectories(plan, mapping.files, cluster, options, output, source)
     project = await directories.prepare(client, project, running.services)
     volumes = {volume.key: volume for volume in project.volumes}
-    claims = tuple(
+    claims = (
         DirectoryClaim(volumes[path.key], mapping.locate(path.path))
         for path in plan.paths
         if not path.services.keys().isdisjoint(running.services)
     )
-    return LocalPaths(project, claims, directories)
+    return LocalPaths(project, await asyncio.to_thread(lambda: tuple(claims)), directories)
 
 
 class _NodePaths:

@@ -1,0 +1,119 @@
+"""An import gives a project the files that its containers mount, with a checkout or without."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from types import SimpleNamespace
+
+import pytest
+
+from dray.cli.workflows.takeover.loading import ProjectFiles
+from dray.cli.workflows.takeover.local_paths import resolve_local_paths
+from dray.cli.workflows.takeover.node_files import NodeFiles
+from dray.deploy.files import FileSelection
+from dray.model import MountKind
+from dray.node.features.takeovers.host_files import read_host_file
+from dray.node.runtime.docker.core.compose import summarize_projects
+from dray.views import ComposeProject, DirectoryReport
+
+COMPOSE = """
+name: shop
+services:
+  web:
+    image: web
+    environment: [LEVEL]
+    volumes:
+      - ./data:/data
+      - ./conf:/conf:ro
+      - ./app.ini:/app.ini
+      - ./etc:/e:ro
+      - ./etc/state:/state
+"""
+CHECKOUT = {"compose.yaml": COMPOSE, ".env": "LEVEL=1", "conf/a": "edited", "app.ini": "a=1"}
+SERVER = {**CHECKOUT, "conf/a": "running", "conf/key": "k", "data/upload": "u", "etc/state/s": "s"}
+
+
+class FakeCluster:
+    """A node whose files are in a directory, and whose volumes are on its file system or not."""
+
+    channels = SimpleNamespace(hosts=())
+
+    def __init__(self, volumes_root):
+        self._volumes_root = volumes_root
+
+    async def read_compose_file(self, node, path, bytes_max, *, is_mounted):
+        """Read as the node does."""
+        root = self._volumes_root if is_mounted else None
+        return SimpleNamespace(file=await asyncio.to_thread(read_host_file, path, bytes_max, root))
+
+    async def list_nodes(self):
+        """None is this host."""
+        return SimpleNamespace(nodes=())
+
+    async def list_users(self):
+        """The caller is no tenant."""
+        return SimpleNamespace(users=())
+
+    async def locate_directories(self, project, claims, dry_run):
+        """Grant every claim."""
+        return SimpleNamespace(locations=[DirectoryReport("n1", is_in_place=True) for _ in claims])
+
+
+def write_files(directory, files):
+    """Fill a directory, and return its path."""
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+    return str(directory)
+
+
+async def resolve(tmp_path, *, has_checkout, volumes_root):
+    """Return the server's directory, and what an import makes of the project."""
+    there = await asyncio.to_thread(write_files, tmp_path / "server", SERVER)
+    here = await asyncio.to_thread(write_files, tmp_path / "laptop", CHECKOUT)
+    client = FakeCluster(volumes_root)
+    running = ComposeProject("shop", "n1", there, (f"{there}/up/compose.yaml",), (), ("web",))
+    node_files = NodeFiles(client, "n1")
+    if has_checkout:
+        selection = FileSelection(project_directory=here)
+        files = await asyncio.to_thread(ProjectFiles.on_this_host, selection, {})
+    else:
+        arguments = (running, node_files, FileSelection(), {"LEVEL": "of the laptop"})
+        files = await asyncio.to_thread(ProjectFiles.on_node, *arguments)
+    loaded = await asyncio.to_thread(files.load, running.services)
+    output = SimpleNamespace(warn=lambda _: None, err=io.StringIO(), is_color=False)
+    checkout = here if has_checkout else None
+    return there, await resolve_local_paths(client, output, loaded, checkout, running, node_files)
+
+
+@pytest.mark.parametrize("has_checkout", [True, False])
+async def test_written_paths_stay_in_place_and_others_are_copied_from_the_node(
+    tmp_path, has_checkout
+):
+    """A read-only directory around a written one is one volume with it."""
+    there, paths = await resolve(tmp_path, has_checkout=has_checkout, volumes_root=str(tmp_path))
+    assert {claim.volume.key: claim.path for claim in paths.claims} == {
+        f"./{name}": f"{there}/{name}" for name in ("app.ini", "data", "etc")
+    }
+    assert {config.content for config in paths.project.configs} == {b"running", b"k"}
+    container = paths.project.services[0].task.container
+    assert [variable.value for variable in container.environment] == ["1"]
+    mounts = {mount.target: mount for mount in container.mounts}
+    assert (mounts["/state"].source, mounts["/state"].volume.subpath) == ("./etc", "state")
+    assert mounts["/app.ini"].files_digest  # else the next `dray up` would replace the container
+    assert not any(mount.kind is MountKind.BIND for mount in container.mounts)
+
+
+async def test_a_file_that_cannot_be_linked_does_not_become_a_volume(tmp_path):
+    """Its volume would be a copy from before Compose's containers have stopped."""
+    _, paths = await resolve(tmp_path, has_checkout=False, volumes_root="/proc")
+    assert "./app.ini" not in {volume.key for volume in paths.project.volumes}
+
+
+def test_a_container_of_an_image_that_compose_has_built_is_not_composes():
+    """It has the project's label from its image."""
+    labels = {"com.docker.compose.project": "shop", "com.docker.compose.service": "web"}
+    composed = {**labels, "com.docker.compose.oneoff": "False"}
+    entries = [{"Labels": labels, "State": "running"}, {"Labels": composed, "State": "exited"}]
+    assert summarize_projects(entries) == [ComposeProject("shop", services=("web",))]
