@@ -431,6 +431,9 @@ class OverlayNetwork:
         ]
         if static:
             routes = to_host_routes(await self._host_worker.run(kernel.read_routes))
+            # These have no neighbours; `dray import compose` keeps them for the way back.
+            unused = await self._host_worker.run(kernel.list_unused_docker_bridges)
+            routes = [route for route in routes if route.device not in unused]
             if conflicts := describe_static_ip_conflicts(static, routes):
                 return AttachRefused("; ".join(conflicts))
         range6 = self._config.range6_cidr if self._config else ""

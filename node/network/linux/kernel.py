@@ -75,6 +75,15 @@ def read_routes() -> tuple[Route, ...]:
     return parse_routes(run_tool("ip", "-j", "-4", "route", "show", "table", "main"))
 
 
+def list_unused_docker_bridges() -> frozenset[str]:
+    """Return the bridges of Docker networks on which no container runs."""
+    return frozenset(
+        path.name
+        for path in Path("/sys/class/net").glob("br-" + "[0-9a-f]" * 12)
+        if not any(path.glob("brif/*"))
+    )
+
+
 def apply_steps(steps: Sequence[RepairStep]) -> None:
     """Apply the kernel steps of a plan, in the order of `_STEP_ORDER`.
 
