@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import functools
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -290,6 +290,33 @@ def select_dependencies(
         )
         or came_together(dependency.service)
     ]
+
+
+def omit_listening_dependencies(
+    dependencies: Sequence[Dependency],
+    task: TaskState,
+    local: Mapping[ServiceKey, list[TaskState]],
+    get_entry: Callable[[TaskState], TaskSpecEntry],
+) -> Sequence[Dependency]:
+    """Return the dependencies without those that have served before, and listen again.
+
+    Only for a new task that is restarted if it fails. The leader has made it wait for their health
+    checks, unless it ends an outage: a failover, or a takeover from `docker compose`.
+    """
+    if task.attempt > 1 or not get_entry(task).template.restart.always_restarts(is_success=False):
+        return dependencies
+
+    def listens_again(service: str) -> bool:
+        return any(
+            (state.state, state.health) == (AttemptState.RUNNING, Health.STARTING)
+            and (state.ports.report is not None and state.ports.report.is_server)
+            and (expected := get_entry(state).expected_ports) is not None
+            and expected.listening
+            for state in local.get(ServiceKey(task.slot.project, service), ())
+            if state.is_wanted
+        )
+
+    return [dependency for dependency in dependencies if not listens_again(dependency.service)]
 
 
 def find_unmet_dependency(

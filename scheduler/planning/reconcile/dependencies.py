@@ -2,7 +2,7 @@
 
 A first start and every update wait, whatever caused the update. They wait until each condition
 holds for the dependency's newest revision, and until no update or job is pending further down the
-chain. A deployed revision never waits: not after a crash, a failover or a scale-up.
+chain. A service that still has tasks never waits: not after a crash, a failover or a scale-up.
 
 An optional dependency is waited for until it has failed. The services of a gang are first placed
 together, so they wait for each other only in updates.
@@ -112,7 +112,7 @@ def _first_unmet_dependency(
             reason = None if _has_job_completed(context, key, other) else Awaited.COMPLETION
         elif dependency.condition is DependencyCondition.COMPLETED:  # not a job: it never will
             reason = None if is_update or via else Awaited.COMPLETION
-        elif _listens_again_after_takeover(context, record, key):
+        elif not is_update and _may_skip_health_check(context, record, key):
             reason = None
         else:
             reason = None
@@ -132,21 +132,27 @@ def _first_unmet_dependency(
     return None
 
 
-def _listens_again_after_takeover(
+def _may_skip_health_check(
     context: PlanningContext, record: ServiceRecord, other: ServiceKey
 ) -> bool:
-    """Return whether a service need not wait for a dependency's first health check.
+    """Return whether a dependency that listens again is enough, after a takeover or a failover.
 
-    That check comes after a whole interval, 30 s by default, while the project is down. A service
-    that is restarted copes: Docker also starts it without any order after a reboot.
+    Its first health check comes after a whole interval, 30 s by default, while the project is down.
+    A service that is restarted copes: Docker starts it without any order after a reboot.
     """
-    takeover = context.snapshot.takeovers.get(record.project)
-    if takeover is None or not takeover.is_running:
-        return False
-    return record.spec.task.restart.always_restarts(is_success=False) and any(
-        attempt.ports is not None and attempt.ports.is_server
+    if not record.spec.task.restart.always_restarts(is_success=False) or not any(
+        attempt.health is Health.STARTING and attempt.ports is not None and attempt.ports.is_server
         for task in _live_tasks(context, other)
         if (attempt := context.latest_attempt(task))
+    ):
+        return False
+    takeover = context.snapshot.takeovers.get(record.project)
+    return (takeover is not None and takeover.is_running) or any(
+        pin.project == record.project
+        and pin.since_unix_s > record.created_unix_s
+        and pin.replication is not None
+        and pin.replication.promotions
+        for pin in context.snapshot.volume_pins.values()
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +15,7 @@ from dray.model import (
     Dependency,
     DependencyCondition,
     Epoch,
+    ExpectedPorts,
     Health,
     ImageOptions,
     Mount,
@@ -24,6 +26,7 @@ from dray.model import (
     SlotKey,
     StoreRevision,
     TaskAssignment,
+    TaskPorts,
     TaskSpecEntry,
     TaskTemplate,
 )
@@ -37,10 +40,13 @@ from dray.node.agent.core.assignment import (
     describe_orphan_conflict,
     diff_assignment,
     find_unmet_dependency,
+    omit_listening_dependencies,
     select_dependencies,
     validate_assignment,
 )
+from dray.node.agent.core.port_check import PortCheck
 from dray.node.agent.core.task import TaskState
+from tests.support.builders import a_service
 
 CLUSTER = ClusterId("c" * 25 + "a")
 NODE = NodeId("n" * 25 + "a")
@@ -243,6 +249,25 @@ def test_an_optional_dependency_is_waited_for_until_it_ends(state) -> None:
         [optional], "shop", {ServiceKey("shop", "db"): [a_state(1, state)]}
     )
     assert bool(reason) is (state is AttemptState.PULLING)
+
+
+@pytest.mark.parametrize(
+    ("attempt", "known_ports", "waits"),
+    [(1, (5432,), False), (1, (), True), (2, (5432,), True)],
+    ids=["failover", "first start of a gang", "reboot"],
+)
+def test_a_new_task_does_not_wait_for_a_dependency_that_listens_again(attempt, known_ports, waits):
+    """The leader has decided whether it must wait for the health check."""
+    ports = PortCheck(report=TaskPorts((5432,), is_server=True))
+    db = a_state(1, AttemptState.RUNNING, health=Health.STARTING, ports=ports)
+    entry = SimpleNamespace(template=a_service().task, expected_ports=ExpectedPorts(known_ports))
+    awaited = omit_listening_dependencies(
+        [Dependency("db", DependencyCondition.HEALTHY)],
+        a_state(2, AttemptState.PENDING, attempt=attempt),
+        {ServiceKey("shop", "db"): [db]},
+        lambda _: entry,
+    )
+    assert bool(awaited) is waits
 
 
 def test_a_sleeping_dependency_is_not_waited_for() -> None:
