@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -204,7 +205,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         deployment = Deployment(select_files(args), options, environment, context)
         if args.watch:
             _add_restart_files(deployment)
-        source_change = context.call(deployment.prepare)
+        source_change = context.call(partial(_prepare, context, deployment))
     except InvalidCompose as error:
         for problem in error.problems:
             context.warn(problem)
@@ -219,6 +220,16 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         )
     deployment.build_images()
     return asyncio.run(_apply(args, context, deployment))
+
+
+async def _prepare(context: Context, deployment: Deployment, client: Client) -> str:
+    """Run `Deployment.prepare`, and name `dray import compose` before anything is built."""
+    from dray.cli.workflows.takeover.notice import warn_if_compose_runs
+
+    source_change = await deployment.prepare(client)
+    if deployment.is_first:
+        await warn_if_compose_runs(client, context, deployment.loaded.project.name)
+    return source_change
 
 
 def _add_restart_files(deployment: Deployment) -> None:
@@ -248,10 +259,6 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
 
     project = deployment.loaded.project
     async with open_client(context) as client:
-        if deployment.is_first:
-            from dray.cli.workflows.takeover.notice import warn_if_compose_runs
-
-            await warn_if_compose_runs(client, context, project.name)
         needs_proxies = False
         if any(service.dray.ingress for service in project.services):
             from dray.cli.workflows.ingress import auto_enable

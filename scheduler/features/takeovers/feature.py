@@ -148,8 +148,11 @@ class TakeoverHandlers(Handlers):
         result = await self._apply(request, plan, takeover, intent, is_dry_run=True)
         await self._check_placement(result.state.snapshot, takeover)
         if request.write.dry_run:
+            # The planner's notes, such as "shop/web: waits for …", only repeat that tasks are held.
+            warnings = [text for text in result.warnings if not text.startswith(f"{spec.name}/")]
             if reason := find_closing_reason(result.state.snapshot, takeover):
-                result = result.with_warnings([f"there will be no way back to Compose: {reason}"])
+                warnings.append(f"there will be no way back to Compose: {reason}")
+            result = replace(result, warnings=tuple(warnings))
         else:
             await self._claim_directories(request, spec.name, claims, is_dry_run=False)
             tagging = ComposeCommand(ComposeAction.TAG, spec.name, (), string_map(plan.image_tags))

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from typing import Final
 
 import pytest
 
-from tests.e2e.cluster import Cluster
+from tests.e2e.cluster import Cluster, cluster_on
 from tests.e2e.docker_compose import ComposeProject
+from tests.lab.etcd import EtcdCluster
 
 COMPOSE: Final = """
 x-box: &box {image: "dray-test/busybox:1", init: true}
@@ -24,6 +26,7 @@ services:
     command: [sh, -c, "echo started | tee -a /data/log >>/anonymous/log; exec sleep 1d"]
     environment: {LEVEL: "${LEVEL}"}
     volumes: ["data:/data", /anonymous]
+    networks: {default: {ipv4_address: 172.29.0.5}}
     depends_on: {seed: {condition: service_completed_successfully}}
   web:
     image: dray-test/web:1
@@ -37,6 +40,7 @@ services:
     restart: always
     command: [sleep, 1d]
     volumes: ["reports:/reports"]
+networks: {default: {ipam: {config: [{subnet: 172.29.0.0/24}]}}}
 volumes: {data: {}, reports: {}}
 """
 UNDER_COMPOSE: Final = {
@@ -48,12 +52,16 @@ UNDER_COMPOSE: Final = {
 
 
 @pytest.mark.timeout(400)
-def test_an_import_keeps_the_data_whichever_way_it_ends(cluster: Cluster) -> None:
+def test_an_import_keeps_the_data_whichever_way_it_ends(lab_factory, tmp_path: Path) -> None:
     """The project is on the worker, and the commands run on the manager, which lacks its files."""
-    host = cluster.lab.host(2)
+    lab = lab_factory(2)
+    manager, host = lab.hosts
     site = ComposeProject(host, "site", {"docker-compose.yml": COMPOSE, ".env": "LEVEL=1\n"})
     command = ("import", "compose", "site", "--yes")
-    try:
+    with (
+        EtcdCluster(1, tmp_path, hosts=[manager]) as etcd,
+        cluster_on(lab, etcd, [manager], lab.hosts) as cluster,
+    ):
         site.compose("--profile", "front", "up", "-d")
         site.compose("stop", "report")
         file = ("-f", f"{site.directory}/docker-compose.yml")
@@ -97,9 +105,6 @@ def test_an_import_keeps_the_data_whichever_way_it_ends(cluster: Cluster) -> Non
         site.compose("--profile", "front", "down", "--volumes", check=False)
         assert (site.list_states(), _list_volumes(site)) == ({}, volumes)
         assert _is_served(cluster, host)
-    finally:
-        cluster.try_dray("down", "-p", "site", "--timeout", "60s")
-        site.compose("--profile", "front", "down", "--volumes", check=False)
 
 
 def _import_with_interruptions(cluster: Cluster, site: ComposeProject, command) -> None:

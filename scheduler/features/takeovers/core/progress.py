@@ -20,6 +20,7 @@ from dray.scheduler.store.interface import Put
 from dray.views import Problem, SlotState, Takeover
 
 _PROBLEM_GRACE_S: Final = 30.0
+_FAILING_STATES: Final = frozenset({SlotState.UNHEALTHY, SlotState.FAILED})
 _RELOCATING_KINDS: Final = frozenset({Kind.MOVE, Kind.TRANSFER, Kind.RECOVER})
 
 
@@ -56,7 +57,7 @@ def assess_services(state: ClusterState, takeover: Takeover) -> Assessment:
         if has_exited or state.count_failed_slots(key, tasks):
             result.failed[name] = reason
         elif service.blocked_reason or any(
-            task.is_crash_looping or task.state is SlotState.UNHEALTHY or task.slot in unplaced
+            task.is_crash_looping or task.state in _FAILING_STATES or task.slot in unplaced
             for task in tasks
         ):
             result.failing[name] = reason
