@@ -36,11 +36,10 @@ from dray.node.agent.core.assignment import (
     AssignedTasks,
     AssignmentContext,
     RejectedAssignment,
+    describe_dependency_wait,
     describe_orphan_conflict,
     diff_assignment,
-    find_unmet_dependency,
     has_new_image_source,
-    omit_listening_dependencies,
     select_dependencies,
     validate_assignment,
 )
@@ -456,12 +455,8 @@ class Agent:
                 self.tasks.set_wait_reason(task_id, reason)
                 await self._clock.sleep(LEASE_POLL_INTERVAL_S)
             number = self.tasks.changed.version
-            local = self.tasks.group_by_service()
-            awaited = omit_listening_dependencies(
-                dependencies, state, local, lambda other: self.get_attempt_spec(other).spec_entry
-            )
-            reason = find_unmet_dependency(
-                awaited, state.slot.project, local
+            reason = describe_dependency_wait(
+                dependencies, state, self.tasks.group_by_service(), self.get_attempt_spec
             ) or describe_orphan_conflict(self.assigned, task_id, self.list_slot_tasks(state.slot))
             if self._is_shutting_down:
                 reason = "waits for the node to reboot"

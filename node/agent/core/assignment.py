@@ -26,6 +26,7 @@ from dray.model import (
     TaskSpecEntry,
 )
 from dray.names import ClusterId, NodeId, TaskId
+from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.task import TaskState
 
 TASKS_PER_NODE_MAX: Final = 508  # tasks of a node: the usable addresses of its /23 subnet
@@ -290,6 +291,19 @@ def select_dependencies(
         )
         or came_together(dependency.service)
     ]
+
+
+def describe_dependency_wait(
+    dependencies: Sequence[Dependency],
+    task: TaskState,
+    local: Mapping[ServiceKey, list[TaskState]],
+    get_spec: Callable[[TaskState], AttemptSpec],
+) -> str:
+    """Describe the dependency that holds up a task's start; empty if none."""
+    awaited = omit_listening_dependencies(
+        dependencies, task, local, lambda state: get_spec(state).spec_entry
+    )
+    return find_unmet_dependency(awaited, task.slot.project, local)
 
 
 def omit_listening_dependencies(
