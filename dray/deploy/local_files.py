@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
 from dray.compose.mounts.directory_plan import plan_directories
+from dray.compose.mounts.generated_files import mount_generated_files
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_BYTES_MAX,
     COPIED_DIRECTORY_FILES_MAX,
@@ -178,6 +179,9 @@ async def resolve_local_mounts(
     from dray.deploy.directories.checkout import CheckoutDirectories
 
     while True:
+        project = await asyncio.to_thread(
+            mount_generated_files, loaded.project, loaded.config, files, cluster, kept_sources
+        )
         plan = await asyncio.to_thread(plan_directories, project, files, cluster, kept_sources)
         directories = CheckoutDirectories(plan, files, cluster, options, output)
         if not (node_paths := await directories.locate(client, services) - cluster.node_paths):

@@ -14,6 +14,7 @@ from typing import Final
 from dray.cluster.directories import make_directory_key
 from dray.compose import Loaded, Problem
 from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath, plan_directories
+from dray.compose.mounts.generated_files import mount_generated_files
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_BYTES_MAX,
     COPIED_DIRECTORY_FILES_MAX,
@@ -73,7 +74,8 @@ def resolve_bundle_mounts(
         stored_volumes=bundle.stored_volumes,
         is_tenant=bundle.is_tenant,
     )
-    directories = plan_directories(loaded.project, sources, cluster, node_paths)
+    project = mount_generated_files(loaded.project, loaded.config, sources, cluster, node_paths)
+    directories = plan_directories(project, sources, cluster, node_paths)
     loaded = dataclasses.replace(loaded, project=directories.project)
     left = {(bind.service.name, bind.mount.target) for bind in iter_bind_mounts(loaded.project)}
     binds = [bind for bind in binds if (bind.service.name, bind.mount.target) in left]

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import json
 import os
 from dataclasses import replace
 
 import pytest
 
+from dray.compose import LoadRequest, load
 from dray.compose.export import export_project
 from dray.compose.mounts.directory_plan import plan_directories
+from dray.compose.mounts.generated_files import mount_generated_files
 from dray.compose.mounts.local_mounts import COPIED_DIRECTORY_FILES_MAX, LocalMountSources
 from dray.compose.mounts.mount_plan import ClusterFacts
 from dray.deploy.local_files import read_mount_source
+from dray.files import DiskFiles
 from dray.model import MountKind
 from tests.unit.cli.compose.local_projects import loaded, write
 
@@ -59,6 +63,28 @@ def test_mounts_inside_a_writable_directory_are_parts_of_its_volume(tmp_path):
         "/all": "./data[]:ro",
         "/l": "./data/link[]",
     }
+
+
+def test_an_empty_secret_in_a_writable_directory_is_read_from_its_volume(tmp_path):
+    """A set-up service generates it. Other secrets, and one that is deployed, stay secrets."""
+    paths = {"generated": "keys/generated", "given": "keys/given", "outside": "outside"}
+    for name, path in paths.items():
+        write(tmp_path / path, "x" if name == "given" else "")
+    secrets = {name: {"file": path} for name, path in paths.items()}
+    services = {
+        "db": {"image": "db", "secrets": list(paths)},
+        "init": {"image": "init", "volumes": ["./keys:/keys"]},
+    }
+    write(tmp_path / "compose.yaml", json.dumps({"services": services, "secrets": secrets}))
+    found = load(LoadRequest((str(tmp_path / "compose.yaml"),)), DiskFiles())
+    files = LocalMountSources(str(tmp_path), read_mount_source, found.local_sources)
+    facts = ClusterFacts(has_directories=True)
+    project = mount_generated_files(found.project, found.config, files, facts)
+    project = plan_directories(project, files, facts).project
+    assert describe(project) == {"/run/secrets/generated": "./keys[generated]:ro"}
+    assert [f.source for f in project.services[0].task.container.secrets] == ["given", "outside"]
+    facts = replace(facts, deployed_project=found.project)
+    assert mount_generated_files(found.project, found.config, files, facts) == found.project
 
 
 def test_a_read_only_parent_gets_the_volumes_inside_it(tmp_path):
