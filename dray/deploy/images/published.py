@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from dray.access.registry_logins import read_registry_credentials
 from dray.compose import Loaded
@@ -20,6 +20,9 @@ from dray.deploy.options import DeployOutput
 from dray.errors import FailedPrecondition
 from dray.images import names_registry, registry_of
 from dray.model import ProjectSpec
+from dray.views.text import join_truncated
+
+_SERVICES_SHOWN_MAX: Final = 5
 
 
 async def skip_published_builds(
@@ -65,7 +68,7 @@ async def skip_published_builds(
     builds = order_builds_by_dependency(loaded.builds, unpublished)  # with those they build on
     if new := [b.service for b in loaded.builds if b not in builds and b.image not in pinned]:
         output.warn(
-            f"note: the registry has the image of {', '.join(new)}; "
+            f"note: the registry has the image of {join_truncated(new, _SERVICES_SHOWN_MAX)}; "
             "to build and push your own, pass --build"
         )
     return dataclasses.replace(loaded, builds=builds)
