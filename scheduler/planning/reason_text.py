@@ -184,6 +184,12 @@ def _describe_data_reason(reason: reasons.DataReason) -> str:
                 f"its database is in an anonymous volume at {path}, which cannot move; "
                 "to start empty on another node, set x-dray.volume_loss: accept"
             )
+        case reasons.AnonymousDatabaseLost(path, node):
+            return (
+                f"waiting for {node} (down), which has its database in an anonymous volume at "
+                f"{path}; to start empty on another node, set x-dray.volume_loss: accept, or run "
+                f"`dray node rm --force {node}`"
+            )
         case reasons.NetworkMountMissing():
             return (
                 "its data is on a network file system that no other node has mounted: "

@@ -376,6 +376,14 @@ class AnonymousDatabaseStays:
 
 
 @dataclass(frozen=True, slots=True)
+class AnonymousDatabaseLost:
+    """A task waits for the node that has its database, in an anonymous volume at this path."""
+
+    path: str
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
 class NetworkMountMissing:
     """No other node has mounted the network file system with the data."""
 
@@ -409,6 +417,7 @@ DataReason: TypeAlias = (
     | ReplicaDataSplit
     | NetworkMountMissing
     | AnonymousDatabaseStays
+    | AnonymousDatabaseLost
     | PredecessorWrites
     | SecondServerRefused
 )
@@ -483,7 +492,7 @@ Reason: TypeAlias = (
 
 
 def needs_volume_recovery(reason: Reason) -> bool:
-    """Return whether a reason is a lost volume that `dray volume failover` can recover."""
+    """Return whether a reason is a lost volume that a user can recover or give up."""
     if isinstance(reason, CannotStartEmpty):
         return bool(reason.stale_node)
-    return isinstance(reason, VolumeLost)
+    return isinstance(reason, VolumeLost | AnonymousDatabaseLost)

@@ -196,6 +196,10 @@ def test_every_key_is_read_back(project: str, service: str, number: int, digest:
             (project, "secret", service, digest.hex()),
         ),
         keys.job_key(SlotKey(project, service, number)): (KeyKind.JOB, (project, service, padded)),
+        keys.database_key(SlotKey(project, service, number)): (
+            KeyKind.DATABASE,
+            (project, service, padded),
+        ),
         keys.volume_key(project, service): (KeyKind.VOLUME, (project, service)),
         keys.rollout_key(key): (KeyKind.ROLLOUT, (project, service)),
         keys.cron_key(key): (KeyKind.CRON, (project, service)),
@@ -211,7 +215,7 @@ def test_every_key_is_read_back(project: str, service: str, number: int, digest:
         parsed = parse_key(text)
         assert parsed is not None
         assert (parsed.kind, parsed.parts) == (kind, parts)
-    assert len(expected) == 15
+    assert len(expected) == 16
 
 
 @given(NAMES, PARTS, PARTS)

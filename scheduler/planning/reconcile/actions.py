@@ -32,6 +32,7 @@ from dray.scheduler.store.core.records import (
 )
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.usage_records import PortsVerdict
+from dray.scheduler.store.core.volume_records import DatabasePin
 
 
 class ActionReason(enum.Enum):
@@ -160,7 +161,14 @@ class ForgetTask:
 Action: TypeAlias = CreateTask | StopTask | MoveTask | ForgetTask
 
 Verdict: TypeAlias = (
-    CronVerdict | JobVerdict | NodeVerdict | PortsVerdict | RolloutVerdict | RunVerdict | VolumePin
+    CronVerdict
+    | DatabasePin
+    | JobVerdict
+    | NodeVerdict
+    | PortsVerdict
+    | RolloutVerdict
+    | RunVerdict
+    | VolumePin
 )
 
 

@@ -34,7 +34,12 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictChange,
 )
 from dray.scheduler.planning.reconcile.budget import slots_over_budget
-from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
+from dray.scheduler.planning.reconcile.data.anonymous_databases import (
+    find_anonymous_database,
+    list_database_pins,
+    list_database_waits,
+    update_database_pins,
+)
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
     VolumePinning,
@@ -167,6 +172,7 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         plan.start_actions = list(_with_per_slot_pins(plan.start_actions, per_slot))
     _stop_surplus_tasks(context, record, target_record, wanted, plan)
     plan.verdicts += update_ports_verdict(context, key)
+    plan.verdicts += update_database_pins(context, key)
     return plan
 
 
@@ -175,7 +181,7 @@ def _waiting_notes(
 ) -> list[StatusNote]:
     """Return notes on what a service waits for: an unmet dependency, and unreachable nodes."""
     list_waits = list_singleton_waits if record.spec.dray.singleton else list_failover_delays
-    waits = (dependency, *list_waits(context, key))
+    waits = (dependency, *list_waits(context, key), *list_database_waits(context, key))
     return [StatusNote(service_display_name(key), wait) for wait in waits if wait]
 
 
@@ -201,6 +207,9 @@ def _desired_slots(
     wanted |= {
         number: data.node_id for number, data in per_slot.items() if data.node_id is not None
     }
+    for number, pin in list_database_pins(context, key).items():
+        if number in wanted:
+            wanted[number] = wanted[number] or pin.node_id
     return wanted, pinning, per_slot
 
 
@@ -575,6 +584,7 @@ def _plan_slots(
     budget = _new_task_limit(context, record, wanted, held, plan)
     first = min(wanted, default=0)
     own_homes: dict[ServiceRevision, NodeId | None] = {}  # of tasks that keep their revision
+    databases = list_database_pins(context, key) if kept else {}
     for number, node_id in sorted(wanted.items()):
         items = held.get(number, [])
         if steady.needs_no_change(items, node_id):
@@ -598,6 +608,8 @@ def _plan_slots(
             node_id, pins = own_homes[revision], ()
             if node_id is None:  # it may have data of its own
                 node_id = compute_volume_pinning(context, key, slot_spec, items, number).node_id
+            if node_id is None and number in databases:
+                node_id = databases[number].node_id
         if (check := steady_by_revision.get(revision)) and check.needs_no_change(items, node_id):
             continue
         slot = replace(

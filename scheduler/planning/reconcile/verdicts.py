@@ -23,6 +23,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.store.core.keys import (
     assignment_key,
     cron_key,
+    database_key,
     job_key,
     listeners_key,
     node_verdict_key,
@@ -41,6 +42,7 @@ from dray.scheduler.store.core.records import (
     VolumePin,
 )
 from dray.scheduler.store.core.usage_records import PortsVerdict
+from dray.scheduler.store.core.volume_records import DatabasePin
 
 _CLOCK_SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
 _STANDALONE_RESULT_TTL_S: Final = 86_400.0  # of a run whose service is not deployed
@@ -74,6 +76,8 @@ def _store_key_of_verdict(verdict: Verdict) -> str:
     match verdict:
         case CronVerdict():
             return cron_key(verdict.service)
+        case DatabasePin():
+            return database_key(verdict.slot)
         case JobVerdict():
             return job_key(verdict.slot)
         case NodeVerdict():
@@ -124,9 +128,10 @@ def _obsolete_rollouts_and_results(context: PlanningContext) -> Iterable[Verdict
     for key in sorted(context.snapshot.port_verdicts.keys() - services.keys()):
         if key.project not in unreadable:
             yield DeleteVerdict(context.snapshot.port_verdicts[key], _SUBJECT_DELETED_REASON)
-    for slot, verdict in sorted(context.snapshot.job_verdicts.items()):
-        if slot.service_key not in services and slot.project not in unreadable:
-            yield DeleteVerdict(verdict, _SUBJECT_DELETED_REASON)
+    for verdicts in (context.snapshot.job_verdicts, context.snapshot.database_pins):
+        for slot in sorted(verdicts):
+            if slot.service_key not in services and slot.project not in unreadable:
+                yield DeleteVerdict(verdicts[slot], _SUBJECT_DELETED_REASON)
 
 
 def _obsolete_job_records(context: PlanningContext) -> Iterable[VerdictChange]:

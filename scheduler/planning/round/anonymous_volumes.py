@@ -1,7 +1,8 @@
 """Places a slot's next task on the node that has the slot's anonymous volumes, if it fits there.
 
 Unlike a named volume, an anonymous one does not pin: many images declare one for a cache or for
-temporary files, and their services must still fail over and leave a drained node.
+temporary files, and their services must still fail over and leave a drained node. Databases are
+the exception (`reconcile/data/anonymous_databases`).
 """
 
 from __future__ import annotations

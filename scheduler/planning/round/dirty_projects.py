@@ -56,6 +56,7 @@ _NodeFingerprint: TypeAlias = tuple[
     bool,
     bool,
     bool,
+    frozenset[tuple[SlotKey, str]],
 ]
 _NO_REPORTS: Mapping[TaskId, AttemptReport] = {}
 
@@ -270,6 +271,7 @@ def _node_fingerprint(
             False,
             False,
             False,
+            frozenset(),
         )
     return (
         record,
@@ -283,6 +285,7 @@ def _node_fingerprint(
         node.has_singleton_lease_expired,
         node.is_catching_up,
         node.has_reported_all_volumes,
+        node.anonymous_databases,
     )
 
 
@@ -298,6 +301,7 @@ def _projects_changed_in_store(before: Snapshot, after: Snapshot) -> set[str]:
     projects |= set(differing_keys(before.takeovers, after.takeovers))
     projects |= {key.project for key in services}
     projects |= {key.project for key in differing_keys(before.job_verdicts, after.job_verdicts)}
+    projects |= {key.project for key in differing_keys(before.database_pins, after.database_pins)}
     if before.moves is not after.moves:
         projects |= {
             slot.project for slot in (*moving_slots(before.moves), *moving_slots(after.moves))

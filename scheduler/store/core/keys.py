@@ -32,6 +32,7 @@ from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
 from dray.scheduler.store.core.volume_records import (
     BackupStatus,
     BackupTargetRecord,
+    DatabasePin,
     ProtectionRecord,
 )
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
@@ -122,6 +123,7 @@ class KeyKind(enum.Enum):
     ASSIGNMENT = "assignments", 1, Assignment, "assignments"
     JOB = "status/jobs", 3, records.JobVerdict, "job_verdicts", _parse_slot
     VOLUME = "status/volumes", 2, records.VolumePin, "volume_pins", VolumeKey
+    DATABASE = "status/databases", 3, DatabasePin, "database_pins", _parse_slot
     ROLLOUT = "status/rollouts", 2, records.RolloutVerdict, "rollouts", ServiceKey
     NODE_VERDICT = "status/nodes", 1, records.NodeVerdict, "node_verdicts"
     CRON = "status/cron", 2, records.CronVerdict, "cron_verdicts", ServiceKey
@@ -321,6 +323,11 @@ def assignment_key(node_id: NodeId) -> str:
 def job_key(slot: SlotKey) -> str:
     """Return the key of the `JobVerdict` about one slot of a job."""
     return _build_key(KeyKind.JOB, (slot.project, slot.service, _zero_pad_number(slot.slot)))
+
+
+def database_key(slot: SlotKey) -> str:
+    """Return the key of a slot's `DatabasePin`."""
+    return _build_key(KeyKind.DATABASE, (slot.project, slot.service, _zero_pad_number(slot.slot)))
 
 
 def volume_key(project: str, volume: str) -> str:

@@ -55,6 +55,7 @@ from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
 from dray.scheduler.store.core.volume_records import (
     BackupStatus,
     BackupTargetRecord,
+    DatabasePin,
     ProtectionRecord,
 )
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
@@ -106,6 +107,7 @@ class Snapshot:
         scalings: The decisions of automatic scaling; `services` has their numbers already.
         usage: The measured history of services.
         port_verdicts: What the tasks of services were seen to listen on.
+        database_pins: The nodes of databases in anonymous volumes.
         drains: The slots that each drained node had, and that were not failing; see `drain_key`.
         cron_verdicts: The progress of jobs' schedules.
         run_verdicts: The results of jobs' last runs, by job and number.
@@ -193,6 +195,7 @@ class Snapshot:
     usage: Mapping[ServiceKey, UsageRecord] = field(default_factory=dict)
     drains: Mapping[NodeId, frozenset[str]] = field(default_factory=dict)
     port_verdicts: Mapping[ServiceKey, PortsVerdict] = field(default_factory=dict)
+    database_pins: Mapping[SlotKey, DatabasePin] = field(default_factory=dict)
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
     protection: ProtectionRecord | None = None

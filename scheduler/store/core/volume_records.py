@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dray.cluster.replication import WitnessAddress, WriteLease
+from dray.model import SlotKey
 from dray.names import NodeId
 from dray.views import BackupSelection, BackupTargetSpec, ProtectionDefaults, RunHistory
 
@@ -16,6 +17,15 @@ class AnonymousPath:
     project: str = ""
     service: str = ""
     path: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DatabasePin:
+    """The node and the container path of a slot's database in an anonymous volume."""
+
+    slot: SlotKey
+    node_id: NodeId
+    path: str
 
 
 @dataclass(frozen=True, slots=True)

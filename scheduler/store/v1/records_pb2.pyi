@@ -1054,6 +1054,38 @@ class AnonymousPath(_message.Message):
 Global___AnonymousPath: _TypeAlias = AnonymousPath  # noqa: Y015
 
 @_typing.final
+class DatabasePin(_message.Message):
+    """Where a slot's database is, if that is in an anonymous volume."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SLOT_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.bytes
+    """The node."""
+    path: _builtins.str
+    """The volume's path in the container."""
+    @_builtins.property
+    def slot(self) -> _state_pb2.SlotKey:
+        """The slot."""
+
+    def __init__(
+        self,
+        *,
+        slot: _state_pb2.SlotKey | None = ...,
+        node_id: _builtins.bytes = ...,
+        path: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["slot", b"slot"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "path", b"path", "slot", b"slot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DatabasePin: _TypeAlias = DatabasePin  # noqa: Y015
+
+@_typing.final
 class VolumeCopy(_message.Message):
     """A copy of a volume that another one has replaced."""
 

@@ -50,6 +50,12 @@ def find_data_loss(
     # A database counts even if its slot has started anew elsewhere.
     reported = nodes[node_id].anonymous_databases if node_id in nodes else ()
     databases = {(slot, path) for slot, path in reported if slot.service_key in snapshot.services}
+    stored = snapshot.database_pins.values()  # a new leader has no report of a node that is down
+    databases |= {
+        (pin.slot, pin.path)
+        for pin in stored
+        if pin.node_id == node_id and _is_unreported(nodes, node_id)
+    }
     for item in sorted(databases.union(_list_anonymous_data(snapshot, nodes, node_id))):
         commands = f"{'' if item in databases else drain}`dray volume rm`"
         advice = f"copy it to a named volume, or give it up with {commands}"
@@ -80,6 +86,10 @@ def list_drain_warnings(
             f"the data of {join_truncated(names, _NAMES_SHOWN_MAX)} stays on "
             f"{snapshot.nodes[node_id].name}: a task on another node starts without it"
         )
+
+
+def _is_unreported(nodes: NodeObservations, node_id: NodeId) -> bool:
+    return node_id not in nodes or not nodes[node_id].has_reported_all_volumes
 
 
 def _has_local_data(snapshot: Snapshot, pin: VolumePin) -> bool:

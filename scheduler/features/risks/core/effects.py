@@ -12,6 +12,7 @@ from dray.model import GLOBAL_KINDS, ServiceKey, SlotKey, VolumeLoss
 from dray.restic.location import parse_location
 from dray.scheduler.features.risks.core import fixes
 from dray.scheduler.features.risks.core.losses import Baseline, Loss
+from dray.scheduler.features.volumes.core.inventory.findings import ANONYMOUS_DATABASE_FIX
 from dray.scheduler.features.volumes.core.promotion import format_seconds
 from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
@@ -145,6 +146,9 @@ def _explain_down(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str, 
         fix = "load the image on the other nodes, or deploy it from a registry"
         fix = "dray up --build" if is_sent(image) else fix
         return "image", f"the node that takes over cannot get the image {image}", fix
+    if path := base.find_lost_database(slot, loss.nodes):
+        cause = f"its database is in an anonymous volume at {path}, with no replica and no backup"
+        return "volume", cause, ANONYMOUS_DATABASE_FIX
     pins = [pin for pin in base.list_pins(slot) if stored[_get_key(pin)].node_id in loss.nodes]
     is_released = record.spec.dray.volume_loss is VolumeLoss.ACCEPT
     if pins and not (is_released and slot in loss.rehearsal.refusals):

@@ -33,6 +33,7 @@ from dray.scheduler.planning.placement import PlacementRules, TaskGroup
 from dray.scheduler.planning.placement.conditions import RESOURCE_SHORTAGE_REASONS
 from dray.scheduler.planning.placement.needs import find_need
 from dray.scheduler.planning.rebalance.shortages import find_missing_memory
+from dray.scheduler.planning.reconcile.data.anonymous_databases import list_database_pins
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.data.volumes import (
     VOLUME_LOSS_GRACE_S,
@@ -133,6 +134,7 @@ class Baseline:
             record.spec.mode.kind is ServiceModeKind.REPLICATED
             and not (has_data(record.spec.task.container) or (project and project.spec.gang))
             and not self.list_pins(SlotKey(key.project, key.service, 1))
+            and not list_database_pins(context, key)
             and all(
                 len(items) == 1 and context.matches_revision(items[0], record.revision)
                 for items in context.assigned_tasks.get(key, {}).values()
@@ -179,6 +181,11 @@ class Baseline:
             return []
         own = local_volume_pins(context, task_volume_keys(context, key, spec, slot.slot))
         return [*own, *external_volume_pins(context, key, spec)]
+
+    def find_lost_database(self, slot: SlotKey, lost: Set[NodeId]) -> str:
+        """Return the path of the anonymous database that a slot would wait for; empty: none."""
+        pin = list_database_pins(self.context, slot.service_key).get(slot.slot)
+        return pin.path if pin and pin.node_id in lost else ""
 
 
 @dataclass(slots=True)
@@ -308,6 +315,8 @@ def _restart_in_headroom(base: Baseline, loss: Loss) -> bool:
         if group := groups.get(key) or base.plain_groups.get(key):
             groups[key] = group
             movable.append(slot)
+            continue
+        if base.find_lost_database(slot, loss.nodes):
             continue
         options = base.snapshot.services[key].spec.dray
         may_move = options.volume_loss is VolumeLoss.ACCEPT or key in base.failover_services

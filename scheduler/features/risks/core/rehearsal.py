@@ -87,7 +87,10 @@ class Rehearsal:
         )
         nodes = dict(self.observed.nodes)
         for node_id in node_ids:
-            nodes[node_id] = replace(down, info=nodes.get(node_id, down).info)
+            last = nodes.get(node_id, down)
+            nodes[node_id] = replace(
+                down, info=last.info, anonymous_databases=last.anonymous_databases
+            )
         self.observed = replace(self.observed, nodes=nodes)
 
     def store_pins(self, pins: Sequence[VolumePin]) -> None:

@@ -24,6 +24,7 @@ from dray.scheduler.planning.reconcile.actions import (
     MoveTask,
     StatusNote,
 )
+from dray.scheduler.planning.reconcile.data.anonymous_databases import list_database_pins
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.users import IndexKey
 from dray.scheduler.planning.reconcile.data.volumes import (
@@ -149,6 +150,7 @@ class HostGroups:
             pins += external_volume_pins(context, key, spec)
             released = pins_to_restart_empty(context, key, pins)
             nodes |= {pin.node_id for pin in pins if pin not in released}
+            nodes |= {pin.node_id for pin in list_database_pins(context, key).values()}
         return sorted(filter(context.is_registered, nodes))
 
     def _list_task_nodes(self, keys: Iterable[ServiceKey]) -> list[NodeId]:

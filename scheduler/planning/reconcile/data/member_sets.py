@@ -41,6 +41,7 @@ _CLUSTER_OPTION: Final = re.compile(
     "(?i)cluster|conf|galera|gtid|master|patroni"
     "|primary|repl|server.id|shard|slave|standby|wal_|wsrep"
 )
+_QUORUM_MEMBERS_MIN: Final = 3  # two are usually a primary and a standby, which restores nothing
 _COMPARED_MAX: Final = 32  # networks, and data paths, of one service
 
 
@@ -92,6 +93,28 @@ def list_sets(snapshot: Snapshot, project: str | None = None) -> list[MemberSet]
     index = _get_index(snapshot)
     projects = sorted(index.records_by_project) if project is None else [project]
     return list(dict.fromkeys(item for name in projects for item in index.get_sets(name).values()))
+
+
+def has_replicating_peers(snapshot: Snapshot, key: ServiceKey) -> bool:
+    """Return whether a task that starts empty can expect its data back from others.
+
+    Without a mount or `x-dray.set` there is no set. Then replicas count unless they are stock
+    databases, and so do three or more numbered services that are configured for a cluster.
+    """
+    record = snapshot.services[key]
+    if member_set := find_set(snapshot, key):
+        return not member_set.is_presumed
+    if record.spec.dray.member_set is not None or _is_standalone(record.spec):
+        return False
+    if _count_members(record) > 1:
+        return True
+    name, image = _strip_number(key.service), get_image_name(record.spec.task.container)
+    alike = (
+        _strip_number(other.spec.name) == name
+        and get_image_name(other.spec.task.container) == image
+        for other in _get_index(snapshot).records_by_project[key.project]
+    )
+    return _has_cluster_option(record.spec) and sum(alike) >= _QUORUM_MEMBERS_MIN
 
 
 def list_member_pins(snapshot: Snapshot, member: SlotKey) -> list[VolumePin]:
@@ -177,7 +200,7 @@ def _find_sets(snapshot: Snapshot, records: Sequence[ServiceRecord]) -> Iterator
 def _are_related(group: Sequence[ServiceRecord]) -> bool:
     """Return whether services are declared a set, are numbered alike, or one names another."""
     names = {record.spec.name for record in group}
-    is_numbered = len({re.sub("[0-9]+|[-_][a-z]$", "", name) for name in names}) == 1
+    is_numbered = len(set(map(_strip_number, names))) == 1
     if len(names) == 1 or (is_numbered and not all(_is_standalone(r.spec) for r in group)):
         return True
     for spec in (record.spec for record in group):
@@ -197,8 +220,17 @@ def _is_standalone(spec: ServiceSpec) -> bool:
         return False
     if container.entrypoint or container.configs or len(container.mounts) > 1:
         return False
+    return not _has_cluster_option(spec)
+
+
+def _has_cluster_option(spec: ServiceSpec) -> bool:
+    container = spec.task.container
     texts = (*(container.command or ()), *(variable.name for variable in container.environment))
-    return not any(map(_CLUSTER_OPTION.search, texts))
+    return any(map(_CLUSTER_OPTION.search, texts))
+
+
+def _strip_number(name: str) -> str:
+    return re.sub("[0-9]+|[-_][a-z]$", "", name)
 
 
 def _get_declared_name(record: ServiceRecord) -> str:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Final
 
 from dray.cluster.node_messages import GRANT_S
@@ -183,6 +184,16 @@ class PlanningContext:
         return is_node_schedulable(self.snapshot, self.observed, node_id)
 
     # ---- tasks
+
+    @cached_property
+    def anonymous_database_slots(self) -> Mapping[ServiceKey, list[SlotKey]]:
+        """The slots with a stored or reported database in an anonymous volume, by service."""
+        nodes = self.observed.nodes.values()
+        reported = {slot for node in nodes for slot, _ in node.anonymous_databases}
+        slots: dict[ServiceKey, list[SlotKey]] = {}
+        for slot in sorted(reported.union(self.snapshot.database_pins)):
+            slots.setdefault(slot.service_key, []).append(slot)
+        return slots
 
     def latest_attempt(self, item: AssignedTask) -> AttemptReport | None:
         """Return the newest attempt of a task; None: unknown."""

@@ -119,8 +119,9 @@ class _Decision:
                 self._result.warnings += leftovers or self._list_orphans(record)
             if has_anonymous_database(record.spec):
                 self._result.warnings.append(
-                    f"{record.spec.name} keeps its database in an anonymous volume, and starts "
-                    "empty after a rename, a drain or a failover: mount a named volume"
+                    f"{record.spec.name} keeps its database in an anonymous volume, which has no "
+                    "backup, cannot leave its node, and stays behind after a rename: mount a "
+                    "named volume"
                 )
         for mount in self._search.volume_binds:
             self._check_volume_bind(mount)

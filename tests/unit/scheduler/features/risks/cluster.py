@@ -46,6 +46,7 @@ class Cluster:
         self.tasks = {number: [] for number in self.zones}
         self.records, self.volumes, self.drained = [], [], []
         self.drains, self.usage, self.protection = {}, {}, None
+        self.databases = {}
         self.pins, self.attempts, self.conditions = {}, {}, {}
 
     def run(
@@ -97,6 +98,8 @@ class Cluster:
                 an_info(n),
                 self.usage.get(n),
                 has_reported_all_volumes=True,
+                anonymous_data=self.databases.get(n, frozenset()),
+                anonymous_databases=self.databases.get(n, frozenset()),
             )
             for n in self.zones
         }

@@ -24,6 +24,7 @@ from dray.scheduler.store.core.volume_records import ProtectionRecord, VolumeRep
 from dray.views import ProtectionDefaults
 from tests.support.builders import (
     a_key,
+    a_slot,
     node_id,
     reserving,
 )
@@ -48,6 +49,24 @@ def test_losing_the_only_manager_is_an_outage_for_singletons_elsewhere():
     base = cluster._index(None, {"managers": Managers((N1,), 1, (N1,))})
     outages = [r for r in run_steps(predict_risks(base)) if r.severity == "outage"]
     assert [(r.if_lost, r.services) for r in outages] == [("n1", ()), ("n1", ("one",))]
+
+
+@pytest.mark.parametrize("has_neighbour", [False, True])
+@pytest.mark.parametrize(
+    ("loss", "severity"), [(VolumeLoss.WAIT, "outage"), (VolumeLoss.ACCEPT, "data-loss")]
+)
+def test_an_anonymous_database_is_an_outage_unless_its_loss_is_accepted(
+    loss, severity, has_neighbour
+):
+    """With a neighbour that may move, the failover is planned rather than estimated."""
+    cluster = Cluster().run("db", 1, dray=ServiceExtensions(volume_loss=loss))
+    if has_neighbour:
+        cluster.run("cache", 1, 2, reservations=reserving(cpus=3.5)).run(
+            "job", 3, reservations=reserving(cpus=3.5)
+        )
+    cluster.databases[1] = frozenset({(a_slot(1, "db"), "/data")})
+    risks = cluster.predict()
+    assert [name for name in risks if name.endswith("volume")] == [f"n1 {severity} volume"]
 
 
 def test_a_local_volume_is_an_outage_or_data_loss_risk():
