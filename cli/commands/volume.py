@@ -226,6 +226,7 @@ async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
         storage,
         project,
         is_all=args.all,
+        with_directories=True,
         protected=protected,
         replicated=replicated,
         is_observed=is_observed,
@@ -349,12 +350,12 @@ async def _back_up_volume(args: argparse.Namespace, context: Context) -> ExitCod
     path = await asyncio.to_thread(_require_nonexistent_path, args.file)
     async with open_client(context) as client:
         target, volume = await _find_one_volume(client, context, args, args.volume)
-        if volume.users:
+        if writers := [user for user in volume.users if user not in volume.stopped_users]:
             context.warn(
-                f"warning: {', '.join(volume.users)} may write to it during the copy; for a "
+                f"warning: {', '.join(writers)} may write to it during the copy; for a "
                 "database, stop the service first, or back it up to a backup target"
             )
-        size, warning = await back_up_volume(client, target, path, is_in_use=bool(volume.users))
+        size, warning = await back_up_volume(client, target, path, is_in_use=bool(writers))
     if warning:
         context.warn(f"warning: {warning}")
     print(f"{args.volume} on {target.node} saved: {format_size(size)} in {path}", file=context.out)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
@@ -87,6 +87,7 @@ def list_node_volumes(
     project: str = "",
     *,
     is_all: bool = False,
+    with_directories: bool = False,
     protected: Iterable[ProtectedVolume] = (),
     replicated: Iterable[ReplicatedVolume] = (),
     is_observed: bool = True,
@@ -97,8 +98,9 @@ def list_node_volumes(
         nodes: Each node's storage.
         project: Only this project's; empty for all, including those without a project.
         is_all: Include anonymous volumes.
-        protected: The volumes with a backup policy. Bind mounts, and the volumes of nodes that do
-            not respond, are listed from these alone.
+        with_directories: Include the host directories that have no backup policy too.
+        protected: The volumes with a backup policy. Those of nodes that do not respond are listed
+            from these alone.
         replicated: The replicated volumes, which are listed in the same way.
         is_observed: A leader has reported `replicated`.
     """
@@ -110,6 +112,13 @@ def list_node_volumes(
         for volume in storage.volumes
         if project in ("", volume.project) and (is_all or not is_anonymous(volume))
     }
+    for node, storage in nodes.items():
+        for directory in storage.directories:
+            key = (node, directory.project, directory.name)
+            if key in backups:  # its label may name one replica's directory
+                volumes[key] = replace(directory, key=backups[key].volume)
+            elif with_directories and project in ("", directory.project):
+                volumes[key] = directory
     for key in (*backups, *replicas):
         item = backups.get(key) or replicas[key]
         driver = "bind" if item.name.startswith("/") else ""

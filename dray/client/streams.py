@@ -388,14 +388,16 @@ class StreamCalls(ClientCore):
         )
         images: list[views.StoredImage] = []
         volumes: list[views.StoredVolume] = []
+        directories: list[views.StoredVolume] = []
         cache_bytes = None
         async for reply in self._stream_and_decode(request, views.ListStorageResponse):
             part = reply.storage
             if part is not None:
                 images += part.images
                 volumes += part.volumes
+                directories += part.directories
                 cache_bytes = part.build_cache_bytes if cache_bytes is None else cache_bytes
-        return views.StorageAnswer(tuple(images), tuple(volumes), cache_bytes)
+        return views.StorageAnswer(tuple(images), tuple(volumes), cache_bytes, tuple(directories))
 
     async def remove_storage(
         self, node: str, removal: views.StorageRemoval

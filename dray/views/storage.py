@@ -84,6 +84,7 @@ class StoredVolume:
             it in.
         is_unreadable: Its files are missing from the node's storage pool; the scheduler fills it
             in.
+        stopped_users: Those of `users` that are no tasks, and do not run.
     """
 
     name: str
@@ -98,6 +99,7 @@ class StoredVolume:
     mounted_by: tuple[str, ...] = ()
     operation: str = ""
     is_unreadable: bool = False
+    stopped_users: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,11 +110,14 @@ class StorageAnswer:
         images: Images, at most 1,000 a message; several messages for more.
         volumes: Volumes, likewise.
         build_cache_bytes: Size of the build cache; None: not requested, or unknown.
+        directories: The host directories that services write to, named by their paths; the
+            scheduler fills them in.
     """
 
     images: tuple[StoredImage, ...] = ()
     volumes: tuple[StoredVolume, ...] = ()
     build_cache_bytes: int | None = None
+    directories: tuple[StoredVolume, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

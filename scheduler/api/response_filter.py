@@ -64,6 +64,7 @@ _DIAGNOSTIC_FIELDS: Final = frozenset(
         "reason",
         "reasons",
         "smallest_change",
+        "stopped_users",
         "summary",
         "users",
         "warnings",

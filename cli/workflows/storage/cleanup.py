@@ -106,6 +106,7 @@ def summarize_volume_removal(
     for node, storage in after.storage_by_node.items():
         earlier = before.storage_by_node[node].volumes if node in before.storage_by_node else ()
         existed |= {volume.name for volume in earlier if volume.project == project}
+        stale = {volume.name for volume in earlier if volume.is_stale}
         for volume in storage.volumes:
             if volume.project == project and _REPLACED_DATA_KEY.fullmatch(volume.key):
                 cause = (
@@ -115,8 +116,11 @@ def summarize_volume_removal(
                 cause = (
                     f"it is a local directory; `dray volume rm {project}/{volume.key}` removes it"
                 )
+            elif volume.project == project and volume.name in requested and volume.name in stale:
+                command = f"dray volume rm {project}/{volume.key} --node {node}"
+                cause = f"it is a stale copy; `{command}` removes it"
             elif volume.name in requested:
-                cause = "this project did not create it"
+                cause = "this project did not create its data"
             elif volume.project == project:
                 cause = "no selected service uses it, or another project declares it"
             else:

@@ -3253,6 +3253,7 @@ class StorageAnswer(_message.Message):
     IMAGES_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     BUILD_CACHE_BYTES_FIELD_NUMBER: _builtins.int
+    DIRECTORIES_FIELD_NUMBER: _builtins.int
     build_cache_bytes: _builtins.int
     """Size of the build cache; absent: not requested, or unknown."""
     @_builtins.property
@@ -3263,16 +3264,21 @@ class StorageAnswer(_message.Message):
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredVolume]:
         """Volumes, likewise."""
 
+    @_builtins.property
+    def directories(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredVolume]:
+        """The host directories that services write to, named by their paths; the scheduler fills them in."""
+
     def __init__(
         self,
         *,
         images: _abc.Iterable[Global___StoredImage] | None = ...,
         volumes: _abc.Iterable[Global___StoredVolume] | None = ...,
         build_cache_bytes: _builtins.int | None = ...,
+        directories: _abc.Iterable[Global___StoredVolume] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_build_cache_bytes", b"_build_cache_bytes", "build_cache_bytes", b"build_cache_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_build_cache_bytes", b"_build_cache_bytes", "build_cache_bytes", b"build_cache_bytes", "images", b"images", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_build_cache_bytes", b"_build_cache_bytes", "build_cache_bytes", b"build_cache_bytes", "directories", b"directories", "images", b"images", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__build_cache_bytes: _TypeAlias = _typing.Literal["build_cache_bytes"]  # noqa: Y015
     _WhichOneofArgType__build_cache_bytes: _TypeAlias = _typing.Literal["_build_cache_bytes", b"_build_cache_bytes"]  # noqa: Y015
@@ -3354,6 +3360,7 @@ class StoredVolume(_message.Message):
     MOUNTED_BY_FIELD_NUMBER: _builtins.int
     OPERATION_FIELD_NUMBER: _builtins.int
     IS_UNREADABLE_FIELD_NUMBER: _builtins.int
+    STOPPED_USERS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Docker's name of it."""
     driver: _builtins.str
@@ -3384,6 +3391,10 @@ class StoredVolume(_message.Message):
         "shop/db (stopped)". At most 10; the scheduler fills it in.
         """
 
+    @_builtins.property
+    def stopped_users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of `users` that are no tasks, and do not run."""
+
     def __init__(
         self,
         *,
@@ -3399,10 +3410,11 @@ class StoredVolume(_message.Message):
         mounted_by: _abc.Iterable[_builtins.str] | None = ...,
         operation: _builtins.str = ...,
         is_unreadable: _builtins.bool = ...,
+        stopped_users: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "is_stale", b"is_stale", "is_unreadable", b"is_unreadable", "key", b"key", "mounted_by", b"mounted_by", "name", b"name", "operation", b"operation", "project", b"project", "size_bytes", b"size_bytes", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "is_stale", b"is_stale", "is_unreadable", b"is_unreadable", "key", b"key", "mounted_by", b"mounted_by", "name", b"name", "operation", b"operation", "project", b"project", "size_bytes", b"size_bytes", "stopped_users", b"stopped_users", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

@@ -513,3 +513,13 @@ async def test_a_restore_beside_a_compose_container_gets_a_docker_rm_hint(tmp_pa
             rig.made.first.relays.scripts[node_id(number)] = [listing]
         status, _, error = await run_command(rig.made, "volume", "restore", str(path), "shop/data")
         assert (status, "`docker rm shop-db-1` on n2" in error) == (1, True), error
+
+
+async def test_a_nodes_storage_lists_a_pinned_directory_once():
+    """The node's response has several parts."""
+    async with three_nodes() as rig:
+        rig.store(2, database("/srv/db"))
+        await rig.deploy("directory")
+        rig.made.first.relays.scripts[node_id(2)] = [StorageAnswer(), StorageAnswer()]
+        (directory,) = (await rig.client.list_storage("n2")).directories
+        assert (directory.name, directory.mounted_by) == ("/srv/db", ("shop/db",))

@@ -27,6 +27,14 @@ def test_only_volumes_that_are_gone_are_counted() -> None:
     ]
 
 
+def test_a_kept_stale_copy_gets_a_removal_hint() -> None:
+    """A copy of adopted data stays, although dray has made it."""
+    volume = StoredVolume("shop_data", "local", "shop", "data", is_stale=True)
+    inventory = StorageInventory({"n2": StorageAnswer((), (volume,))})
+    _, (note,) = summarize_volume_removal("shop", ("shop_data",), inventory, inventory)
+    assert note.endswith("it is a stale copy; `dray volume rm shop/data --node n2` removes it")
+
+
 def test_a_node_that_does_not_respond_is_named() -> None:
     """Its volumes are not counted."""
     before, after = (

@@ -76,10 +76,15 @@ def build_storage_report(
     """
     counts: Counter[str] = Counter()
     users: defaultdict[str, list[str]] = defaultdict(list)
+    stopped: set[str] = set()
     for container in containers:
         counts[container.get("ImageID") or ""] += 1
         if KEEPER_LABEL in (container.get("Labels") or {}):
             continue
+        # A task's container may be restarted at any time.
+        is_task = bool((container.get("Labels") or {}).get(LABEL_PROJECT))
+        if not is_task and container.get("State") in ("created", "exited", "dead"):
+            stopped.add(_container_display_name(container))
         for mount in container.get("Mounts") or ():
             if mount.get("Type") == "volume":
                 users[mount.get("Name") or ""].append(_container_display_name(container))
@@ -103,14 +108,20 @@ def build_storage_report(
             for image in images
         ),
         tuple(
-            _to_stored_volume(volume, sizes, users[volume["Name"]])
+            _to_stored_volume(volume, sizes, users[volume["Name"]], stopped)
             for volume in merge_companion_labels(volumes)
         ),
         None if "BuildCache" not in usage else sum(int(entry["Size"]) for entry in cache or ()),
     )
 
 
-def _to_stored_volume(data: EngineJson, sizes: Mapping[str, int], users: list[str]) -> StoredVolume:
+def _to_stored_volume(
+    data: EngineJson, sizes: Mapping[str, int], users: list[str], stopped: set[str]
+) -> StoredVolume:
+    # Those that may write come first, so that the limit hides none of them.
+    listed = sorted(
+        sorted(users, key=lambda user: (user in stopped, user))[:CONTAINERS_PER_VOLUME_MAX]
+    )
     volume = volume_from_json(data)
     labels = dict(volume.labels)
     return StoredVolume(
@@ -120,7 +131,8 @@ def _to_stored_volume(data: EngineJson, sizes: Mapping[str, int], users: list[st
         labels.get(LABEL_VOLUME_KEY, ""),
         volume.created_unix_s,
         _size_or_none(sizes.get(volume.name, -1)),
-        tuple(sorted(users)[:CONTAINERS_PER_VOLUME_MAX]),
+        tuple(listed),
+        stopped_users=tuple(user for user in listed if user in stopped),
     )
 
 

@@ -10,11 +10,16 @@ from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.model import JOB_KINDS, ServiceKey, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.operations import describe
-from dray.scheduler.planning.reconcile.data.users import list_services
+from dray.scheduler.planning.reconcile.data.users import (
+    list_mounts,
+    list_services,
+    strip_slot_suffix,
+)
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import StoredVolume
 
 _SERVICES_PER_VOLUME_MAX: Final = 10
+_DIRECTORIES_MAX: Final = 1_000  # of one node, as they share a message
 
 
 def with_running_operation(
@@ -47,6 +52,25 @@ def with_mounting_services(
         return tuple(sorted(services)[:_SERVICES_PER_VOLUME_MAX])
 
     return tuple(replace(volume, mounted_by=find_services(volume)) for volume in volumes)
+
+
+def list_host_directories(snapshot: Snapshot, node_id: NodeId) -> tuple[StoredVolume, ...]:
+    """Return the paths on a node's own disks that services write to, with those services."""
+    directories = {}
+    for key, pin in snapshot.volume_pins.items():
+        if pin.node_id != node_id or pin.export or pin.is_removed or pin.volume[0] != "/":
+            continue
+        if any(
+            m.is_written and m.service.project == key.project for m in list_mounts(snapshot, key)
+        ):
+            path = strip_slot_suffix(pin.volume)
+            records = (snapshot.services[user] for user in list_services(snapshot, key))
+            services = {_describe_service(item) for item in records if item.spec.dray.run is None}
+            names = tuple(sorted(services)[:_SERVICES_PER_VOLUME_MAX])
+            directories[key.project, path] = StoredVolume(
+                path, "bind", key.project, path, mounted_by=names
+            )
+    return tuple(directories[key] for key in sorted(directories)[:_DIRECTORIES_MAX])
 
 
 def _find_stopped_owner(snapshot: Snapshot, volume: StoredVolume) -> set[str]:

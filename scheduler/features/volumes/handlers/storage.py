@@ -13,6 +13,7 @@ from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.application.relayed import RelayHandlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.features.volumes.core.mounts import (
+    list_host_directories,
     with_mounting_services,
     with_running_operation,
 )
@@ -43,6 +44,7 @@ class StorageHandlers(RelayHandlers):
     async def list_storage(self, request: Any) -> AsyncIterator[Any]:
         """Stream what a node's engine stores."""
         relay_request = OpenRelay(storage=from_proto(request.query, StorageQuery, name="query"))
+        is_first = True
         async for header, listing in self._query_node(request.node, relay_request, StorageAnswer):
             state = self._states.current()
             snapshot, node_id = state.snapshot, find_node(state.snapshot, request.node).node_id
@@ -56,8 +58,11 @@ class StorageHandlers(RelayHandlers):
                 for volume in listed
             )
             storage = dataclasses.replace(
-                listing, volumes=with_mounting_services(snapshot, volumes, node_id)
+                listing,
+                volumes=with_mounting_services(snapshot, volumes, node_id),
+                directories=list_host_directories(snapshot, node_id) if is_first else (),
             )
+            is_first = False
             yield to_proto(ListStorageResponse(header, storage), cluster_pb2.ListStorageResponse)
 
     @Rpc("RemoveStorage", Right.OPERATE, Routing.LEADER)

@@ -72,6 +72,16 @@ async def test_a_project_reads_only_its_own_volumes() -> None:
             _ = [piece async for piece in pieces]
 
 
+async def test_a_volume_that_was_not_adopted_gets_a_hint() -> None:
+    """It exists, so the message alone would mislead."""
+    runtime = FakeRuntime(FakeEngine(lambda: 0.0))
+    await runtime.ensure_volume(VolumeRequest("shop_data"))
+    transfers = VolumeTransfers(runtime, get_logger("test"))
+    with pytest.raises(NotFound, match="project shop has no volume shop_data") as refusal:
+        await transfers.check_project_owns_volume(VolumeTarget("n1", "shop_data", "shop"))
+    assert "only binds a directory, and a tenant's project adopts none" in refusal.value.hint
+
+
 def test_a_volume_has_readers_or_one_writer() -> None:
     """A restore would remove the files that a backup reads."""
     transfers = VolumeTransfers(FakeRuntime(FakeEngine(lambda: 0.0)), get_logger("test"))

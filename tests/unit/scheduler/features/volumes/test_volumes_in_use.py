@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.core.storage_pruning import NodeVolume, plan_prune
+from dray.cli.core.storage_pruning import NodeVolume, list_node_volumes, plan_prune
 from dray.cli.views.storage import VolumesView, prune_lines, removal_line
-from dray.scheduler.features.volumes.core.mounts import with_mounting_services
-from dray.views import StorageAnswer, StoredVolume
+from dray.scheduler.features.volumes.core.mounts import (
+    list_host_directories,
+    with_mounting_services,
+)
+from dray.views import ProtectedVolume, StorageAnswer, StoredVolume
 from tests.support.builders import node_id
 from tests.unit.dray.compose.loading import load_project
 from tests.unit.scheduler.commands.cluster import Cluster, store
@@ -70,3 +73,18 @@ def test_a_foreign_volume_on_another_node_than_the_pin_has_no_services():
     for number, services in ((1, ("shop/db",)), (2, ())):
         [volume] = with_mounting_services(snapshot, [StoredVolume("shop_data")], node_id(number))
         assert volume.mounted_by == services
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+def test_a_written_host_directory_is_listed_once_with_its_services(has_backup):
+    """One that is only read holds no data of the project."""
+    snapshot = store(db='image: db, volumes: ["/srv/db:/data", "/srv/seed:/seed:ro"]')
+    nodes = {
+        f"n{n}": StorageAnswer(directories=list_host_directories(snapshot, node_id(n)))
+        for n in (1, 2)
+    }
+    protected = [ProtectedVolume("shop", "/srv/db", "/srv/db", "n1", "nas", "never")] * has_backup
+    volumes = list_node_volumes(nodes, with_directories=True, protected=protected)
+    (row,) = VolumesView(volumes, 0.0).table().rows
+    assert (row[0], row[1], row[-1]) == ("shop//srv/db", "n1", "shop/db")
+    assert not list_node_volumes(nodes, "bank", with_directories=True)
