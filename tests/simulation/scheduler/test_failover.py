@@ -11,7 +11,10 @@ from collections.abc import Callable
 
 import pytest
 
+from dray.api.v1 import node_pb2
+from dray.model import ServiceExtensions, VolumeLoss
 from tests.simulation.scheduler.node import SimNode
+from tests.simulation.scheduler.slot_downtime import MISSING_MAX_S
 from tests.simulation.scheduler.virtual_time_loop import VirtualLoop, run_virtual
 from tests.simulation.scheduler.world import SchedulerWorld
 
@@ -106,5 +109,35 @@ def test_a_restart_of_a_daemon_moves_nothing(number: int) -> None:
         world.end()
         assert world.broken == wrong == []
         assert after == before
+
+    run_virtual(main)
+
+
+@pytest.mark.parametrize("number", range(3))
+def test_an_anonymous_database_waits_under_the_next_leader_until_its_loss_is_accepted(number):
+    """That leader has never heard from the node."""
+
+    async def main(loop: VirtualLoop) -> None:
+        world = SchedulerWorld(number, loop)
+        world.begin()
+        world.at(3.0, functools.partial(world.apply, "web", 1))
+        await world.until(CUT_AT_S)
+        (home,) = (node for node in world.nodes.values() if node.running())
+        others = [node for node in world.nodes.values() if node is not home]
+        key = "web.1.x7k2mq@/data"
+        volume = node_pb2.NodeVolume(project="shop", key=key, name="a" * 64, has_database=True)
+        home._say(volumes=node_pb2.VolumeReport(is_complete=True, volumes=[volume]))
+        await world.until(CUT_AT_S + 1.0)
+        leader = next(scheduler for scheduler in world.schedulers if scheduler.is_leading)
+        home.power_off()
+        leader.kill()
+        world.at(world.now_s() + 2.0, functools.partial(world.restart, leader))
+        await world.until(CUT_AT_S + MISSING_MAX_S - 5.0)  # the world tolerates no longer wait
+        assert not any(node.running() for node in others)
+        world.apply("web", 1, dray=ServiceExtensions(volume_loss=VolumeLoss.ACCEPT))
+        await world.until(world.now_s() + 5.0)
+        assert any(node.running() for node in others)
+        world.end()
+        assert world.broken == []
 
     run_virtual(main)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from dray.cli.core.storage_pruning import NodeVolume, list_node_volumes, plan_prune
@@ -10,6 +12,8 @@ from dray.scheduler.features.volumes.core.mounts import (
     list_host_directories,
     with_mounting_services,
 )
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import ProtectedVolume, StorageAnswer, StoredVolume
 from tests.support.builders import node_id
 from tests.unit.dray.compose.loading import load_project
@@ -79,6 +83,10 @@ def test_a_foreign_volume_on_another_node_than_the_pin_has_no_services():
 def test_a_written_host_directory_is_listed_once_with_its_services(has_backup):
     """One that is only read holds no data of the project."""
     snapshot = store(db='image: db, volumes: ["/srv/db:/data", "/srv/seed:/seed:ro"]')
+    pins = {
+        VolumeKey("shop", p): VolumePin("shop", p, node_id(1)) for p in ("/srv/db", "/srv/seed")
+    }
+    snapshot = replace(snapshot, volume_pins=pins)
     nodes = {
         f"n{n}": StorageAnswer(directories=list_host_directories(snapshot, node_id(n)))
         for n in (1, 2)
