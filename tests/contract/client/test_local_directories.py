@@ -28,7 +28,7 @@ from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.interface import Put
-from dray.views import DataEntry, DataInventory, DirectoryClaim, ProjectFile
+from dray.views import DataEntry, DataInventory, DataWriter, DirectoryClaim, ProjectFile
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, with_nodes
 from tests.contract.client.running_tasks import set_wire_minor
@@ -210,6 +210,24 @@ async def test_a_path_at_which_a_node_has_a_database_stays_a_bind_mount(tmp_path
         [service] = (await client.get_project("shop")).spec.services
         assert [mount.source for mount in service.task.container.mounts] == [path]
         assert rig.made.first.mirror.snapshot.volume_pins[VolumeKey("shop", path)].node_name == "n2"
+
+
+async def test_a_first_up_is_refused_while_compose_runs_on_the_servers_directory(tmp_path):
+    """The checkout is elsewhere, so the service would start without that data."""
+    writer = DataWriter("shop-web-1", "shop", "web", "/conf", is_running=True)
+    entry = DataEntry("/srv/shop/conf", True, writers=(writer,))
+    async with two_nodes(tmp_path) as (rig, _):
+        inventories = rig.made.first.relays.inventories
+        inventories[node_id(2)] = [DataInventory((entry,))]
+        status, messages = await rig.up()
+        assert (status, "`dray import compose shop` takes" in messages) == (1, True), messages
+        snapshot = rig.made.first.mirror.snapshot
+        assert not (snapshot.projects or snapshot.volume_pins)
+        assert (await rig.up("-p", "copy"))[0] == 0
+        stopped = replace(entry, writers=(replace(writer, is_running=False),))
+        inventories[node_id(2)] = [DataInventory((stopped,))]
+        status, messages = await rig.up()
+        assert (status, "web starts empty at /conf" in messages) == (0, True), messages
 
 
 async def test_a_directory_of_a_node_becomes_a_volume_in_place(tmp_path):

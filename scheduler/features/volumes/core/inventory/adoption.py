@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Final, TypeAlias
 
+from dray.cluster.directories import is_directory_key
 from dray.cluster.upgrade_rules import format_names
 from dray.compose.checks.databases import (
     guess_engine,
@@ -115,6 +116,7 @@ class _Decision:
                 self._decide_group(group, sorted(uses, key=self._weigh, reverse=True))
         for record in self._search.new_services:
             if not (self._takeover and self._takeover.is_running):  # it brings all of their data
+                self._check_compose_directories(record)
                 leftovers = list(self._list_compose_leftovers(record))
                 self._result.warnings += leftovers or self._list_orphans(record)
             if has_anonymous_database(record.spec):
@@ -439,6 +441,32 @@ class _Decision:
                 f"{data} may start empty: {format_names(sorted(names))} could not be checked for "
                 f"existing data ({problem})"
             )
+
+    def _check_compose_directories(self, record: ServiceRecord) -> None:
+        """Refuse a service while its Compose container has data where it mounts a local path.
+
+        It would start without that data, and its volume would then be in the way of an import.
+        """
+        project, service = record.project, record.spec.name
+        mounts = {
+            (project, service, posixpath.normpath(mount.mount.target)): mount
+            for mount in list_data_mounts(self._snapshot, record)
+            if is_directory_key(mount.mount.source)
+        }
+        for path in sorted(name for name in self._entries if mounts and name.startswith("/")):
+            for node_id, entry in self._list_copies(path).items():
+                for writer in (w for w in entry.writers if w.is_running and not w.is_task):
+                    target = posixpath.normpath(writer.target)
+                    if mount := mounts.get((writer.project, writer.service, target)):
+                        self._refuse(
+                            mount,
+                            f"{service} already runs under Compose as {writer.container}, with the "
+                            f"data of {mount.mount.source} in {path} on "
+                            f"{self._describe({node_id: entry})}",
+                            f"`dray import compose {project}` takes the project over with its "
+                            "data. A second, empty copy needs a checkout of its own and another "
+                            "project name: `dray up -p NAME`",
+                        )
 
     def _list_compose_leftovers(self, record: ServiceRecord) -> Iterator[str]:
         """Yield a warning for the data of a service's Compose container that it does not mount."""
