@@ -84,7 +84,7 @@ def _parse_and_run(arguments: Sequence[str], environment: Mapping[str, str] | No
     try:
         status: int = module.run(args, Context(settings, sys.stdout, sys.stderr))
     except ModuleNotFoundError as error:
-        from dray.cli.base.daemons import explain_missing_dependency
+        from dray.cli.base.daemon_launcher import explain_missing_dependency
 
         if explained := explain_missing_dependency(error):
             raise explained from error

@@ -42,7 +42,7 @@ from dray.views import (
     WatchResponse,
 )
 from tests.support.builders import a_record, a_service
-from tests.support.tui.cluster import HEADER, a_screen_node, a_screen_task
+from tests.support.tui.fake_cluster import HEADER, a_screen_node, a_screen_task
 from tests.support.tui.terminal import Terminal
 
 COLUMNS: Final = 120

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.cluster.rolling_update import counted, start_client
-from benchmarks.support.dns_watch import Asker, container_of, gateway
+from benchmarks.support.dns_and_balancer_probes import Asker, container_of, gateway
 from benchmarks.support.provenance import about
 from dray.scheduler.planning.scaling.replicas import SCALE_DOWN_WINDOW_S
 from tests.e2e.cluster import Cluster, cluster_on

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.cluster.rolling_update import counted
-from benchmarks.support.dns_watch import RESOLVE, Asker, container_of, gateway
+from benchmarks.support.dns_and_balancer_probes import RESOLVE, Asker, container_of, gateway
 from benchmarks.support.provenance import about
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import BUSYBOX, Lab

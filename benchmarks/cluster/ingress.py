@@ -31,7 +31,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cluster.deploy import started_ns
+from benchmarks.cluster.replica_start_time import started_ns
 from benchmarks.cluster.rolling_update import counted
 from benchmarks.support.provenance import about
 from dray.cluster.node_messages import IngressConfig, IngressTarget

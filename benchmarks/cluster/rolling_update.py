@@ -25,7 +25,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.support.dns_watch import RESOLVE, Asker, container_of, gateway
+from benchmarks.support.dns_and_balancer_probes import RESOLVE, Asker, container_of, gateway
 from benchmarks.support.provenance import about
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import BUSYBOX, WEB, Lab

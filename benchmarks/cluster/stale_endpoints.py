@@ -33,7 +33,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.support.dns_watch import Watcher, gateway, watch, watchers
+from benchmarks.support.dns_and_balancer_probes import Watcher, gateway, watch, watchers
 from benchmarks.support.provenance import about
 from benchmarks.support.summaries import NEVER, shown, summary
 from tests.e2e.cluster import Cluster, cluster_on

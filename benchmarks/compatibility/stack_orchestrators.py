@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, Protocol
 
-from benchmarks.compatibility.stack_files import STAY, Stack
+from benchmarks.compatibility.stack_preparation import STAY, Stack
 from tests.e2e.cluster import DRAY, Cluster, cluster_on
 from tests.lab import Host, Lab, LabError
 from tests.lab.etcd import EtcdCluster

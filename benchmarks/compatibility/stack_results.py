@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-from benchmarks.cluster.faults import as_json
+from benchmarks.cluster.node_failure_scenarios import as_json
 from benchmarks.support.provenance import about
 
 __all__ = ["Results", "Row", "is_missing"]
@@ -19,7 +19,7 @@ Row: TypeAlias = dict[str, Any]
 WAITS: Final = re.compile(r"node \S+ is down")
 """Why a service does not run that dray holds on the node with its data. Swarm starts it elsewhere,
 with an empty volume."""
-COMMAND: Final = "python -m benchmarks.compatibility.stacks --stacks FOLDER --into FILE"
+COMMAND: Final = "python -m benchmarks.compatibility.stack_comparison --stacks FOLDER --into FILE"
 
 
 class Results:
@@ -28,7 +28,7 @@ class Results:
     def __init__(self, file: Path | None) -> None:
         """Begin with what the file has; None: keep all in memory."""
         self._file = file
-        self._told = {**about("stacks"), "command": COMMAND}
+        self._told = {**about("stack_comparison"), "command": COMMAND}
         self.records: dict[str, Row] = {}
         with self._locked():
             pass

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from benchmarks.support.provenance import about
 from dray.model import PortProtocol, PublishedPort
-from tests.integration.network.rig import (
+from tests.integration.network.lab_cluster import (
     PAYLOAD_BYTES,
     PORT,
     PROJECT,

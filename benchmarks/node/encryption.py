@@ -22,7 +22,7 @@ from benchmarks.node.network import Place
 from benchmarks.support.provenance import about
 from benchmarks.support.summaries import beside
 from tests.e2e.cluster import Cluster, cluster_on
-from tests.e2e.encryption import capture, deploy, find_container, reaches, traffic
+from tests.e2e.traffic_capture import capture, deploy, find_container, reaches, traffic
 from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
 

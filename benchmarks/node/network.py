@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from benchmarks.support.provenance import about
-from tests.integration.network.rig import Box, Cluster, cluster_of, service, vip
+from tests.integration.network.lab_cluster import Box, Cluster, cluster_of, service, vip
 from tests.lab import BUSYBOX, Host, Lab, Process
 
 SPEED_PORT: Final = 7100

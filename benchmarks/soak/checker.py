@@ -11,9 +11,9 @@ from benchmarks.soak import (
     check_guarantees,
     check_interruptions,
     check_reported_state,
+    check_risk_predictions,
     check_routes,
     check_stop_reasons,
-    predictions,
 )
 from benchmarks.soak.history import (
     Failover,
@@ -122,7 +122,7 @@ _CHECKS: Final = (
         check_guarantees.check_failovers,
         check_guarantees.check_repairs,
         check_guarantees.check_migrations,
-        predictions.check_predictions,
+        check_risk_predictions.check_predictions,
         check_recovery,
         check_coverage,
     ),
@@ -157,7 +157,9 @@ def summarize(records: Sequence[Record]) -> dict[str, Any]:
         "operations": dict(Counter(operation.kind for operation in timeline.all(Operation))),
         "acknowledged_writes": dict(Counter(write.store for write in timeline.all(Write))),
         "failovers": len(timeline.all(Failover)),
-        "predictions": dict(Counter(row[-1] for row in predictions.judge_predictions(timeline))),
+        "predictions": dict(
+            Counter(row[-1] for row in check_risk_predictions.judge_predictions(timeline))
+        ),
         "reports": len(timeline.all(Report)),
         "load_per_core": round(statistics.fmean(loads or [0]), 1),
         "violations": [_describe(timeline, burst, origin) for burst in bursts],

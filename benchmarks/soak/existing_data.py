@@ -13,7 +13,7 @@ from benchmarks.soak import images
 from benchmarks.soak.clients import DB_PASSWORD
 from benchmarks.soak.cluster import Cluster
 from benchmarks.soak.history import Recorder, Write
-from benchmarks.soak.volumes import VOLUMES
+from benchmarks.soak.volume_inspection import VOLUMES
 from tests.lab.host import Host
 
 FIRST_KEY: Final = 0  # the clients count from 1

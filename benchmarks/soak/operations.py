@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.soak import shortages
+from benchmarks.soak.check_risk_predictions import fetch_prediction
 from benchmarks.soak.clients import DB_PASSWORD
 from benchmarks.soak.cluster import TOKEN, Cluster, Interrupted
 from benchmarks.soak.history import (
@@ -37,8 +38,7 @@ from benchmarks.soak.history import (
 )
 from benchmarks.soak.observer import Observer, list_processes
 from benchmarks.soak.plan import Step
-from benchmarks.soak.predictions import fetch_prediction
-from benchmarks.soak.reports import fetch_report
+from benchmarks.soak.report_collection import fetch_report
 from benchmarks.soak.timeline import (
     PROXY,
     REPLICAS,
@@ -47,7 +47,7 @@ from benchmarks.soak.timeline import (
     SINGLETON,
     STATEFUL,
 )
-from benchmarks.soak.volumes import (
+from benchmarks.soak.volume_inspection import (
     VOLUMES,
     Listing,
     find_last_backup,

@@ -22,9 +22,9 @@ from benchmarks.soak.history import Failover, Kind, Poll, Recorder, Run
 from benchmarks.soak.observer import Observer
 from benchmarks.soak.operations import Operator
 from benchmarks.soak.plan import Step, list_reachable, plan_lanes
-from benchmarks.soak.reports import ReasonCollector, fetch_report
+from benchmarks.soak.report_collection import ReasonCollector, fetch_report
 from benchmarks.soak.timeline import REPLICAS, REPORT_DELAY_S, Timeline
-from benchmarks.soak.volumes import list_volumes
+from benchmarks.soak.volume_inspection import list_volumes
 from dray.units import parse_duration
 from tests.lab.errors import LabError
 from tests.lab.process import spawn

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from dray.cli.base.arguments import add_actions, add_format_flag
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.cli.workflows.access.backup_target import add_target_flags, read_target_access
+from dray.cli.workflows.access.backup_credentials import add_target_flags, read_target_access
 from dray.cli.workflows.access.secret_input import add_passphrase_flag, read_passphrase
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from dray.cli.base.context import Context
-from dray.cli.base.daemons import DAEMON_ACTIONS
+from dray.cli.base.daemon_launcher import DAEMON_ACTIONS
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.parser.completion_candidates import (
     CANDIDATE_LISTERS_BY_KIND,

@@ -17,7 +17,7 @@ from dray.cli.base.arguments import add_compose_flags, add_format_flag, select_f
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.base.settings import OutputFormat
-from dray.cli.workflows.compose.selection import (
+from dray.cli.workflows.compose.config_filter import (
     drop_unused_resources,
     select_services,
     shape_for_output,
@@ -125,7 +125,7 @@ def _print_project(args: argparse.Namespace, context: Context) -> ExitCode:
 def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.base.render import write_json_or_yaml
     from dray.cli.base.targets import resolve_project
-    from dray.cli.workflows.compose.deployed import fetch_deployed_spec
+    from dray.cli.workflows.compose.deployed_spec import fetch_deployed_spec
     from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
     from dray.compose.export import export_project, hide_sensitive_values
 

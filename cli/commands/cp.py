@@ -113,7 +113,7 @@ async def copy_and_report(
     is_out: bool,
 ) -> None:
     """Copy between a local path and the target in `options`, and print the size."""
-    from dray.cli.workflows.storage.archives import copy_from_container, copy_to_container
+    from dray.cli.workflows.storage.file_copy import copy_from_container, copy_to_container
 
     if args.target == "-":
         async for chunk in client.copy_from_task(options):
@@ -131,7 +131,7 @@ async def copy_and_report(
 async def _read_stdin() -> AsyncIterator[bytes]:
     import asyncio
 
-    from dray.cli.workflows.storage.archives import CHUNK_BYTES
+    from dray.cli.workflows.storage.file_copy import CHUNK_BYTES
 
     while chunk := await asyncio.to_thread(sys.stdin.buffer.read, CHUNK_BYTES):
         yield chunk

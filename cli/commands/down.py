@@ -10,7 +10,7 @@ from dray.cli.base.arguments import add_stop_flags, read_stop_grace_s
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.base.targets import add_project_flags, parse_services
-from dray.cli.workflows.compose.local_project import (
+from dray.cli.workflows.compose.deployed_comparison import (
     list_unselected,
     load_local_project,
     warn_about_unselected,

@@ -163,7 +163,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
     if args.action == "doctor" and sys.platform != "linux":
         raise FailedPrecondition("this computer is not a node", hint="use `dray doctor`")
     if args.action in _DAEMON_ACTION_HELP:
-        from dray.cli.base.daemons import run_daemon
+        from dray.cli.base.daemon_launcher import run_daemon
 
         return run_daemon("node", args.action, args.settings)
     return _HANDLERS_BY_ACTION[args.action](args, context)

@@ -9,7 +9,7 @@ from dray.cli.base.arguments import add_format_flag, add_stop_flags, read_stop_g
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_service_arguments, parse_services
-from dray.cli.workflows.compose.local_project import (
+from dray.cli.workflows.compose.deployed_comparison import (
     list_unselected,
     load_local_project,
     warn_about_unselected,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from dray.cli.base.context import Context
-from dray.cli.base.daemons import add_daemon_actions, run_daemon
+from dray.cli.base.daemon_launcher import add_daemon_actions, run_daemon
 
 EXAMPLES = {
     "dray scheduler run": "run a scheduler in the foreground",

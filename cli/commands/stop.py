@@ -8,7 +8,7 @@ from dray.cli.base.arguments import add_format_flag, add_stop_flags
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_service_arguments, parse_services
-from dray.cli.workflows.compose.local_project import (
+from dray.cli.workflows.compose.deployed_comparison import (
     load_local_project,
 )
 from dray.cli.workflows.services.stop import stop_services

@@ -163,7 +163,7 @@ def _read_credential(flag: str, path: str) -> str:
 
 
 async def _list_syncs(client: Client, args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.views.syncs import SyncsView
+    from dray.cli.views.git_syncs import SyncsView
 
     reply = await client.list_syncs(args.project)
     context.print_result(SyncsView(reply.syncs, client.clock.unix_s()))
@@ -178,7 +178,7 @@ async def _run_sync(client: Client, args: argparse.Namespace, context: Context) 
 async def _wait_unless_detached(
     client: Client, args: argparse.Namespace, context: Context, project: str, revision: int
 ) -> ExitCode:
-    from dray.cli.workflows.wait.synced import wait_for_sync
+    from dray.cli.workflows.wait.git_synced import wait_for_sync
 
     if args.detach:
         return ExitCode.CONVERGED

@@ -45,7 +45,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _print_usage_snapshot(client: Client, context: Context, project: str) -> None:
     from dray.cli.terminal.top import render_top_screen
-    from dray.cli.views.top import TopState
+    from dray.cli.views.top_state import TopState
     from dray.utils.rich_console import EscapingConsole
     from dray.views import WatchKind
 

@@ -67,7 +67,7 @@ async def run_tui(context: Context, project: str, kind: PageKind) -> ExitCode:
     """
     from dray.cli.base.connection import open_client
     from dray.cli.dashboard.cluster_watch import follow_cluster
-    from dray.cli.dashboard.core.cluster import ClusterState
+    from dray.cli.dashboard.core.cluster_state import ClusterState
 
     settings, cluster, has_snapshot = context.settings, ClusterState(), asyncio.Event()
 
@@ -80,7 +80,7 @@ async def run_tui(context: Context, project: str, kind: PageKind) -> ExitCode:
         cluster_info = asyncio.create_task(client.get_cluster_info(), name="first answer")
         try:
             await asyncio.sleep(REQUEST_FLUSH_DELAY_S)
-            from dray.cli.tui.core.session import Session  # overlaps the cluster's response
+            from dray.cli.tui.core.input_handling import Session  # overlaps the cluster's response
             from dray.cli.tui.startup_screen import StartupScreen
 
             session = Session(project, kind, cluster)

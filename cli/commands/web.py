@@ -142,7 +142,7 @@ def _enable(args: argparse.Namespace, context: Context) -> None:
 
 async def _wait_until_served(client: Client, context: Context, timeout_s: float) -> list[str]:
     """Return the nodes that serve the dashboard, once all that are up do."""
-    from dray.cli.views.web import list_obstacles
+    from dray.cli.views.dashboard_status import list_obstacles
     from dray.utils.polling import poll
 
     obstacles: list[str] = []
@@ -167,7 +167,7 @@ def _disable(_: argparse.Namespace, context: Context) -> None:
 
 
 def _show_status(_: argparse.Namespace, context: Context) -> None:
-    from dray.cli.views.web import WebView
+    from dray.cli.views.dashboard_status import WebView
 
     context.print_result(WebView(context.call(lambda client: client.get_web())))
 

@@ -10,7 +10,7 @@ from dray.errors import DrayError
 from dray.views import WatchKind
 
 if TYPE_CHECKING:
-    from dray.cli.dashboard.core.cluster import ClusterState
+    from dray.cli.dashboard.core.cluster_state import ClusterState
     from dray.client import Client
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dray.cli.base.arguments import parse_past_time
 from dray.cli.core.storage_pruning import group_images_by_tag, list_node_volumes
 from dray.cli.dashboard.core.graphs import GraphPage
-from dray.cli.dashboard.core.lists import (
+from dray.cli.dashboard.core.list_pages import (
     ListRow,
     image_entries,
     secrets_table,
@@ -20,7 +20,7 @@ from dray.cli.dashboard.core.lists import (
     volume_entries,
 )
 from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
-from dray.cli.dashboard.core.pages import ListPage, Page, TextLine, TextPage
+from dray.cli.dashboard.core.page_state import ListPage, Page, TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.changes import DiffView
 from dray.cli.views.ingress import IngressView
@@ -44,7 +44,7 @@ from dray.model import Event, ProjectSpec, ServiceKey
 from dray.views import LogQuery, UsageHistory, UsageQuery, WatchKind
 
 if TYPE_CHECKING:
-    from dray.cli.dashboard.core.cluster import ClusterState
+    from dray.cli.dashboard.core.cluster_state import ClusterState
     from dray.client import Client
 
 

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.table import Table as RichTable
 
-    from dray.cli.views.top import TopState
+    from dray.cli.views.top_state import TopState
 
 
 _HEALTHY_STATES: Final = frozenset({"ready", "running", "completed"})

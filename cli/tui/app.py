@@ -18,8 +18,8 @@ from textual.widget import Widget
 
 from dray.cli.dashboard.apply_changes import apply_change, preview_change
 from dray.cli.dashboard.core.changes import ClusterChange, Confirmation
-from dray.cli.dashboard.core.pages import Page
-from dray.cli.dashboard.core.shell import SHELL_COMMAND
+from dray.cli.dashboard.core.page_state import Page
+from dray.cli.dashboard.core.shell_command import SHELL_COMMAND
 from dray.cli.dashboard.core.styled_text import TONE_STYLES, Line
 from dray.cli.dashboard.core.usage import SAMPLE_INTERVAL_S
 from dray.cli.dashboard.page_loaders import (
@@ -39,7 +39,7 @@ from dray.cli.tui.core.effects import (
     SaveToFile,
 )
 from dray.cli.tui.core.frame import render_frame
-from dray.cli.tui.core.session import Session
+from dray.cli.tui.core.input_handling import Session
 from dray.cli.tui.core.state import Explanation
 from dray.client import Client
 from dray.clock import Clock, SystemClock
@@ -363,7 +363,7 @@ class ClusterApp(App[None]):
 
     async def _run_dray_command(self, arguments: Sequence[str]) -> None:
         """Suspend the TUI and run a dray command, until the user has read its output."""
-        from dray.cli.tui.subcommand import run_in_terminal
+        from dray.cli.tui.suspended_command import run_in_terminal
 
         with self.suspend(), self.batch_update():
             await run_in_terminal(arguments, self._connection_flags)

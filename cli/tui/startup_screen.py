@@ -10,7 +10,7 @@ from typing import Final, Self
 
 from dray.cli.dashboard.core.styled_text import to_ansi
 from dray.cli.tui.core.frame import render_frame
-from dray.cli.tui.core.session import Session
+from dray.cli.tui.core.input_handling import Session
 from dray.clock import SystemClock
 
 ENTER_ALTERNATE_SCREEN: Final = "\x1b[?1049h\x1b[?25l"  # and hide the cursor

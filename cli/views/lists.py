@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.views.network import describe_paths, paths_to_json
+from dray.cli.views.encryption_and_nat import describe_paths, paths_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.taints import taints_to_json
 from dray.cli.views.tasks import task_revision

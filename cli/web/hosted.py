@@ -21,7 +21,7 @@ import starlette
 import dray
 from dray.access.token import Token
 from dray.addresses import parse_host_port
-from dray.cli.web.login import ClusterGate
+from dray.cli.web.cluster_login import ClusterGate
 from dray.cli.web.serving import create_guarded_app, create_server
 from dray.client import Client
 from dray.clock import SystemClock

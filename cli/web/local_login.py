@@ -13,7 +13,7 @@ from starlette.routing import Route
 from starlette.types import Scope
 
 from dray.cli.web.current_user import Caller
-from dray.cli.web.guard import Refusal, Tokens, read_token
+from dray.cli.web.request_guard import Refusal, Tokens, read_token
 from dray.cluster.web import LOGIN_PATH
 
 # Any port, since an SSH tunnel may change it. Other names could be DNS rebinding.

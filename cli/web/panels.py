@@ -10,10 +10,10 @@ from dataclasses import replace
 from typing import Final, TypeAlias
 
 from dray.cli.core.storage_pruning import NodeVolume, group_images_by_tag, list_node_volumes
-from dray.cli.dashboard.core.cluster import ClusterObjects
+from dray.cli.dashboard.core.cluster_state import ClusterObjects
 from dray.cli.dashboard.core.details import describe_node
 from dray.cli.dashboard.core.graphs import METRICS, GraphPage
-from dray.cli.dashboard.core.lists import (
+from dray.cli.dashboard.core.list_pages import (
     COLUMNS_BY_PAGE,
     image_entries,
     page_entries,
@@ -37,7 +37,7 @@ from dray.cli.views.volume_replicas import UNKNOWN_AGES_WARNING
 from dray.cli.web.parameters import Selection
 from dray.cli.web.rendering import draw_chart
 from dray.cli.web.table_rows import ROWS_MAX, list_objects, list_table
-from dray.cli.workflows.compose.deployed import fetch_deployed_spec
+from dray.cli.workflows.compose.deployed_spec import fetch_deployed_spec
 from dray.cli.workflows.storage.inventory import (
     fetch_inventory,
     fetch_protected_volumes,

@@ -18,7 +18,7 @@ from dray.cli.dashboard.core.changes import (
     StartServices,
     StopService,
 )
-from dray.cli.dashboard.core.shell import SHELL_COMMAND
+from dray.cli.dashboard.core.shell_command import SHELL_COMMAND
 from dray.cli.web.volume_actions import BackUpVolume, RestoreVolume, VolumeAction
 from dray.errors import InvalidRequest, NotFound
 from dray.model import Availability, ServiceKey

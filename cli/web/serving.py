@@ -15,11 +15,11 @@ from starlette.routing import BaseRoute
 from dray.cli.base.connection import open_client
 from dray.cli.base.context import Context
 from dray.cli.dashboard.cluster_watch import follow_cluster
-from dray.cli.dashboard.core.cluster import ClusterState
+from dray.cli.dashboard.core.cluster_state import ClusterState
 from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.cli.web.current_user import Caller
-from dray.cli.web.guard import Gate, Guard, Tokens
 from dray.cli.web.local_login import LocalGate
+from dray.cli.web.request_guard import Gate, Guard, Tokens
 from dray.cli.web.routes import ROUTES, report_error
 from dray.clock import SystemClock
 from dray.errors import DrayError

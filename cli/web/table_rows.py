@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from dray.cli.dashboard.core.lists import Column, ListRow, matches_filter
+from dray.cli.dashboard.core.list_pages import Column, ListRow, matches_filter
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.tables import Table
 

@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from tests.compatibility import public_api_surface, stored_data_reader, volumes
+from tests.compatibility import public_api_surface, replicated_volume_projects, stored_data_reader
 from tests.compatibility.sample_project import SHOP
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import Lab
@@ -113,7 +113,15 @@ def _use_sync(cluster: Cluster) -> None:
         cluster.wait((root / "url").exists, "the git server listens")
         login = ("--username", "git", "--password-file", str(root / "password"))
         url = f"{(root / 'url').read_text()}/synced"
-        cluster.dray("sync", "add", url, "--git-ca", str(root / "ca.pem"), *login, *volumes.WAIT)
+        cluster.dray(
+            "sync",
+            "add",
+            url,
+            "--git-ca",
+            str(root / "ca.pem"),
+            *login,
+            *replicated_volume_projects.WAIT,
+        )
         cluster.dray("sync", "pause", "synced")
     finally:
         server.end()
@@ -121,18 +129,18 @@ def _use_sync(cluster: Cluster) -> None:
 
 def _use_volumes(cluster: Cluster) -> None:
     """Leave a volume with leases, a promotion and a verified backup, and an unfinished revert."""
-    volumes.add_backup_target(cluster)
-    volumes.deploy_bank(cluster)
-    volumes.deploy_ledger(cluster, 1)
+    replicated_volume_projects.add_backup_target(cluster)
+    replicated_volume_projects.deploy_bank(cluster)
+    replicated_volume_projects.deploy_ledger(cluster, 1)
     for node in ("host1", "host2"):
-        volumes.move_bank(cluster, node)
+        replicated_volume_projects.move_bank(cluster, node)
     cluster.dray("exec", "bank/db", "sh", "-c", "echo saved >/data/word")
     cluster.dray("volume", "backup", "bank/data")
     cluster.dray("volume", "verify", "bank/data")
-    volumes.wait_for_replica(cluster, "ledger")
-    volumes.deploy_ledger(cluster, 2)
-    volumes.wait_for_replica(cluster, "bank", is_armed=True)
-    volumes.interrupt_revert(cluster, {})
+    replicated_volume_projects.wait_for_replica(cluster, "ledger")
+    replicated_volume_projects.deploy_ledger(cluster, 2)
+    replicated_volume_projects.wait_for_replica(cluster, "bank", is_armed=True)
+    replicated_volume_projects.interrupt_revert(cluster, {})
 
 
 def _broken(cluster: Cluster) -> str:

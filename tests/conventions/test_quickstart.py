@@ -6,7 +6,7 @@ import re
 
 from dray.cli.workflows.remote.core.firewall import NODE_PORTS
 from tests.conventions import tree
-from tests.vms.quickstart import read_steps
+from tests.vms.readme_steps import read_steps
 
 STEPS = read_steps((tree.TOP / "README.md").read_text())
 GUIDE = (tree.TOP / "docs/guides/install.md").read_text()

@@ -4,26 +4,30 @@ import argparse
 import sys
 from collections import Counter
 
-from tests.differential import suite
+from tests.differential import parallel_runner
 from tests.differential.runner import run_scenario
 from tests.differential.scenario import load_recording, load_scenarios, save_recording
 
 
 def record(scenarios):
     """Store Compose's results; print its output where a step fails, which may be a mistake."""
-    with suite.start_compose() as compose:
-        for scenario, (results, outputs) in suite.run_all(run_scenario, compose, scenarios):
+    with parallel_runner.start_compose() as compose:
+        for scenario, (results, outputs) in parallel_runner.run_all(
+            run_scenario, compose, scenarios
+        ):
             save_recording(scenario, results)
             print(f"recorded    {scenario.name}", flush=True)
             if any("exit" in result for result in results):
-                print(suite.format_transcript(scenario, outputs))
+                print(parallel_runner.format_transcript(scenario, outputs))
 
 
 def check(scenarios):
     """Print a verdict for each scenario, and return whether none failed."""
     verdicts = Counter()
-    with suite.start_dray() as dray:
-        for scenario, report in suite.run_all(suite.check_scenario, dray, scenarios):
+    with parallel_runner.start_dray() as dray:
+        for scenario, report in parallel_runner.run_all(
+            parallel_runner.check_scenario, dray, scenarios
+        ):
             verdict = "FAILED" if report else "deliberate" if scenario.differences else "same"
             verdicts[verdict] += 1
             print(f"{verdict:11} {scenario.name}\n{report}".rstrip(), flush=True)

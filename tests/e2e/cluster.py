@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from tests.e2e.cli_server import ask
+from tests.e2e.preloaded_cli import ask
 from tests.lab import Host, Lab
 from tests.lab.bundle import find_bundle, find_python
 from tests.lab.etcd import EtcdCluster

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-from tests.e2e.fault_recorder import Scene
+from tests.e2e.fault_runner import Scene
 from tests.lab import Host
 
 __all__ = ["ACTS", "SMALL_ACTS"]

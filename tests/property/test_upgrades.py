@@ -11,7 +11,7 @@ import pytest
 from dray.cluster.upgrade_rules import parse_release
 from dray.cluster.upgrades import UpgradeStep
 from dray.views import UpgradePhase
-from tests.unit.scheduler.features.upgrades.model import NEW, Model
+from tests.unit.scheduler.features.upgrades.simulated_cluster import NEW, Model
 
 
 def disturb(model, rng):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.texts.listing import lines
+from tests.texts.list_messages import lines
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--list"]:

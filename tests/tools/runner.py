@@ -31,7 +31,7 @@ import psutil
 
 from tests.lab import Lab, LabError, bundle
 from tests.lab.state import DEFAULT_STATE_DIRECTORY, state_directory
-from tests.tools import cleanup
+from tests.tools import process_cleanup
 
 PYTHON: Final = sys.executable
 BIN: Final = Path(sys.executable).parent
@@ -250,13 +250,13 @@ class Run:
     def __init__(self, extra: list[str], *, has_coverage: bool, is_fast: bool) -> None:
         self.extra = [*FAST_ARGUMENTS, *extra] if is_fast else extra
         self.has_coverage = has_coverage
-        self.mark = cleanup.new_mark()
-        self.folder = cleanup.make_folder(self.mark)
+        self.mark = process_cleanup.new_mark()
+        self.folder = process_cleanup.make_folder(self.mark)
         self.is_stopped = False
-        self.reaper = cleanup.Reaper()
+        self.reaper = process_cleanup.Reaper()
         self.environment = {
             **os.environ,
-            cleanup.RUN_VARIABLE: self.mark,
+            process_cleanup.RUN_VARIABLE: self.mark,
             "TMPDIR": str(self.folder),
             "PYTHONUNBUFFERED": "1",
             # The engine starts copies of itself for each container; they mostly collect garbage.
@@ -267,7 +267,9 @@ class Run:
             "PYTHONPYCACHEPREFIX": str(self.folder / "compiled"),
             "PYTHONPATH": str(Path(__file__).with_name("startup")),
         }
-        if cleanup.RUN_VARIABLE in os.environ and sys.pycache_prefix:  # a test of this runner
+        if (
+            process_cleanup.RUN_VARIABLE in os.environ and sys.pycache_prefix
+        ):  # a test of this runner
             self.environment["PYTHONPYCACHEPREFIX"] = sys.pycache_prefix
         elif is_fast:  # nothing runs with sudo, so the next run can use it too
             self.environment["PYTHONPYCACHEPREFIX"] = str(FAST_BYTECODE_CACHE.resolve())
@@ -305,7 +307,9 @@ class Run:
         if in_background:
             command = [*LOWER_PRIORITY, *command]
         if layer.needs_root and os.geteuid() != 0:
-            kept = ",".join((cleanup.RUN_VARIABLE, "TMPDIR", "CI", "PATH", *PYTHON_VARIABLES))
+            kept = ",".join(
+                (process_cleanup.RUN_VARIABLE, "TMPDIR", "CI", "PATH", *PYTHON_VARIABLES)
+            )
             command = ["sudo", "-n", f"--preserve-env={kept},{LAB_VARIABLES}", *command]
         return command
 
@@ -324,10 +328,10 @@ class Run:
             return child.wait(timeout=layer.limit_s)
         except subprocess.TimeoutExpired:
             outcome.fail(f"ended after its limit of {layer.limit_s:g} s")
-            cleanup.end_politely(child)
+            process_cleanup.end_politely(child)
             return child.wait()
         except KeyboardInterrupt:
-            cleanup.end_politely(child)
+            process_cleanup.end_politely(child)
             raise
         finally:
             self.running.discard(child)
@@ -351,13 +355,13 @@ class Run:
         """End everything, and start nothing more."""
         self.is_stopped = True
         for child in list(self.running):
-            cleanup.end_politely(child)
-        cleanup.end_all(self.mark, keep=set())
+            process_cleanup.end_politely(child)
+        process_cleanup.end_all(self.mark, keep=set())
 
     def end_left_over(self) -> list[str]:
         """End what still runs although its layer has ended; return a line for each."""
         wanted = {child.pid for child in list(self.running)}
-        return cleanup.end_all(self.mark, keep=wanted, grace_s=ENDING_GRACE_S)
+        return process_cleanup.end_all(self.mark, keep=wanted, grace_s=ENDING_GRACE_S)
 
 
 def _count(outcome: Outcome, report: Path, status: int) -> None:
@@ -443,7 +447,7 @@ def run_layers(run: Run, layers: list[Layer]) -> Iterator[Outcome]:
 @contextlib.contextmanager
 def machine_lock(layers: list[Layer]) -> Iterator[None]:
     """Let only one run at a time make namespaces, engines and control groups on this machine."""
-    is_inside_a_run = cleanup.RUN_VARIABLE in os.environ  # whose runner holds the lock
+    is_inside_a_run = process_cleanup.RUN_VARIABLE in os.environ  # whose runner holds the lock
     if is_inside_a_run or not any(layer.needs_root for layer in layers):
         yield
         return
@@ -572,8 +576,10 @@ def main(arguments: list[str]) -> int:
     layers, extra, is_fast = _options(arguments)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _interrupted)
-    cleanup.adopt_orphans()
-    for text in cleanup.end_stale() + cleanup.remove_stale_folders() + sweep_labs(layers):
+    process_cleanup.adopt_orphans()
+    for text in (
+        process_cleanup.end_stale() + process_cleanup.remove_stale_folders() + sweep_labs(layers)
+    ):
         print(f"left by an earlier run, now ended: {text}", flush=True)
     run = Run(extra, has_coverage=COVERAGE in layers, is_fast=is_fast)
     outcomes: list[Outcome] = []
@@ -591,7 +597,7 @@ def main(arguments: list[str]) -> int:
             signal.signal(number, signal.SIG_IGN)  # once is enough: let it end what it started
         run.stop()
         sweep_labs(layers)
-        for text in cleanup.remove_folder(run.folder):
+        for text in process_cleanup.remove_folder(run.folder):
             print(f"unmounted {text}", flush=True)
     passed, failed = sum(o.passed for o in outcomes), sum(o.failed for o in outcomes)
     skipped = sum(o.skipped for o in outcomes)

@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from tests.differential import suite
+from tests.differential import parallel_runner
 from tests.differential.scenario import load_scenarios
 
 
@@ -17,12 +17,12 @@ def test_compose_gives_the_recorded_results():
         )
         for scenario in load_scenarios()
     ]
-    with suite.start_compose() as compose:
-        suite.assert_no_faults(compose, scenarios)
+    with parallel_runner.start_compose() as compose:
+        parallel_runner.assert_no_faults(compose, scenarios)
 
 
 @pytest.mark.timeout(2400)
 def test_dray_gives_the_recorded_results():
     """No scenario has an undeclared or silent difference."""
-    with suite.start_dray() as dray:
-        suite.assert_no_faults(dray, load_scenarios())
+    with parallel_runner.start_dray() as dray:
+        parallel_runner.assert_no_faults(dray, load_scenarios())

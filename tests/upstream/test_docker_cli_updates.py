@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cli.docker_api_server import Served, schedulers, served
+from tests.integration.cli.docker_api_processes import Served, schedulers, served
 from tests.lab import upstream
 from tests.support.servers.scheduler import Schedulers
 

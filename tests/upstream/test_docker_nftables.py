@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.integration.network.rig import CLIENT, Cluster, cluster_of
+from tests.integration.network.lab_cluster import CLIENT, Cluster, cluster_of
 from tests.lab import Host, releases, wait_for
 from tests.lab.fixtures import LabFactory
 

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from tests.e2e.cluster import Failed
-from tests.e2e.encryption import capture, deploy, reaches, traffic
 from tests.e2e.secure_cluster import joined_cluster_on
+from tests.e2e.traffic_capture import capture, deploy, reaches, traffic
 
 OCCUPY_PORTS = """
 import signal, socket

@@ -7,8 +7,8 @@ import json
 
 import pytest
 
-from tests.e2e.encryption import deploy_from, reaches, traffic
 from tests.e2e.hosts import TOKEN, machines
+from tests.e2e.traffic_capture import deploy_from, reaches, traffic
 from tests.lab import network
 from tests.lab.sites import Router
 from tests.lab.wait import wait_for

@@ -18,12 +18,12 @@ from tests.lab.bundle import build_bundle
 from tests.lab.cache import made_once
 from tests.lab.errors import LabError
 from tests.lab.wait import wait_for
-from tests.vms.clock import Clock
 from tests.vms.laptop import Laptop
 from tests.vms.machine import Machine
 from tests.vms.network import NAME, Network
 from tests.vms.root_filesystem import BareRoot, PipRoot
 from tests.vms.shared_kernel_machine import Contained
+from tests.vms.slow_motion_clock import Clock
 
 __all__ = ["LAPTOP", "Machines", "build_bundle"]
 

@@ -11,9 +11,9 @@ from typing import Final
 
 from tests.lab.errors import LabError
 from tests.lab.wait import wait_for
-from tests.vms.clock import Clock, can_accelerate
 from tests.vms.network import Network, address, hardware_address, tap
 from tests.vms.root_filesystem import Root
+from tests.vms.slow_motion_clock import Clock, can_accelerate
 
 __all__ = ["Machine"]
 

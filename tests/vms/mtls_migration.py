@@ -14,7 +14,7 @@ from typing import Final
 from tests.vms.cluster import Machines
 from tests.vms.machine import Machine
 from tests.vms.network import address
-from tests.vms.quickstart import on_machine, tokens
+from tests.vms.readme_steps import on_machine, tokens
 from tests.vms.shared_steps import STILL_GOES_ON, Story, Transcript, expect
 
 __all__ = ["Moves"]

@@ -13,7 +13,7 @@ from typing import IO, Any, Final
 from tests.lab.errors import LabError
 from tests.vms.cluster import Machines
 from tests.vms.machine import Machine
-from tests.vms.quickstart import on_machine, read_steps
+from tests.vms.readme_steps import on_machine, read_steps
 from tests.vms.root_filesystem import IMAGES_FILE
 
 __all__ = ["STILL_GOES_ON", "Story", "Transcript", "expect"]

@@ -7,7 +7,8 @@ by `dray init` and `dray join`; the way `encrypted` is that cluster with WireGua
 encrypted, since that needs ESP in the kernel. 20 replicas and a single one run meanwhile. Rows:
 
 - *deploy*: from the command to the start of the last of 1, 20 and 100 replicas, by the engines'
-  records; see `benchmarks.cluster.deploy`. The engines alone: `docker run`, eight at a time.
+  records; see `benchmarks.cluster.replica_start_time`. The engines alone: `docker run`, eight at a
+  time.
 - *idle*: memory and processor time of the daemons of a manager and of a worker, means. dray's are
   the scheduler and the node daemon, with etcd and the engine apart; the Swarm is the engine.
 - *crash*: the only container of a service is killed, until calls by its name are answered again.
@@ -16,7 +17,7 @@ encrypted, since that needs ESP in the kernel. 20 replicas and a single one run 
   the name up and connect anew. Until the start of the last new one; *told_s*: until the command
   has ended. The engines alone: two are started, and their predecessors ended meanwhile.
 - *worker*, *leader*: a worker, or the leader's host, loses power, until its replicas run elsewhere,
-  and until no other host's DNS names their addresses. See `benchmarks.cluster.failover`.
+  and until no other host's DNS names their addresses. See `benchmarks.cluster.node_failover`.
 
 Prints JSON, and a table of the medians on standard error. `--into` adds to the turns that a file
 has from the same commit, so that they may be measured in several sittings. `--plain` is for a
@@ -34,7 +35,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.cluster import deploy
+from benchmarks.cluster import replica_start_time
 from benchmarks.cluster.everyday.measurements import Run, deployed, rows
 from benchmarks.cluster.everyday.orchestrators import MANAGERS, Dray, Engines, Swarm, Way
 from benchmarks.cluster.everyday.results import Turn, merged, summarised, table
@@ -66,7 +67,7 @@ def made(
     """Give the ways by name; none of them runs."""
     # Swarm does not bear live-restore.
     with Lab.up(HOSTS, engine={"live-restore": False}, releases=[release] * HOSTS) as lab:
-        deploy.make_bridges(lab.hosts)
+        replica_start_time.make_bridges(lab.hosts)
         found: dict[str, Way] = {}
         if "dray" in names or "encrypted" in names:
             cluster = plain_cluster(lab) if is_plain else formed_cluster(lab, MANAGERS)

@@ -14,8 +14,7 @@ from typing import Final
 
 from docker.models.containers import Container
 
-from benchmarks.cluster import deploy, failover
-from benchmarks.cluster.everyday.memory import alone_bytes, shared_bytes
+from benchmarks.cluster import node_failover, replica_start_time
 from benchmarks.cluster.everyday.orchestrators import (
     MANAGERS,
     REPLICAS,
@@ -25,11 +24,12 @@ from benchmarks.cluster.everyday.orchestrators import (
     Way,
     containers,
 )
+from benchmarks.cluster.everyday.process_memory import alone_bytes, shared_bytes
 from benchmarks.cluster.rolling_update import counted, start_client
 from benchmarks.cluster.stale_endpoints import kill
-from benchmarks.node.containers.daemon import cpu_s
+from benchmarks.node.containers.daemon_overhead import cpu_s
 from benchmarks.scheduler.fleet.hosts import Cgroup
-from benchmarks.support.dns_watch import RESOLVE, Asker, container_of
+from benchmarks.support.dns_and_balancer_probes import RESOLVE, Asker, container_of
 from benchmarks.support.summaries import NEVER
 from tests.lab import WEB, Host
 from tests.lab.process import Process
@@ -90,7 +90,7 @@ def deployed(way: Way) -> Run:
     way.deploy(len(way.hosts))  # what every first deployment does once: images, interfaces
     found = {}
     for count in DEPLOYED:
-        deploy.rest()
+        replica_start_time.rest()
         found[f"{count}_s"] = way.deploy(count)["started_s"]
     return found
 
@@ -99,7 +99,7 @@ def crash(way: Way) -> Run:
     """Kill the only container of a service, and call it by name."""
     [(victim, container_id)] = containers(way, "one")
     container = victim.docker.containers.get(container_id)
-    ran_s = time.time() - deploy.started_ns(container.attrs) / 1e9
+    ran_s = time.time() - replica_start_time.started_ns(container.attrs) / 1e9
     time.sleep(max(0.0, RAN_WELL_S - ran_s))
     others = [host for host in way.hosts if host is not victim]
     [place, *_] = [*containers(way, "web", others), *containers(way, "web", [victim])]
@@ -179,7 +179,7 @@ def update(way: Cluster) -> Run:
     # Seldom: asking five engines takes processor time from the update, whose end they record.
     wait_for(is_replaced, "all are replaced", deadline_s=LIMIT_S, poll_s=1.0)
     own_s, machine_s = sum(map(cpu_s, own)) - own_s, _machine_cpu_s() - machine_s
-    replaced_s = deploy.latest_start_s(new()) - began_s
+    replaced_s = replica_start_time.latest_start_s(new()) - began_s
     client_wait_s = _read_cpu_wait_s(client.pid)
     during = counted(client)
     command.join()
@@ -220,7 +220,7 @@ def update_by_hand(way: Way) -> Run:
 
     def run(number: int) -> Container:
         engine = way.hosts[number % len(way.hosts)].docker
-        return engine.containers.run(WEB.reference, network=deploy.BRIDGE, detach=True)
+        return engine.containers.run(WEB.reference, network=replica_start_time.BRIDGE, detach=True)
 
     def end(container: Container) -> None:
         container.stop(timeout=1)
@@ -228,7 +228,7 @@ def update_by_hand(way: Way) -> Run:
 
     with ThreadPoolExecutor(REPLICAS) as beside, ThreadPoolExecutor(2) as two:
         old = list(beside.map(run, range(REPLICAS)))
-        deploy.rest()
+        replica_start_time.rest()
         began_s, machine_s = time.perf_counter(), _machine_cpu_s()
         new, ended = [], []
         for former, container in zip(old, two.map(run, range(REPLICAS)), strict=True):
@@ -265,8 +265,8 @@ def _lost(way: Cluster, victim: Host) -> Run:
     dead = [_address(*place) for place in its]
     # A host that has just come back may have none yet.
     askers = [_replica_of(way, host) for host in others if containers(way, "web", [host])]
-    probes = failover.start_probes(askers, way.tasks, dead)
-    lost = failover.lose(victim, probes, lambda: containers(way, "web", others), REPLICAS)
+    probes = node_failover.start_probes(askers, way.tasks, dead)
+    lost = node_failover.lose(victim, probes, lambda: containers(way, "web", others), REPLICAS)
     way.revive(victim)
     return {"replicas": len(its), **lost}
 

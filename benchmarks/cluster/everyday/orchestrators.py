@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Protocol
 
-from benchmarks.cluster import deploy, failover
-from benchmarks.node.containers.daemon import tree
+from benchmarks.cluster import node_failover, replica_start_time
+from benchmarks.node.containers.daemon_overhead import tree
 from tests.e2e import cluster as e2e
 from tests.lab import BUSYBOX, WEB, Host
 from tests.lab.wait import wait_for
@@ -214,7 +214,7 @@ class Dray:
 
     def deploy(self, replicas: int) -> dict[str, float]:
         """Start replicas by `dray up`."""
-        return deploy.by_dray(self.cluster, replicas)
+        return replica_start_time.by_dray(self.cluster, replicas)
 
     def replace(self) -> None:
         """Restart the service."""
@@ -224,11 +224,11 @@ class Dray:
 
     def leader(self) -> Host:
         """Return the host with the leading scheduler, after etcd's leader has moved there, too."""
-        return failover.leaders_host(self.cluster, REPLICAS)
+        return node_failover.leaders_host(self.cluster, REPLICAS)
 
     def revive(self, victim: Host) -> None:
         """Boot a host, and start its daemons."""
-        failover.bring_back(self.cluster, victim, REPLICAS)
+        node_failover.bring_back(self.cluster, victim, REPLICAS)
 
     def daemons(self, host: Host) -> dict[str, set[int]]:
         """Return the node daemon and the scheduler; beside them etcd and the engine."""
@@ -256,7 +256,7 @@ class Swarm:
     def alone(self) -> Iterator[None]:
         """Make a Swarm, and dissolve it."""
         renew_engines(self.hosts)
-        deploy.form_swarm(self.hosts)
+        replica_start_time.form_swarm(self.hosts)
         try:
             yield
         finally:
@@ -272,10 +272,17 @@ class Swarm:
         wait_whole(self)
 
     def _create(self, name: str, *command: str, replicas: int) -> None:
-        deploy.docker(
+        replica_start_time.docker(
             self._manager,
             *("service", "create", "--detach", "--no-resolve-image", "--name", name),
-            *("--replicas", str(replicas), "--endpoint-mode", "dnsrr", "--network", deploy.OVERLAY),
+            *(
+                "--replicas",
+                str(replicas),
+                "--endpoint-mode",
+                "dnsrr",
+                "--network",
+                replica_start_time.OVERLAY,
+            ),
             *("--update-parallelism", "2", "--update-order", "start-first"),
             *("--stop-grace-period", "1s", *command),
         )
@@ -287,7 +294,7 @@ class Swarm:
 
     def clear(self) -> None:
         """Remove both services."""
-        deploy.docker(self._manager, "service", "rm", "web", "one")
+        replica_start_time.docker(self._manager, "service", "rm", "web", "one")
         wait_for(
             lambda: not containers(self, "web") and not containers(self, "one"),
             "the services have gone",
@@ -300,11 +307,13 @@ class Swarm:
 
     def deploy(self, replicas: int) -> dict[str, float]:
         """Start replicas on an overlay network."""
-        return deploy.by_swarm(self.hosts, replicas, "--network", deploy.OVERLAY)
+        return replica_start_time.by_swarm(
+            self.hosts, replicas, "--network", replica_start_time.OVERLAY
+        )
 
     def replace(self) -> None:
         """Update the service without a change."""
-        deploy.docker(self._manager, "service", "update", "--force", "--quiet", "web")
+        replica_start_time.docker(self._manager, "service", "update", "--force", "--quiet", "web")
 
     def leader(self) -> Host:
         """Return the host of the leading manager."""
@@ -319,7 +328,7 @@ class Swarm:
     def revive(self, victim: Host) -> None:
         """Boot a host, whose engine finds its Swarm."""
         victim.boot()
-        deploy.wait_swarm(self.hosts)
+        replica_start_time.wait_swarm(self.hosts)
         wait_whole(self)
 
     def daemons(self, host: Host) -> dict[str, set[int]]:
@@ -344,15 +353,24 @@ class Engines:
         """Run a container of each service on the first engine."""
         commands = {"web": [WEB.reference], "one": [BUSYBOX.reference, *ONE]}
         for name, command in commands.items():
-            deploy.docker(
+            replica_start_time.docker(
                 self.hosts[0],
-                *("run", "-d", "--restart", "always", "--name", name, "--network", deploy.BRIDGE),
+                *(
+                    "run",
+                    "-d",
+                    "--restart",
+                    "always",
+                    "--name",
+                    name,
+                    "--network",
+                    replica_start_time.BRIDGE,
+                ),
                 *("--label", self.label(name), *command),
             )
 
     def clear(self) -> None:
         """Remove both containers."""
-        deploy.docker(self.hosts[0], "rm", "--force", "web", "one")
+        replica_start_time.docker(self.hosts[0], "rm", "--force", "web", "one")
 
     def label(self, service: str) -> str:
         """Return the label that `serve` sets."""
@@ -360,4 +378,6 @@ class Engines:
 
     def deploy(self, replicas: int) -> dict[str, float]:
         """Start containers by `docker run`, eight at a time."""
-        return deploy.by_floor(self.hosts, replicas, "--network", deploy.BRIDGE)
+        return replica_start_time.by_floor(
+            self.hosts, replicas, "--network", replica_start_time.BRIDGE
+        )

@@ -22,8 +22,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.cluster.plain_updates.deployers import CLIENT_LABEL, TIMEOUT_S, WAYS, Way
 from benchmarks.cluster.plain_updates.images import PORTS, build_archive
-from benchmarks.cluster.plain_updates.ways import CLIENT_LABEL, TIMEOUT_S, WAYS, Way
 from benchmarks.support.provenance import about
 from tests.lab import Host, Lab
 from tests.lab.process import Process

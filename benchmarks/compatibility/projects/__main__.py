@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from docker.errors import APIError
 
-from benchmarks.cluster.faults import as_json
+from benchmarks.cluster.node_failure_scenarios import as_json
 from benchmarks.compatibility.projects.checkouts import (
     Checkout,
     Project,

@@ -17,7 +17,11 @@ from typing import Any, Final
 
 from benchmarks.compatibility.swarm_tools.cluster import SCENES, Scene
 from benchmarks.compatibility.swarm_tools.declarative_tools import ansible, terraform
-from benchmarks.compatibility.swarm_tools.services import cronjob, dozzle, portainer_agent
+from benchmarks.compatibility.swarm_tools.socket_mounting_tools import (
+    cronjob,
+    dozzle,
+    portainer_agent,
+)
 from benchmarks.support.provenance import about
 
 TOOLS: Final[Mapping[str, tuple[Callable[[Scene, Path], dict[str, Any]], str]]] = {

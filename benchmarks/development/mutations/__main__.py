@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 import pytest
 
 from benchmarks.development.mutations.mutants import CACHE, MUTMUT_VERSION, TOP
-from benchmarks.development.mutations.runner import Runner
+from benchmarks.development.mutations.pytest_plugin import Runner
 
 
 class Group(NamedTuple):

@@ -18,7 +18,7 @@ import json
 import sys
 from typing import Any
 
-from benchmarks.node.containers import daemon, start
+from benchmarks.node.containers import daemon_overhead, start
 from benchmarks.support.provenance import about
 from dray.daemon.log import LogLevel, configure_logging
 
@@ -36,7 +36,7 @@ def main() -> int:
     if arguments.containers:
         result["start"] = start.measure(arguments.containers, arguments.repeats)
     if arguments.daemon:
-        result["daemon"] = daemon.measure(arguments.daemon, arguments.idle_s)
+        result["daemon"] = daemon_overhead.measure(arguments.daemon, arguments.idle_s)
     json.dump(result, sys.stdout, indent=1)
     print()
     return 0

@@ -29,14 +29,14 @@ import sys
 from pathlib import Path
 
 from benchmarks.node.gossip.cross_zone_detection import measure_sites
-from benchmarks.node.gossip.daemons import Dray, Kind, Serf, cluster
+from benchmarks.node.gossip.daemon_adapters import Dray, Kind, Serf, cluster
 from benchmarks.node.gossip.failure_detection import judged
 from benchmarks.node.gossip.fuzz import fuzz
 from benchmarks.node.gossip.gil_contention import lateness
+from benchmarks.node.gossip.large_simulations import PARTS, large, worlds
 from benchmarks.node.gossip.network_namespaces import netlab
 from benchmarks.node.gossip.report import merged, table
 from benchmarks.node.gossip.scenarios import SCENARIOS, Plan
-from benchmarks.node.gossip.simulated import PARTS, large, worlds
 from benchmarks.node.gossip.timing_distributions import SCENES, scenes
 from benchmarks.support.provenance import about
 

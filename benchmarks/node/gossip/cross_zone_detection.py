@@ -9,7 +9,7 @@ from __future__ import annotations
 import statistics
 
 from dray.model import NodeCondition
-from tests.simulation.gossip.sites import Sites
+from tests.simulation.gossip.multi_zone_cluster import Sites
 
 __all__ = ["measure_sites"]
 

@@ -16,7 +16,7 @@ from dray.scheduler.nodes.core.sessions import TICK_INTERVAL_S
 from tests.simulation.gossip.cluster import node_id_of
 from tests.simulation.gossip.large_cluster import large_cluster
 from tests.simulation.gossip.leader import Leader
-from tests.simulation.gossip.world import LinkQuality
+from tests.simulation.gossip.simulated_network import LinkQuality
 
 __all__ = ["judged"]
 

@@ -33,7 +33,7 @@ from dray.node.gossip.core.swim import SwimCore
 from dray.node.gossip.core.wire.encryption import SALT_BYTES, DecryptedMessage, GossipCipher
 from tests.simulation.gossip.cluster import CLUSTER_ID, PORT, GossipCluster, node_id_of
 from tests.simulation.gossip.seeded_runs import publication
-from tests.simulation.gossip.world import LinkQuality
+from tests.simulation.gossip.simulated_network import LinkQuality
 
 __all__ = ["ALLOCATED_MAX_BYTES", "fuzz"]
 

@@ -9,7 +9,7 @@ import statistics
 from collections.abc import Callable
 from functools import partial
 
-from benchmarks.node.gossip.daemons import Cluster
+from benchmarks.node.gossip.daemon_adapters import Cluster
 from benchmarks.node.gossip.network_namespaces import starved
 
 __all__ = ["SCENARIOS", "Figures", "Plan", "Scenario"]

@@ -16,7 +16,7 @@ from dray.model import FactKey, MemberState
 from dray.node.gossip.core.interface import LoopLagged, PublishFact
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
 from tests.simulation.gossip.large_cluster import large_cluster
-from tests.simulation.gossip.world import LinkQuality
+from tests.simulation.gossip.simulated_network import LinkQuality
 
 __all__ = ["SCENES", "scenes"]
 

@@ -132,7 +132,12 @@ class Cluster:
         layout = self._add_node(name, number, host.directory, is_real=True)
         files = layout.node_tls_files
         command = (
-            *(sys.executable, "-m", "benchmarks.scheduler.fleet.real_node", str(host.directory)),
+            *(
+                sys.executable,
+                "-m",
+                "benchmarks.scheduler.fleet.node_with_fake_runtime",
+                str(host.directory),
+            ),
             f"--scheduler={','.join(map(str, self.addresses))}",
             *(f"--name={name}", f"--advertise={host.address}", f"--label=zone=z{number % ZONES}"),
             *(f"--tls-cert={files.cert}", f"--tls-key={files.key}", f"--tls-ca={files.ca}"),

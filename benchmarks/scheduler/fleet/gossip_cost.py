@@ -42,7 +42,7 @@ from dray.node.gossip.core.facts.packing import encode_service_facts, service_fa
 from dray.node.gossip.core.swim import SwimCore
 from dray.node.gossip.io.service import SNAPSHOT_INTERVAL_S, GossipConfig, GossipService
 from tests.simulation.gossip.cluster import CLUSTER_ID, PORT, GossipMachine, node_id_of
-from tests.simulation.gossip.world import World
+from tests.simulation.gossip.simulated_network import World
 
 LARGE = ServiceKey("large", "web")
 CHANGE_S = 20.0  # a deployment or an update is spread over this time

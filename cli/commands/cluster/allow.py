@@ -42,7 +42,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Change the managers' firewalls."""
     import asyncio
 
-    from dray.cli.workflows.remote.allow_clients import allow_clients
+    from dray.cli.workflows.remote.api_firewall import allow_clients
     from dray.cli.workflows.remote.core.firewall import parse_source
 
     for text in args.sources:

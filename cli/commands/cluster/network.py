@@ -66,7 +66,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action, and print the state."""
-    from dray.cli.views.network import EncryptionView
+    from dray.cli.views.encryption_and_nat import EncryptionView
 
     if args.action == "status":
         state = context.call(_fetch_state)
@@ -113,7 +113,7 @@ async def _change(client: Client, args: argparse.Namespace, context: Context) ->
         FailedPrecondition: It was abandoned.
         DeadlineExceeded: It is still in progress.
     """
-    from dray.cli.views.network import describe_progress
+    from dray.cli.views.encryption_and_nat import describe_progress
     from dray.clock import SystemClock
     from dray.model import EncryptionPhase
     from dray.utils.polling import poll

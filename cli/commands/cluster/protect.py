@@ -15,7 +15,7 @@ from dray.cli.base.exit_status import ExitCode
 from dray.errors import DrayError, ErrorCode
 
 if TYPE_CHECKING:
-    from dray.cli.views.protection import ProtectionView
+    from dray.cli.views.data_protection import ProtectionView
     from dray.client import Client
     from dray.views import ProtectionChange
 
@@ -127,7 +127,7 @@ def _read_change(args: argparse.Namespace) -> ProtectionChange | None:
 async def _fetch_view(
     client: Client, projects: list[str], change: ProtectionChange | None
 ) -> ProtectionView:
-    from dray.cli.views.protection import ProtectionView
+    from dray.cli.views.data_protection import ProtectionView
     from dray.cli.workflows.storage.inventory import fetch_inventory
 
     reply = await client.get_protection(projects, change=change)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 from dray.addresses import is_ip
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
-from dray.cli.workflows.access.backup_target import (
+from dray.cli.workflows.access.backup_credentials import (
     add_target_flags,
     list_target_flags,
     read_target_access,

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from dray.cli.core.storage_pruning import ClusterImage, NodeVolume
-from dray.cli.dashboard.core.lists import (
+from dray.cli.dashboard.core.list_pages import (
     ListRow,
     node_tone,
     summarize_service_state,
@@ -34,7 +34,7 @@ from dray.model import Event
 from dray.views import Job, Node, Problem, Project, Service, SlotState, StorageAnswer, Task
 
 if TYPE_CHECKING:
-    from dray.cli.dashboard.core.cluster import ClusterObjects
+    from dray.cli.dashboard.core.cluster_state import ClusterObjects
 
 
 GRAPH_WIDTH_MAX = 60  # columns: five minutes

@@ -7,7 +7,7 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.dashboard.core.page_locations import PageLocation
-from dray.cli.dashboard.core.pages import Page
+from dray.cli.dashboard.core.page_state import Page
 from dray.cli.dashboard.core.styled_text import Line, Span, Tone
 from dray.cli.views.text import format_size
 

@@ -9,9 +9,9 @@ from typing import Final
 
 from dray.cli.dashboard.core.details import detail_lines, details_title
 from dray.cli.dashboard.core.graphs import GraphPage, graph_lines
-from dray.cli.dashboard.core.lists import ListRow, node_tone
+from dray.cli.dashboard.core.list_pages import ListRow, node_tone
 from dray.cli.dashboard.core.page_locations import TABS, PageKind, PageLocation
-from dray.cli.dashboard.core.pages import ListPage, TextLine, TextPage
+from dray.cli.dashboard.core.page_state import ListPage, TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import (
     Line,
     Span,
@@ -23,8 +23,13 @@ from dray.cli.dashboard.core.styled_text import (
     truncate,
     wrap_words,
 )
-from dray.cli.tui.core.commands import COMMANDS, find_commands, is_available_on, key_display_name
-from dray.cli.tui.core.session import Session
+from dray.cli.tui.core.input_handling import Session
+from dray.cli.tui.core.key_bindings import (
+    COMMANDS,
+    find_commands,
+    is_available_on,
+    key_display_name,
+)
 from dray.cli.tui.core.state import Command, Prompt
 from dray.cli.views.text import format_cpu_millis, format_size, pluralize
 

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from dray.cli.dashboard.core.cluster import ClusterState
+from dray.cli.dashboard.core.cluster_state import ClusterState
 from dray.cli.dashboard.core.graphs import GraphPage
-from dray.cli.dashboard.core.lists import summarize_service_state
+from dray.cli.dashboard.core.list_pages import summarize_service_state
 from dray.cli.dashboard.core.page_locations import TEXT_PAGES, PageKind, PageLocation
-from dray.cli.dashboard.core.pages import ListPage, Page, TextPage
+from dray.cli.dashboard.core.page_state import ListPage, Page, TextPage
 from dray.cli.dashboard.core.styled_text import Tone, strip_control_characters
 from dray.cli.dashboard.core.usage import Usage, UsageSamples, current_usage, service_key
 from dray.cli.tui.core.effects import Effect

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Set
 from dataclasses import replace
 from typing import Any
 
-from dray.cli.workflows.foreground.core import AbortPolicy
+from dray.cli.workflows.foreground.abort_policy import AbortPolicy
 from dray.deploy.deployment import select_services
 from dray.deploy.notes import has_implied_restart
 from dray.model import (

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.views.log_lines import LogLineFormatter
-from dray.cli.workflows.foreground.core import AbortPolicy
+from dray.cli.workflows.foreground.abort_policy import AbortPolicy
 from dray.cli.workflows.foreground.exit_mode_overrides import adapt_project
 from dray.cli.workflows.foreground.output import LogPrinter
 from dray.cli.workflows.services.stop import stop_services

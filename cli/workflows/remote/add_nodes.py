@@ -35,7 +35,7 @@ from dray.cli.workflows.remote.core.firewall import (
     list_peer_rules,
 )
 from dray.cli.workflows.remote.core.user_data import render_user_data
-from dray.cli.workflows.remote.hosts import (
+from dray.cli.workflows.remote.setup_steps import (
     Host,
     KnownNodes,
     RemoteSetup,

@@ -16,7 +16,7 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import UsageError
 from dray.cli.workflows.access.login import open_context_store, redeem_login_token
 from dray.cli.workflows.ingress.port_probes import describe_port_remedy
-from dray.cli.workflows.remote.hosts import (
+from dray.cli.workflows.remote.setup_steps import (
     Host,
     KnownNodes,
     open_remote_setup,

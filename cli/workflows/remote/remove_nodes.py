@@ -19,7 +19,7 @@ from dray.cli.base.context import Context
 from dray.cli.workflows.nodes.deregistration import RegisteredNode
 from dray.cli.workflows.remote.core.facts import find_removal_problem, parse_fact_lines
 from dray.cli.workflows.remote.core.firewall import list_peer_rules
-from dray.cli.workflows.remote.hosts import (
+from dray.cli.workflows.remote.setup_steps import (
     Host,
     KnownNodes,
     RemoteSetup,

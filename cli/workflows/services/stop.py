@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from dray.cli.base.arguments import read_stop_grace_s
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.cli.workflows.compose.local_project import list_unselected, warn_about_unselected
+from dray.cli.workflows.compose.deployed_comparison import list_unselected, warn_about_unselected
 from dray.cli.workflows.services.selection import (
     fetch_services,
     note_discarded_files,

@@ -210,7 +210,7 @@ async def _import_secrets(
     clock: Clock,
 ) -> None:
     """Give the cluster the secrets that a step needs and that it has not yet."""
-    from dray.cli.workflows.swarm.secrets import extract_secrets
+    from dray.cli.workflows.swarm.secret_extraction import extract_secrets
 
     existing = index_resource_names(stored.spec for stored in await cluster.fetch_projects(client))[
         "secrets"

@@ -12,7 +12,7 @@ from typing import Final
 from dray.cli.base.context import Context
 from dray.cli.views.upgrades import describe_progress, format_log_tail
 from dray.cli.workflows.remote.bundles import Bundle, prepare_bundle, resolve_bundles
-from dray.cli.workflows.upgrade.old_nodes import list_old_nodes, upgrade_over_ssh
+from dray.cli.workflows.upgrade.over_ssh import list_old_nodes, upgrade_over_ssh
 from dray.client import Client, Write
 from dray.cluster.upgrade_rules import format_names
 from dray.errors import (

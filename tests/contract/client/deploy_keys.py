@@ -11,7 +11,7 @@ from dray.cli.workflows.access.tokens import pin_ca
 from dray.clock import SystemClock
 from dray.contexts.key_login import KeyLogin
 from dray.views import Role, User
-from tests.contract.client.credentials import user
+from tests.contract.client.certificate_issuing import user
 from tests.contract.client.rig import PATIENT, cluster
 
 NOW_S = SystemClock().unix_s()

@@ -23,7 +23,7 @@ from dray.scheduler.store.core.events import event_puts
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.interface import Delete, Put
 from dray.views import Role, User
-from tests.contract.client.credentials import NOW_S, user
+from tests.contract.client.certificate_issuing import NOW_S, user
 from tests.contract.client.rig import cluster
 from tests.support.builders import CLUSTER_ID
 

@@ -17,7 +17,7 @@ from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.names import SchedulerId
 from dray.scheduler.access.certificates import CertificateIssuer
 from dray.views import TokenKind
-from tests.contract.client.credentials import (
+from tests.contract.client.certificate_issuing import (
     joined,
     renewed,
     signing,

@@ -20,9 +20,9 @@ from dray.clock import SystemClock
 from dray.contexts.key_login import KeyLogin
 from dray.errors import FailedPrecondition, PermissionDenied, Unavailable
 from dray.scheduler.features.credentials import oidc
+from tests.contract.client.cli_users import Person, administered
 from tests.contract.client.deploy_keys import CA, NOW_S, add_key, log_in, serve_cluster
 from tests.contract.client.rig import project_of, with_nodes
-from tests.contract.client.users import Person, administered
 from tests.conventions.tree import TOP
 from tests.support.builders import a_service
 from tests.support.fakes.oidc import DISCOVERY, GITLAB_JOB, get_signing_key, serve_issuer

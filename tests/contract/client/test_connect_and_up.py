@@ -20,9 +20,9 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import ChangeKind, RolloutState, WatchKind
+from tests.contract.client.cli_users import DAY_S, NOW_S, Person, administered
 from tests.contract.client.rig import with_nodes
 from tests.contract.client.running_tasks import start_task, wait_for_revision
-from tests.contract.client.users import DAY_S, NOW_S, Person, administered
 from tests.support.builders import a_key
 from tests.support.fakes.sops import encrypt, install_fake_sops
 

@@ -14,8 +14,8 @@ from dray.cli.web.parameters import parse_change
 from dray.model import VolumeSpec
 from dray.scheduler.application.rpc import Rpc
 from dray.views import Role
+from tests.contract.client.in_process_dashboard import HOST, add_user, serve_dashboard
 from tests.contract.client.rig import project_of, with_nodes
-from tests.contract.client.web_rig import HOST, add_user, serve_dashboard
 from tests.support.builders import a_service
 
 QUERY = "project=shop&service=web&revision=1&replicas=2&node=n1&volume=data&backup=1&seconds=60"

@@ -20,7 +20,8 @@ from dray.scheduler.features.credentials.core.deploy_keys import KEYS_MAX, recor
 from dray.scheduler.store.core.keys import user_key
 from dray.scheduler.store.interface import Conflict, Delete
 from dray.views import Role, TokenKind, User, WatchKind
-from tests.contract.client.credentials import renewed, signing, trusted_alone, user
+from tests.contract.client.certificate_issuing import renewed, signing, trusted_alone, user
+from tests.contract.client.cli_users import Person, administered
 from tests.contract.client.deploy_keys import (
     CA,
     CI,
@@ -31,7 +32,6 @@ from tests.contract.client.deploy_keys import (
     serve_cluster,
 )
 from tests.contract.client.rig import DEADLINE_S, project_of
-from tests.contract.client.users import Person, administered
 from tests.support.builders import a_service
 
 

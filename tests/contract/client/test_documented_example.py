@@ -11,9 +11,9 @@ import pytest
 
 from dray.access.authority import CertificateAuthority
 from dray.views import LogLine, LogLines, LogStream
+from tests.contract.client.cli_users import NOW_S, Person, administered
 from tests.contract.client.rig import with_nodes
 from tests.contract.client.running_tasks import start_task
-from tests.contract.client.users import NOW_S, Person, administered
 from tests.conventions import tree
 from tests.support.builders import a_slot, node_id, task_id
 

@@ -24,7 +24,7 @@ from dray.scheduler.planning.replication.groups import ServiceImage
 from dray.scheduler.state.transfers import Transfers
 from dray.views import ImageInfo, RolloutState, StorageAnswer, StoredImage
 from tests.contract.client.rig import FakeRelay, cluster, project_of, running, with_nodes
-from tests.contract.docker_api.rollouts import write_rollout
+from tests.contract.docker_api.rollout_state import write_rollout
 from tests.support.builders import a_key, a_node, a_service, a_slot, a_task, node_id
 
 PIN = ImagePin("sha256:" + "1" * 64)

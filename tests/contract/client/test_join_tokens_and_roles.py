@@ -22,7 +22,7 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.events import desired_state_events
 from dray.tls import client_channel
 from dray.views import ImageFetch, Role, TokenKind, User
-from tests.contract.client.credentials import NOW_S, joined, token_for, user
+from tests.contract.client.certificate_issuing import NOW_S, joined, token_for, user
 from tests.contract.client.rig import cluster, project_of, with_nodes
 from tests.support.builders import a_service, node_id
 from tests.support.rpcs import RIGHT_BY_RPC

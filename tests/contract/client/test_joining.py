@@ -17,7 +17,7 @@ from dray.host.steps import SetupSteps
 from dray.host.supervision.services import ForegroundServiceManager
 from dray.scheduler.store.interface import Conflict
 from dray.views import TokenKind
-from tests.contract.client.credentials import token_for, user
+from tests.contract.client.certificate_issuing import token_for, user
 from tests.contract.client.rig import cluster, with_nodes
 from tests.support.builders import CLUSTER_ID, an_id, node_id
 

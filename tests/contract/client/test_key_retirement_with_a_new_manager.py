@@ -13,7 +13,7 @@ from dray.model import StoreRevision
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.interface import StoreMember, StoreStatus
 from tests.contract.client import rig
-from tests.contract.client.credentials import renewed, signing, user
+from tests.contract.client.certificate_issuing import renewed, signing, user
 
 NEW = "192.0.2.9"
 

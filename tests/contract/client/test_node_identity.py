@@ -28,7 +28,7 @@ from dray.scheduler.store.core.records import AuthorityRecord
 from dray.scheduler.store.interface import Delete, Put
 from dray.tls import Tls
 from dray.views import Role, TokenKind, User
-from tests.contract.client.credentials import NOW_S, shown_by, token_for, user
+from tests.contract.client.certificate_issuing import NOW_S, shown_by, token_for, user
 from tests.contract.client.rig import PATIENT, cluster, with_nodes
 from tests.support.builders import a_task, an_info, node_id
 

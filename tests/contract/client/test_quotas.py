@@ -11,7 +11,7 @@ from dray.client import Write
 from dray.clock import SystemClock
 from dray.errors import ResourceExhausted
 from dray.views import Quota, Role, User
-from tests.contract.client.credentials import user
+from tests.contract.client.certificate_issuing import user
 from tests.contract.client.rig import cluster, project_of, with_nodes
 from tests.support.builders import a_service, reserving
 

@@ -19,10 +19,10 @@ from dray.names import id_bytes
 from dray.tls import client_channel
 from dray.views import Role, TokenKind, User
 from tests.contract.client.deploy_keys import CA, NOW_S, add_key, log_in, reload_trust
+from tests.contract.client.in_process_dashboard import create_link, enable_web, read_server_tls
 from tests.contract.client.raw_calls import RPCS, build_request, send_request
 from tests.contract.client.rig import cluster, project_of, with_nodes
 from tests.contract.client.task_callers import MOUNTS, TASKS, service, shown_by
-from tests.contract.client.web_rig import create_link, enable_web, read_server_tls
 from tests.support.builders import a_slot, a_task, node_id
 
 # Requests name the project shop and the node n1. "other-" callers have bank, or are n2. Tasks,

@@ -19,9 +19,9 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
-from tests.contract.client.credentials import user
+from tests.contract.client.certificate_issuing import user
 from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster
-from tests.contract.client.secrets_keys import following, sealed_anew
+from tests.contract.client.secrets_key_rotation import following, sealed_anew
 from tests.support.builders import a_service, an_id
 
 FIRST = b"s" * KEY_BYTES  # of `ApiScheduler`

@@ -22,12 +22,12 @@ from dray.cli.dashboard.core.changes import (
     SetAvailability,
     StartServices,
 )
-from dray.cli.tui.core.session import Session
+from dray.cli.tui.core.input_handling import Session
 from dray.clock import SystemClock
 from dray.errors import PermissionDenied
 from dray.model import Availability, NodeCondition, ServiceKey
 from dray.views import Role, StorageAnswer, StoredImage, StoredVolume, User
-from tests.contract.client.credentials import user
+from tests.contract.client.certificate_issuing import user
 from tests.contract.client.rig import DEADLINE_S, cluster, project_of, with_nodes
 from tests.support.builders import a_service, node_id
 

@@ -13,9 +13,9 @@ import pytest
 from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
 from dray.access.identity import Identity, IdentityKind
 from dray.access.token import Token
-from tests.contract.client.credentials import signing, trusted_alone
+from tests.contract.client.certificate_issuing import signing, trusted_alone
+from tests.contract.client.cli_users import DAY_S, NOW_S, Person, administered
 from tests.contract.client.rig import cluster
-from tests.contract.client.users import DAY_S, NOW_S, Person, administered
 from tests.support.builders import CLUSTER_ID
 from tests.support.certificates import Authority as OtherAuthority
 

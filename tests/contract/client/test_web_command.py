@@ -20,11 +20,11 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import ingress_key
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.interface import Put
-from tests.contract.client.credentials import user
+from tests.contract.client.certificate_issuing import user
+from tests.contract.client.cli_users import Person, administered
 from tests.contract.client.deploy_keys import CA, NOW_S
+from tests.contract.client.in_process_dashboard import HOST
 from tests.contract.client.rig import with_nodes
-from tests.contract.client.users import Person, administered
-from tests.contract.client.web_rig import HOST
 from tests.support.builders import a_task, node_id
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.views import Role, User, WebMapping, WebProvider
-from tests.contract.client.web_rig import add_user, serve_dashboard
+from tests.contract.client.in_process_dashboard import add_user, serve_dashboard
 from tests.support.fakes.oidc import DISCOVERY, get_signing_key, serve_issuer
 
 SECRET = "s" * 64

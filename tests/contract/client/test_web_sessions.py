@@ -8,9 +8,9 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.web.guard import Refusal
-from dray.cli.web.login import LOGINS_PER_MINUTE_MAX, SESSION_CHECKS_PER_MINUTE_MAX
-from dray.cli.web.sessions import DISCONNECTED_TIMEOUT_S
+from dray.cli.web.cluster_login import LOGINS_PER_MINUTE_MAX, SESSION_CHECKS_PER_MINUTE_MAX
+from dray.cli.web.request_guard import Refusal
+from dray.cli.web.session_clients import DISCONNECTED_TIMEOUT_S
 from dray.client import Write
 from dray.cluster.ingress import PROXY
 from dray.errors import (
@@ -23,8 +23,14 @@ from dray.errors import (
 from dray.model import IngressRoute
 from dray.scheduler.features.web.core.sessions import SESSIONS_PER_USER_MAX
 from dray.views import Role, User
+from tests.contract.client.in_process_dashboard import (
+    HOST,
+    Server,
+    add_user,
+    create_link,
+    serve_dashboard,
+)
 from tests.contract.client.rig import DEADLINE_S, project_of, with_nodes
-from tests.contract.client.web_rig import HOST, Server, add_user, create_link, serve_dashboard
 from tests.support.builders import a_service, node_id
 
 

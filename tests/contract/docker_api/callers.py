@@ -23,7 +23,7 @@ from dray.tls import Tls, TlsFiles
 from dray.views import Role, User
 from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes
 from tests.contract.client.task_callers import service, shown_by
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.support.builders import CLUSTER_ID, a_service, a_slot, a_task, node_id, task_id
 from tests.support.fakes.recording_engine import EngineDouble
 

@@ -7,7 +7,7 @@ import socket
 
 from tests.contract.client.rig import cluster
 from tests.contract.docker_api.http_calls import call_api
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.support.fakes.recording_engine import EngineDouble
 
 

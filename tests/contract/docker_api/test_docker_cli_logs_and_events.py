@@ -28,7 +28,7 @@ from tests.contract.client.rig import (
     with_nodes,
 )
 from tests.contract.docker_api.docker_cli import docker, run_docker
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.support.builders import a_service, a_slot, a_task, node_id, task_id
 from tests.support.fakes.recording_engine import EngineDouble
 

@@ -22,7 +22,7 @@ from dray.scheduler.store.interface import Put
 from dray.views import LogLine, LogLines, LogStream
 from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes
 from tests.contract.docker_api.docker_cli import run_docker
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.support.builders import a_service, a_slot, a_task, node_id, task_id
 from tests.support.fakes.recording_engine import EngineDouble
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.contract.client.rig import cluster, running, with_nodes
 from tests.contract.docker_api.docker_cli import run_docker
 from tests.contract.docker_api.http_calls import call_api
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.support.builders import a_slot, a_task
 from tests.support.fakes.recording_engine import EngineDouble
 

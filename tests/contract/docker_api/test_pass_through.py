@@ -15,7 +15,7 @@ from dray.addresses import HostPort
 from dray.docker_api.listening import listen_on_unix_socket
 from dray.errors import FailedPrecondition
 from tests.contract.docker_api.http_calls import DEADLINE_S, reply
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.lab.ports import free_ports
 from tests.support.fakes.recording_engine import EngineDouble
 

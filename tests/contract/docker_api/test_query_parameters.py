@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from tests.contract.client.rig import cluster, project_of, with_nodes
 from tests.contract.docker_api.http_calls import call_api
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.support.builders import a_service
 from tests.support.fakes.recording_engine import EngineDouble
 

@@ -13,8 +13,8 @@ from dray.views import RolloutState
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.contract.docker_api.docker_cli import run_docker
 from tests.contract.docker_api.http_calls import call_api
-from tests.contract.docker_api.rig import serving
-from tests.contract.docker_api.rollouts import write_rollout
+from tests.contract.docker_api.in_process_server import serving
+from tests.contract.docker_api.rollout_state import write_rollout
 from tests.support.builders import a_service, a_slot, a_task
 from tests.support.fakes.recording_engine import EngineDouble
 

@@ -11,7 +11,7 @@ import pytest
 from tests.contract.client.rig import cluster
 from tests.contract.docker_api.docker_cli import run_docker
 from tests.contract.docker_api.http_calls import call_api
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.support.fakes.recording_engine import EngineDouble
 
 STACK = """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dray.model import UnhealthyAction
 from tests.contract.client.rig import cluster, project_of
 from tests.contract.docker_api.docker_cli import run_docker
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.support.builders import a_service
 
 OPTIONS = ("--detach", "--no-resolve-image")

@@ -30,7 +30,7 @@ from dray.views import Service
 from tests.contract.client.rig import cluster, events, project_of
 from tests.contract.docker_api.docker_cli import docker, run_docker
 from tests.contract.docker_api.http_calls import reply
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.support.builders import a_service
 from tests.support.fakes.recording_engine import EngineDouble
 

@@ -21,7 +21,7 @@ from dray.views import Role, User
 from tests.contract.client.rig import cluster, project_of
 from tests.contract.docker_api.callers import logged_in
 from tests.contract.docker_api.docker_cli import run_docker
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.support.builders import a_service
 from tests.support.fakes.recording_engine import EngineDouble
 

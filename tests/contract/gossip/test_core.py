@@ -34,7 +34,7 @@ from dray.node.gossip.core.interface import (
 from dray.node.gossip.core.swim import SwimCore
 from tests.simulation.gossip.cluster import CLUSTER_ID, PORT, GossipCluster, node_id_of
 from tests.simulation.gossip.faults import BadLinks, schedule
-from tests.simulation.gossip.world import LinkQuality
+from tests.simulation.gossip.simulated_network import LinkQuality
 
 SOURCE = GossipAddress("127.1.0.99", PORT)
 

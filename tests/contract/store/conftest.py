@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.contract.store.rig import EtcdRig, MemoryRig, Rig
+from tests.contract.store.store_harness import EtcdRig, MemoryRig, Rig
 from tests.lab.etcd import EtcdCluster
 
 

@@ -22,7 +22,7 @@ from dray.scheduler.store.interface import (
     Store,
     Txn,
 )
-from tests.contract.store.rig import Rig, commit, compare_and_set
+from tests.contract.store.store_harness import Rig, commit, compare_and_set
 
 NEVER = StoreRevision(0)
 CREATED = CompareField.CREATE_REVISION

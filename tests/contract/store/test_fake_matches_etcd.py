@@ -29,7 +29,7 @@ from dray.scheduler.store.interface import (
     Store,
     Txn,
 )
-from tests.contract.store.rig import EtcdRig, MemoryRig, Rig, commit, until
+from tests.contract.store.store_harness import EtcdRig, MemoryRig, Rig, commit, until
 from tests.lab.etcd import EtcdCluster
 
 T = TypeVar("T")

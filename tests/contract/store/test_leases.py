@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from dray.scheduler.store.interface import Change, LeaseId, LeaseLost, Put, RevisionChanges
-from tests.contract.store.rig import DEADLINE_S, Rig, commit, following
+from tests.contract.store.store_harness import DEADLINE_S, Rig, commit, following
 
 TTL_S = 2  # etcd's smallest
 LONG_S = 600

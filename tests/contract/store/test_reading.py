@@ -8,7 +8,7 @@ import pytest
 
 from dray.errors import Unavailable
 from dray.scheduler.store.interface import Compacted, Item, LeaseId, ListResult, Put, Txn
-from tests.contract.store.rig import Rig, commit
+from tests.contract.store.store_harness import Rig, commit
 
 BATCH = 125  # keys in one transaction
 MANY = 2_500  # keys: more than one page, and more than the largest page

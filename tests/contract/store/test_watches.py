@@ -10,7 +10,7 @@ import pytest
 from dray.errors import InvalidRequest
 from dray.model import StoreRevision
 from dray.scheduler.store.interface import Change, Compacted, Item, LeaseId, RevisionChanges, Store
-from tests.contract.store.rig import DEADLINE_S, Rig, commit, following, until
+from tests.contract.store.store_harness import DEADLINE_S, Rig, commit, following, until
 
 
 async def test_put_and_delete_are_seen(rig: Rig) -> None:

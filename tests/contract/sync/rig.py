@@ -14,7 +14,7 @@ from dray.scheduler.features.sync.worker import SyncContext
 from dray.scheduler.store.core.keys import LEADER_KEY
 from dray.scheduler.store.interface import Compare, CompareField
 from dray.views import SyncCredentials, SyncSpec, SyncState
-from tests.contract.client.credentials import user
+from tests.contract.client.certificate_issuing import user
 from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster
 
 FENCE = Compare(LEADER_KEY, CompareField.MOD_REVISION, StoreRevision(0))

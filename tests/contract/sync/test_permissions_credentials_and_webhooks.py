@@ -15,7 +15,7 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.interface import Put
 from dray.views import Quota, Role, SyncCredentials, SyncSpec, SyncState, User
 from tests.contract.client.rig import DEADLINE_S
-from tests.contract.client.secrets_keys import following, sealed_anew
+from tests.contract.client.secrets_key_rotation import following, sealed_anew
 from tests.contract.sync.rig import FENCE, compose, run_in_background, sync_rig
 from tests.support.builders import a_service
 from tests.support.servers.git import PASSWORD

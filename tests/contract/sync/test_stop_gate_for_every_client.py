@@ -18,7 +18,7 @@ from dray.scheduler.planning.round.plan import plan_round
 from tests.contract.client.commands import run
 from tests.contract.client.rig import running, with_nodes
 from tests.contract.docker_api.http_calls import call_api
-from tests.contract.docker_api.rig import serving
+from tests.contract.docker_api.in_process_server import serving
 from tests.contract.sync.rig import compose, sync_rig
 from tests.support.builders import EPOCH, CountingIds, a_key, a_slot, a_task, node_id
 from tests.support.fakes.recording_engine import EngineDouble

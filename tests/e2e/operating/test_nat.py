@@ -6,8 +6,8 @@ import itertools
 
 import pytest
 
-from tests.e2e.encryption import capture, deploy_from, reaches, traffic
 from tests.e2e.hosts import TOKEN, machines
+from tests.e2e.traffic_capture import capture, deploy_from, reaches, traffic
 from tests.lab.sites import Router
 from tests.lab.wait import wait_for
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.differential import suite
+from tests.differential import parallel_runner
 from tests.differential.runner import Program
 from tests.differential.scenario import load_scenarios
 
@@ -12,4 +12,4 @@ def test_quick_scenarios_match_docker_compose(cluster):
     """None has an undeclared or silent difference."""
     scenarios = [scenario for scenario in load_scenarios() if scenario.quick]
     assert scenarios
-    suite.assert_no_faults(Program.for_dray(cluster), scenarios)
+    parallel_runner.assert_no_faults(Program.for_dray(cluster), scenarios)

@@ -23,7 +23,7 @@ from dray.errors import DrayError
 from dray.model import Availability
 from dray.restic.location import derive_node_password
 from dray.views import BackupSelection
-from tests.compatibility.volumes import add_backup_target
+from tests.compatibility.replicated_volume_projects import add_backup_target
 from tests.e2e.cluster import API_PORT, cluster_on
 from tests.lab.etcd import EtcdCluster
 from tests.lab.forwarding import forward_port

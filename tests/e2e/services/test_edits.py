@@ -12,7 +12,7 @@ import pytest
 from tests.e2e.cluster import cluster_on
 from tests.lab.etcd import EtcdCluster
 from tests.lab.fixtures import LabFactory
-from tests.support.compose_edits.engines import run_edits_on
+from tests.support.compose_edits.run_on_real_cluster import run_edits_on
 
 EDITS = 20
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.e2e.cluster import Failed, cluster_on
-from tests.e2e.encryption import capture, deploy, reaches, traffic
+from tests.e2e.traffic_capture import capture, deploy, reaches, traffic
 from tests.lab.etcd import EtcdCluster
 
 

@@ -13,12 +13,12 @@ import docker.errors
 import pytest
 
 from dray.model import Availability
-from tests.integration.cli import docker_api_server
-from tests.integration.cli.docker_api_server import DEADLINE_S, DRAY, served
+from tests.integration.cli import docker_api_processes
+from tests.integration.cli.docker_api_processes import DEADLINE_S, DRAY, served
 from tests.lab.wait import until_in_thread
 from tests.support.servers.scheduler import Schedulers
 
-schedulers = docker_api_server.schedulers
+schedulers = docker_api_processes.schedulers
 
 
 def columns(text: str, *numbers: int) -> list[list[str]]:

@@ -22,7 +22,7 @@ from dray.daemon.log import get_logger
 from dray.node.dns import service as dns_service
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.zone import ZoneConfig
-from tests.integration.dns.view_source import Source
+from tests.integration.dns.fake_gossip_views import Source
 from tests.support.clusters.dns import HOME, RANGES, World, an_asker, node_id, query_bytes, texts
 
 HOST = "127.0.86.1"
@@ -44,7 +44,7 @@ from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.service import NodeDns, HandoverPaths
 from dray.node.dns.core.zone import ZoneConfig
 from tests.support.clusters.dns import HOME, RANGES, World, an_asker, node_id
-from tests.integration.dns.view_source import Source
+from tests.integration.dns.fake_gossip_views import Source
 
 async def main(folder, host, port, client, slot, learns_after_s):
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)

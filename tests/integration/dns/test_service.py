@@ -28,7 +28,7 @@ from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.service import NodeDns
 from dray.views import DnsQuery
-from tests.integration.dns.view_source import Source
+from tests.integration.dns.fake_gossip_views import Source
 from tests.lab.wait import until
 from tests.support.clusters.dns import (
     HOME,
@@ -185,7 +185,7 @@ from dray.clock import SystemClock
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.service import NodeDns
-from tests.integration.dns.view_source import Source
+from tests.integration.dns.fake_gossip_views import Source
 from tests.support.clusters.dns import HOME, RANGES, World, node_id
 
 async def main():

@@ -31,7 +31,7 @@ def test_every_imported_name_exists(tmp_path):
     names = list_files(bundle)
     assert len({name.casefold() for name in names}) == len(names)  # macOS ignores case
     (bundle / SITE_PACKAGES / "dray/mistakes.py").write_text(MISTAKES)
-    command = [bundle / "bin/python", "-B", Path(__file__).with_name("missing_names.py")]
+    command = [bundle / "bin/python", "-B", Path(__file__).with_name("missing_python_apis.py")]
     assert subprocess.check_output(command, text=True).splitlines() == [
         "mistakes.py: os.memfd_create",
         "mistakes.py: signal.pidfd_send_signal",

@@ -31,7 +31,7 @@ from dray.tls import (
     server,
     server_options,
 )
-from tests.integration.dray.echo import ECHO, HANG, SERVICE, add_echo
+from tests.integration.dray.grpc_echo_server import ECHO, HANG, SERVICE, add_echo
 from tests.support.certificates import Authority
 
 ANSWER_S: Final = 10.0  # bound of every call here; an answer takes milliseconds
@@ -194,7 +194,10 @@ async def test_standard_tools_find_health_and_services() -> None:
 async def _echo_process() -> AsyncIterator[tuple[int, HostPort]]:
     """Yield the pid and address of an echo server in a process of its own."""
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "tests.integration.dray.echo", stdout=asyncio.subprocess.PIPE
+        sys.executable,
+        "-m",
+        "tests.integration.dray.grpc_echo_server",
+        stdout=asyncio.subprocess.PIPE,
     )
     try:
         assert process.stdout is not None

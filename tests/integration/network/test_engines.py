@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.integration.network.rig import Cluster, Node, cluster_of
+from tests.integration.network.lab_cluster import Cluster, Node, cluster_of
 from tests.lab.fixtures import LabFactory
 
 pytestmark = pytest.mark.timeout(400)  # three engines, on a machine that does much else

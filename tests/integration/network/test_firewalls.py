@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.integration.network.rig import CLIENT, PORT, Cluster, Node, kept_cluster
+from tests.integration.network.lab_cluster import CLIENT, PORT, Cluster, Node, kept_cluster
 from tests.lab import wait_for
 
 pytestmark = pytest.mark.timeout(300)  # a lab with containers, on a machine that does much else

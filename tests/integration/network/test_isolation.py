@@ -20,7 +20,7 @@ from dray.model import (
 )
 from dray.node.interfaces import AttachRefused
 from dray.node.network.core.ipam import gateway_address_of
-from tests.integration.network.rig import (
+from tests.integration.network.lab_cluster import (
     CLIENT,
     PORT,
     PROJECT,

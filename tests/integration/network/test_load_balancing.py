@@ -13,7 +13,7 @@ import pytest
 
 from dray.model import Health, MemberState, PortProtocol, PublishedPort, PublishMode
 from dray.node.interfaces import AttachRefused
-from tests.integration.network.rig import (
+from tests.integration.network.lab_cluster import (
     CLIENT,
     PORT,
     Box,

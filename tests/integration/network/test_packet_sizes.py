@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from tests.integration.network.rig import (
+from tests.integration.network.lab_cluster import (
     PAYLOAD_BYTES,
     PORT,
     Cluster,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from dray.model import PortProtocol, PublishedPort
-from tests.integration.network.rig import (
+from tests.integration.network.lab_cluster import (
     CLIENT,
     PAYLOAD_BYTES,
     PORT,

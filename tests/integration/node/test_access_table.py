@@ -12,7 +12,7 @@ from dray.names import id_bytes
 from dray.tls import client_channel
 from dray.views import TokenKind
 from tests.contract.client.raw_calls import send_request
-from tests.integration.node.secure_cluster import secure
+from tests.integration.node.mtls_leader import secure
 from tests.support.builders import CLUSTER_ID, an_id, an_info, node_id, task_id
 
 RPCS = {

@@ -42,8 +42,8 @@ from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.interface import Put, Txn
 from dray.tls import Tls, TlsFiles, client_channel
 from dray.views import ImageFetch
-from tests.integration.node.leader import Node
-from tests.integration.node.secure_cluster import HOUR_S, Secure, secure
+from tests.integration.node.mtls_leader import HOUR_S, Secure, secure
+from tests.integration.node.node_stream_server import Node
 from tests.integration.node.session_daemon import Daemon, daemon
 from tests.lab.wait import until
 from tests.support.builders import node_id

@@ -17,7 +17,7 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Put
 from dray.tls import client_channel
-from tests.integration.node.leader import Node, leading, listening, term
+from tests.integration.node.node_stream_server import Node, leading, listening, term
 from tests.support.builders import CLUSTER_ID, an_id, an_info, node_id
 
 

@@ -38,7 +38,7 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Delete, Put
 from dray.views import CopyOptions, ImageFetch, StorageRemoval, TaskTarget, UsageHistory, UsageQuery
-from tests.integration.node.leader import EPOCH, Cluster, listening, term
+from tests.integration.node.node_stream_server import EPOCH, Cluster, listening, term
 from tests.integration.node.session_daemon import Daemon, daemon
 from tests.lab.wait import until
 from tests.support.builders import CLUSTER_ID, a_key, a_record, a_service, a_slot, a_task, task_id

@@ -34,7 +34,14 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.interface import Put
 from dray.views import DnsAnswer, DnsQuery, LogLines, LogQuery
-from tests.integration.node.leader import ANSWER_S, EPOCH, SECRET, Node, leading, serving
+from tests.integration.node.node_stream_server import (
+    ANSWER_S,
+    EPOCH,
+    SECRET,
+    Node,
+    leading,
+    serving,
+)
 from tests.lab.wait import until
 from tests.support.builders import (
     CLUSTER_ID,

@@ -206,12 +206,12 @@ async def test_a_restored_store_stops_no_task_and_is_logged(
 
 
 class StoppedLeader:
-    """The leader of `stopped_leader`, as a process."""
+    """The leader of `self_pausing_leader`, as a process."""
 
     def __init__(self, etcd: EtcdCluster, folder: Path, ttl_s: int, *, has_fence: bool) -> None:
         flags = () if has_fence else ("--without-fence",)
         arguments = [
-            *(sys.executable, "-m", "tests.integration.scheduler.stopped_leader"),
+            *(sys.executable, "-m", "tests.integration.scheduler.self_pausing_leader"),
             *(etcd.members[0].endpoint, str(folder), str(ttl_s), *flags),
         ]
         self.process: Process = spawn(arguments, stdout=subprocess.PIPE)

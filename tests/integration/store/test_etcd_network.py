@@ -1,7 +1,7 @@
 """A follower of the store loses and doubles nothing when the network fails one of its servers.
 
-With the programs of `benchmarks.scheduler.store_faults`, which has all faults and the figures: a
-follower and a writer beside the switch, three servers on three hosts.
+With the programs of `benchmarks.scheduler.etcd_watch_losses`, which has all faults and the figures:
+a follower and a writer beside the switch, three servers on three hosts.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.scheduler.store_faults import World, black_holed, cut_from_peers, once
+from benchmarks.scheduler.etcd_watch_losses import World, black_holed, cut_from_peers, once
 from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
 

@@ -34,7 +34,16 @@ from dray.node.gossip.core.interface import (
 )
 from dray.node.gossip.core.members.echo_monitor import ECHO_INTERVAL_S, EchoMonitor, EchoTransport
 from dray.node.gossip.core.swim import SwimCore
-from tests.simulation.gossip.world import Action, Arm, Connect, Note, Outcome, Reply, Send, World
+from tests.simulation.gossip.simulated_network import (
+    Action,
+    Arm,
+    Connect,
+    Note,
+    Outcome,
+    Reply,
+    Send,
+    World,
+)
 from tests.support.ids import node_id_of
 
 __all__ = ["CLUSTER_ID", "PORT", "GossipCluster", "GossipMachine", "node_id_of"]

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from tests.simulation.gossip.world import LinkQuality, World
+from tests.simulation.gossip.simulated_network import LinkQuality, World
 
 __all__ = [
     "BadLinks",

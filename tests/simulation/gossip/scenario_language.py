@@ -24,7 +24,7 @@ from dray.node.gossip.core.facts.packing import service_fact_name
 from dray.node.gossip.core.interface import LeaveCluster, PublishFact
 from tests.contract.facts.builders import service_fact
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
-from tests.simulation.gossip.world import LinkQuality
+from tests.simulation.gossip.simulated_network import LinkQuality
 
 __all__ = ["Script", "run_text"]
 

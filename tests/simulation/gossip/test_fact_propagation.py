@@ -10,7 +10,7 @@ from dray.model import FactKey
 from dray.node.gossip.core.interface import PublishFact
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
 from tests.simulation.gossip.large_cluster import large_cluster
-from tests.simulation.gossip.world import LinkQuality
+from tests.simulation.gossip.simulated_network import LinkQuality
 
 NODES = 64
 UPDATES = 25

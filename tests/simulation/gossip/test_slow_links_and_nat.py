@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.model import MemberState, NodeCondition
-from tests.simulation.gossip.sites import Sites
+from tests.simulation.gossip.multi_zone_cluster import Sites
 
 FAILOVER_CONDITIONS = {NodeCondition.DOWN, NodeCondition.ISOLATED}
 

@@ -10,7 +10,7 @@ from dray.model import MemberState, NodeCondition
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.planning.round.events import node_condition_events
 from tests.simulation.gossip.cluster import node_id_of
-from tests.simulation.gossip.sites import Sites
+from tests.simulation.gossip.multi_zone_cluster import Sites
 from tests.support.builders import a_node, a_snapshot
 
 FAILOVER_CONDITIONS = {NodeCondition.DOWN, NodeCondition.ISOLATED}

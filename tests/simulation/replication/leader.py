@@ -28,7 +28,7 @@ from dray.scheduler.store.mirror import StoreCache
 from dray.views import ImageInfo
 from tests.simulation.replication.api import SimApi
 from tests.simulation.replication.relays import SimRelayBroker
-from tests.simulation.scheduler.store import Gate, SimStore
+from tests.simulation.scheduler.faulty_store import Gate, SimStore
 from tests.simulation.scheduler.virtual_time_loop import LoopClock
 from tests.support.builders import CLUSTER_ID, a_key, a_slot, a_task, an_info
 

@@ -11,7 +11,7 @@ from dray.cluster.node_messages import OpenRelay
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
 from dray.errors import DrayError, Unavailable
 from dray.names import NodeId
-from tests.simulation.replication import engine
+from tests.simulation.replication import node_storage_commands
 
 if TYPE_CHECKING:
     from tests.simulation.replication.leader import SimLeader
@@ -103,7 +103,7 @@ class SimRelay:
             self._world.on_command()
 
     def _serve(self, _: None) -> None:
-        for message in engine.serve(self._node, self._request, self._stream):
+        for message in node_storage_commands.serve(self._node, self._request, self._stream):
             self._output.put_nowait(message)
         self._output.put_nowait(None)
 

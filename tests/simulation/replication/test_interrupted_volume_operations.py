@@ -14,8 +14,8 @@ import pytest
 from dray.scheduler.features.volumes.core import facts
 from dray.scheduler.features.volumes.core.operations import STEPS, Kind, Step
 from dray.scheduler.features.volumes.steps import replicas, transfers
-from tests.simulation.replication import operations
-from tests.simulation.replication.operations import FAULTS, SCENARIOS, AppliedWorld
+from tests.simulation.replication import operation_scenarios
+from tests.simulation.replication.operation_scenarios import FAULTS, SCENARIOS, AppliedWorld
 from tests.simulation.replication.world import run_story
 
 # At once, and when the first or the second command has been executed but its response is under way.
@@ -55,7 +55,9 @@ def test_an_interrupted_operation_completes_safely(name, step, fault):
     scenario = SCENARIOS[name]
     for count in COMMAND_COUNTS:
         violations, played = play(
-            lambda world, n=count: operations.interrupt(world, scenario, Step[step], fault, n)
+            lambda world, n=count: operation_scenarios.interrupt(
+                world, scenario, Step[step], fault, n
+            )
         )
         assert violations == []
         must_succeed = fault in ("client gone", "leader change") or (
@@ -78,7 +80,9 @@ def test_two_concurrent_operations_finish_safely(first, second):
     steps = SCENARIOS[first].steps
     for step in dict.fromkeys((steps[0], steps[-1])):
         violations, _ = play(
-            lambda world, s=step: operations.overlap(world, SCENARIOS[first], SCENARIOS[second], s)
+            lambda world, s=step: operation_scenarios.overlap(
+                world, SCENARIOS[first], SCENARIOS[second], s
+            )
         )
         assert violations == []
 
@@ -94,7 +98,7 @@ def test_cancelling_a_revert_stuck_on_a_dead_node_allows_failover():
         await asyncio.sleep(30.0)
         assert world.checker.pins["shop_data"].operation.problem == "n1 is down"
         await leader.call(leader.api.cancel("data"))
-        await operations.faults.wait_for_takeover(world, 30.0)
+        await operation_scenarios.faults.wait_for_takeover(world, 30.0)
 
     assert play(story)[0] == []
 
@@ -131,7 +135,7 @@ async def skip(*_):
             "move",
             [
                 (facts, "list_tasks", lambda *_: []),
-                (operations.faults.SimNode, "list_users", lambda *_: ()),
+                (operation_scenarios.faults.SimNode, "list_users", lambda *_: ()),
             ],
             "loss",
         ),
@@ -144,6 +148,6 @@ def test_the_checker_detects_each_broken_rule(monkeypatch, name, broken, kind):
     scenario = SCENARIOS[name]
     step = STEPS[scenario.kind][0]
     violations, _ = play(
-        lambda world: operations.interrupt(world, scenario, step, "client gone", 0)
+        lambda world: operation_scenarios.interrupt(world, scenario, step, "client gone", 0)
     )
     assert violations[0].startswith(kind)

@@ -27,7 +27,7 @@ from tests.simulation.replication.checks import Checker
 from tests.simulation.replication.leader import SimLeader
 from tests.simulation.replication.node import SimNode
 from tests.simulation.replication.pool import Volume, Writes
-from tests.simulation.scheduler.store import Way
+from tests.simulation.scheduler.faulty_store import Way
 from tests.simulation.scheduler.virtual_time_loop import UNIX_AT_START_S, VirtualLoop, run_virtual
 from tests.support.builders import (
     CLUSTER_ID,

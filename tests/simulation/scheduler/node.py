@@ -38,9 +38,9 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, TaskId, id_bytes
-from tests.simulation.scheduler.process import SimScheduler
+from tests.simulation.scheduler.faulty_store import Gate
+from tests.simulation.scheduler.scheduler_process import SimScheduler
 from tests.simulation.scheduler.singletons import GUARD_LATE_S, SimSingletons
-from tests.simulation.scheduler.store import Gate
 from tests.simulation.scheduler.virtual_time_loop import UNIX_AT_START_S
 from tests.support.builders import CLUSTER_ID, GIB, an_info, node_id
 

@@ -15,7 +15,7 @@ from dray.model import NodeRecord, ServiceRecord, SlotKey, TaskAssignment
 from dray.names import NodeId
 from dray.scheduler.store.core import keys
 from tests.simulation.scheduler.node import Daemon, SimNode
-from tests.simulation.scheduler.process import SimScheduler
+from tests.simulation.scheduler.scheduler_process import SimScheduler
 
 if TYPE_CHECKING:
     from tests.simulation.scheduler.world import SchedulerWorld

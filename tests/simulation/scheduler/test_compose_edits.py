@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.compose_edits.simulated import run_edits
+from tests.support.compose_edits.run_in_simulation import run_edits
 
 EDITS = 40
 

@@ -12,7 +12,7 @@ from dray.model import ImagePin, JobRun, ProjectSpec, ServiceKey
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.jobs.runs import build_run_service
 from tests.support.builders import a_record, a_service
-from tests.support.compose_edits.cluster import Cluster
+from tests.support.compose_edits.in_memory_cluster import Cluster
 
 OLD, NEW = "sha256:" + "1" * 64, "sha256:" + "2" * 64
 

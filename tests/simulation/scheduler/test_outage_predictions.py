@@ -1,4 +1,7 @@
-"""`dray cluster risks` predicts a power cut's outages; `benchmarks.scheduler.risks` runs more."""
+"""`dray cluster risks` predicts the outages of a power cut.
+
+`benchmarks.scheduler.risk_predictions` runs more.
+"""
 
 from __future__ import annotations
 

@@ -54,7 +54,7 @@ from dray.model import (
 )
 from dray.names import TaskId
 from tests.support.builders import a_port
-from tests.support.compose_edits.cluster import Cluster
+from tests.support.compose_edits.in_memory_cluster import Cluster
 from tests.tools.manual.compose import model_fields
 
 WEB: Final = ServiceSpec(

@@ -43,7 +43,7 @@ from dray.scheduler.store.interface import Delete, Item, Operation, Put, Txn
 from tests.simulation.scheduler.checks import Checker
 from tests.simulation.scheduler.job_tick_checks import JOB, PERIOD_S, SCHEDULE
 from tests.simulation.scheduler.node import SimNode
-from tests.simulation.scheduler.process import SimScheduler
+from tests.simulation.scheduler.scheduler_process import SimScheduler
 from tests.simulation.scheduler.singletons import SINGLETON
 from tests.simulation.scheduler.virtual_time_loop import UNIX_AT_START_S, VirtualLoop, run_virtual
 from tests.support.builders import CLUSTER_ID, a_record, a_service, reserving

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.support.compose_edits.outcome import Outcome
-from tests.support.compose_edits.simulated import run_edits
+from tests.support.compose_edits.run_in_simulation import run_edits
 
 EDITS_OF_ONE: Final = 50  # then the next project begins
 SHOWN: Final = 20
@@ -59,7 +59,7 @@ def _engine(seed: int) -> Generator[Outcome, None, None]:
     from tests.e2e.cluster import cluster_on
     from tests.lab import Lab
     from tests.lab.etcd import EtcdCluster
-    from tests.support.compose_edits.engines import run_edits_on
+    from tests.support.compose_edits.run_on_real_cluster import run_edits_on
 
     with tempfile.TemporaryDirectory() as text, Lab.up(1) as lab:
         folder, (host,) = Path(text), lab.hosts

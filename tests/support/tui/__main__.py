@@ -9,9 +9,9 @@ from typing import Final
 
 from dray.cli.dashboard.cluster_watch import follow_cluster
 from dray.cli.tui.app import ClusterApp
-from dray.cli.tui.core.session import Session
+from dray.cli.tui.core.input_handling import Session
 from dray.clock import ManualClock
-from tests.support.tui.cluster import NOW_S, FakeClient, shop
+from tests.support.tui.fake_cluster import NOW_S, FakeClient, shop
 
 FOLDER: Final = Path(__file__).parents[3] / "docs" / "pictures"
 SIZE: Final = (100, 26)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.cli.tui.core.commands import COMMAND_GROUPS, key_display_name
+from dray.cli.tui.core.key_bindings import COMMAND_GROUPS, key_display_name
 from tests.tools.manual.markdown import table
 
 __all__ = ["keys"]

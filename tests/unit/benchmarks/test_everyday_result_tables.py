@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from benchmarks.cluster.everyday.memory import pages_of
+from benchmarks.cluster.everyday.process_memory import pages_of
 from benchmarks.cluster.everyday.results import Turn, merged, summarised, table
 from benchmarks.support.summaries import NEVER
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from benchmarks.scheduler.fleet import real_node
+from benchmarks.scheduler.fleet import node_with_fake_runtime
 from benchmarks.scheduler.fleet.container_counts import Census
 from benchmarks.scheduler.fleet.results_table import TITLES
 from benchmarks.scheduler.fleet.scenarios import Run
@@ -17,8 +17,11 @@ def test_every_listed_scenario_has_a_method() -> None:
 
 def test_the_benchmarks_docker_patches_still_apply_to_the_daemon() -> None:
     """Patching fails if one of these parts was renamed."""
-    with real_node.replace_docker(real_node.CountingEngine(Census(), 1)):
-        assert real_node.components.DockerNetworkClient is real_node.BridgeNetworks
+    with node_with_fake_runtime.replace_docker(node_with_fake_runtime.CountingEngine(Census(), 1)):
+        assert (
+            node_with_fake_runtime.components.DockerNetworkClient
+            is node_with_fake_runtime.BridgeNetworks
+        )
 
 
 def test_every_lost_node_has_as_many_witnesses_as_in_gossip() -> None:

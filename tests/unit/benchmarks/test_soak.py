@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.soak import history
+from benchmarks.soak.check_risk_predictions import judge_predictions
 from benchmarks.soak.checker import check, summarize
 from benchmarks.soak.history import (
     Command,
@@ -37,9 +38,8 @@ from benchmarks.soak.history import (
     Write,
 )
 from benchmarks.soak.plan import list_reachable, plan_lanes
-from benchmarks.soak.predictions import judge_predictions
 from benchmarks.soak.timeline import Timeline
-from benchmarks.soak.volumes import read_ledger
+from benchmarks.soak.volume_inspection import read_ledger
 from tests.tools.runner import SOAK_ARGUMENTS
 
 HOSTS = [f"host{number}" for number in range(1, 6)]

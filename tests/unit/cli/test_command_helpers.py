@@ -35,8 +35,8 @@ from dray.cli.views.text import (
     format_timestamp,
     pluralize,
 )
-from dray.cli.views.top import TopState
-from dray.cli.workflows.storage.archives import TarStream, unpack_archive
+from dray.cli.views.top_state import TopState
+from dray.cli.workflows.storage.file_copy import TarStream, unpack_archive
 from dray.compose import Loaded, LoadRequest, load
 from dray.deploy.deployment import (
     _warn_about_orphans,

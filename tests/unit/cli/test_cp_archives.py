@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.workflows.storage.archives import (
+from dray.cli.workflows.storage.file_copy import (
     copy_from_container,
     copy_to_container,
     unpack_archive,

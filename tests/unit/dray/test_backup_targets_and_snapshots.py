@@ -4,7 +4,7 @@ import argparse
 
 import pytest
 
-from dray.cli.workflows.access.backup_target import add_target_flags, read_target_access
+from dray.cli.workflows.access.backup_credentials import add_target_flags, read_target_access
 from dray.errors import InvalidRequest
 from dray.restic.location import derive_node_password, parse_location
 from dray.restic.selection import parse_moment, select_snapshot

@@ -13,7 +13,7 @@ from tests.lab import Host, debian
 from tests.lab.cache import made_once
 from tests.lab.fixtures import LabFactory
 from tests.lab.wait import wait_for
-from tests.upstream.bundle.support import (
+from tests.upstream.bundle.build_and_install import (
     KEY,
     Cluster,
     build,

@@ -14,7 +14,7 @@ from tests.lab import Host, debian, releases
 from tests.lab.cache import made_once
 from tests.lab.fixtures import LabFactory
 from tests.lab.wait import wait_for
-from tests.upstream.bundle.support import build, open_cluster
+from tests.upstream.bundle.build_and_install import build, open_cluster
 
 pytestmark = pytest.mark.timeout(3600)
 

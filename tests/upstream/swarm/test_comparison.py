@@ -17,9 +17,9 @@ import pytest
 from tests.e2e.hosts import TOKEN, Machines
 from tests.lab import Lab, releases, upstream
 from tests.lab.swarm import ENGINE, form_swarm
-from tests.upstream.swarm import resources, services
+from tests.upstream.swarm import resource_scenarios, service_scenarios
 from tests.upstream.swarm.differences import DIFFERENCES
-from tests.upstream.swarm.shell import Cluster, Shell, Step
+from tests.upstream.swarm.scenario_shell import Cluster, Shell, Step
 
 Case = tuple[Callable[[Shell], None], str]  # a scenario and a CLI
 
@@ -30,17 +30,25 @@ CLIS: Final = {
 }
 # These depend on what the CLI sends and how it waits. The others run with the newest CLI only.
 EVERY_CLI: Final = (
-    *(services.create_scale_remove, services.update, services.manual_rollback),
-    *(services.replicated_job, services.logs, resources.stack),
+    *(
+        service_scenarios.create_scale_remove,
+        service_scenarios.update,
+        service_scenarios.manual_rollback,
+    ),
+    *(service_scenarios.replicated_job, service_scenarios.logs, resource_scenarios.stack),
 )
 CASES: Final = [
     (scenario, cli)
-    for scenario in (*services.SCENARIOS, *resources.SCENARIOS, *resources.EXCLUSIVE_SCENARIOS)
+    for scenario in (
+        *service_scenarios.SCENARIOS,
+        *resource_scenarios.SCENARIOS,
+        *resource_scenarios.EXCLUSIVE_SCENARIOS,
+    )
     for cli in CLIS
     if cli == "cli29" or scenario in EVERY_CLI
 ]
 # Beside other scenarios, Swarm sometimes rejects one of the crash loop's three attempts.
-RUN_ALONE: Final = (services.crash_loop, *resources.EXCLUSIVE_SCENARIOS)
+RUN_ALONE: Final = (service_scenarios.crash_loop, *resource_scenarios.EXCLUSIVE_SCENARIOS)
 PARALLEL_SCENARIOS: Final = 6  # on each cluster; a waiting CLI polls five times a second
 TRANSCRIPTS: Final = releases.CHECKOUT / ".dev/swarm-comparison"
 CLEAN_UP: Final = "docker service ls -q -f name=$N | xargs -r docker service rm"

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from tests.compatibility import volumes
+from tests.compatibility import replicated_volume_projects
 from tests.compatibility.mixed_cluster import MixedCluster, list_running, unpack
 from tests.e2e.cluster import running
 from tests.lab.etcd import EtcdCluster
@@ -56,8 +56,8 @@ def test_backups_of_adopted_volumes_start_after_the_upgrade(
         cluster = MixedCluster(lab, etcd, programs, "dray.cli")
         cluster.init(first)
         with running(cluster, [first], lab.hosts):
-            volumes.add_backup_target(cluster)
-            cluster.up(_SHOP, *volumes.WAIT)
+            replicated_volume_projects.add_backup_target(cluster)
+            cluster.up(_SHOP, *replicated_volume_projects.WAIT)
             before = list_running(lab)
 
             cluster.programs = {}
@@ -65,7 +65,7 @@ def test_backups_of_adopted_volumes_start_after_the_upgrade(
             cluster.start_scheduler(first)
             cluster.start_node(first)
             cluster.wait_ready(2)
-            cluster.up(_BLOG, *volumes.WAIT)
+            cluster.up(_BLOG, *replicated_volume_projects.WAIT)
             assert "orders" in cluster.dray("exec", "blog/db", "ls", "/data")
             assert not cluster.json("volume", "backups", "shop/data")
             cluster.start_node(second)
@@ -77,8 +77,10 @@ def test_backups_of_adopted_volumes_start_after_the_upgrade(
             )
             assert before.items() <= list_running(lab).items()
 
-            cluster.up(_SHOP.replace("== host2", "!= none"), *volumes.WAIT)  # allows a replica
-            cluster.dray("restart", "shop/cart", *volumes.WAIT)
+            cluster.up(
+                _SHOP.replace("== host2", "!= none"), *replicated_volume_projects.WAIT
+            )  # allows a replica
+            cluster.dray("restart", "shop/cart", *replicated_volume_projects.WAIT)
             replica = "ls /var/lib/dray/node/pool/mount/snapshots/shop_cart/*/subvolume/data/orders"
             cluster.wait(
                 lambda: not first.exec(["sh", "-c", replica], check=False).returncode,
@@ -86,6 +88,6 @@ def test_backups_of_adopted_volumes_start_after_the_upgrade(
                 deadline_s=90.0,
                 poll_s=1.0,
             )
-            cluster.dray("down", "-p", "shop", "--volumes", *volumes.WAIT)
+            cluster.dray("down", "-p", "shop", "--volumes", *replicated_volume_projects.WAIT)
             for name in ("shop_data", "shop_cart", "outer"):
                 assert run_on(name, "ls", "/d") == "orders\n"

@@ -16,7 +16,7 @@ import pytest
 from dray.bundle.archive import read_manifest
 from tests.lab.wait import wait_for
 from tests.support.plugins import guard
-from tests.upstream.upgrades.world import DIRECTORY, World, derive_bundle
+from tests.upstream.upgrades.old_release_cluster import DIRECTORY, World, derive_bundle
 from tests.vms.cluster import build_bundle
 
 pytestmark = [

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from tests.compatibility import volumes
+from tests.compatibility import replicated_volume_projects
 from tests.compatibility.mixed_cluster import MixedCluster, list_running, unpack
 from tests.e2e.cluster import running
 from tests.lab.etcd import EtcdCluster
@@ -32,16 +32,16 @@ def test_replicas_backups_and_a_stuck_revert_survive_the_upgrade(
         cluster = MixedCluster(lab, etcd, programs, "dray.cli")
         cluster.init(first)
         with running(cluster, [first], lab.hosts):
-            volumes.add_backup_target(cluster)
-            volumes.deploy_bank(cluster)
-            volumes.deploy_ledger(cluster, 1)
-            volumes.move_bank(cluster, "host2")
+            replicated_volume_projects.add_backup_target(cluster)
+            replicated_volume_projects.deploy_bank(cluster)
+            replicated_volume_projects.deploy_ledger(cluster, 1)
+            replicated_volume_projects.move_bank(cluster, "host2")
             cluster.dray("exec", "bank/db", "sh", "-c", "echo old >/data/word")
             cluster.dray("volume", "backup", "bank/data")
-            volumes.wait_for_replica(cluster, "ledger")
-            volumes.deploy_ledger(cluster, 2)
-            volumes.wait_for_replica(cluster, "bank", is_armed=True)
-            volumes.interrupt_revert(cluster, cluster.earlier)
+            replicated_volume_projects.wait_for_replica(cluster, "ledger")
+            replicated_volume_projects.deploy_ledger(cluster, 2)
+            replicated_volume_projects.wait_for_replica(cluster, "bank", is_armed=True)
+            replicated_volume_projects.interrupt_revert(cluster, cluster.earlier)
             before = list_running(lab)
             assert len(before) == 1
 
@@ -60,13 +60,13 @@ def test_replicas_backups_and_a_stuck_revert_survive_the_upgrade(
             cluster.start_node(second)
             cluster.wait_ready(2)
             _check_replication(cluster, "upgraded")
-            volumes.wait_for_replica(cluster, "bank", is_armed=True)
-            assert "unchanged" in volumes.deploy_bank(cluster)
+            replicated_volume_projects.wait_for_replica(cluster, "bank", is_armed=True)
+            assert "unchanged" in replicated_volume_projects.deploy_bank(cluster)
             cluster.dray("exec", "bank/db", "sh", "-c", "echo new >/data/word")
             _check_backups(cluster, old_backup)
             assert before.items() <= list_running(lab).items()
 
-            volumes.move_bank(cluster, "host1")
+            replicated_volume_projects.move_bank(cluster, "host1")
             assert cluster.tasks("bank", "db")[0]["node"] == "host1"
             assert _read_words(cluster, "bank/data:/word") == ["new"]
 
@@ -98,7 +98,7 @@ def _check_image_copy(cluster: MixedCluster, directory: Path) -> None:
     (file := directory / "compose.yaml").write_text(_BUILT)
     status, _, errors = cluster.try_dray("up", "--build", "-f", str(file))
     assert (status, "copied from host1 to host2" in errors) == (0, True), errors
-    cluster.dray("down", "-p", "built", *volumes.WAIT)
+    cluster.dray("down", "-p", "built", *replicated_volume_projects.WAIT)
 
 
 def _check_backups(cluster: MixedCluster, backup: dict[str, str]) -> None:

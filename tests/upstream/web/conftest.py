@@ -9,7 +9,7 @@ from tests.upstream.web.browser import TIMEOUT_MS
 
 expect.set_options(timeout=TIMEOUT_MS)
 pytest.register_assert_rewrite(
-    "tests.upstream.web.steps", "tests.upstream.web.shared_dashboard_cluster"
+    "tests.upstream.web.user_actions", "tests.upstream.web.shared_dashboard_cluster"
 )
 
 

@@ -15,7 +15,7 @@ from tests.e2e.cluster import Cluster
 from tests.e2e.secure_cluster import joined_cluster_on
 from tests.lab.images import Image, image_archive, program_files
 from tests.upstream.web.browser import MARKUP, SCREENSHOTS, TIMEOUT_MS, fetch_axe
-from tests.upstream.web.provider import openid_provider
+from tests.upstream.web.oidc_provider import openid_provider
 
 CADDY = "dray-test/caddy:1"
 HOST, SIBLING = "dray.example.test", "shop.example.test"

@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 
 from tests.e2e.cluster import Failed
 from tests.e2e.secure_cluster import joined_cluster_on
-from tests.upstream.web import steps
+from tests.upstream.web import user_actions
 from tests.upstream.web.browser import SCREENSHOTS, find_serious_violations
 from tests.upstream.web.shared_dashboard_cluster import (
     BANK,
@@ -90,13 +90,13 @@ def check_viewer(team):
         log_in_at_provider(page, "bob")
         expect(page.locator("h1")).to_have_text("shop / worker")
         expect(page.locator(".identity")).to_have_text("vera")
-        steps.press(page, page.get_by_role("button", name="Revert").first)
+        user_actions.press(page, page.get_by_role("button", name="Revert").first)
         expect(page.locator("dialog .error")).to_contain_text("Refused: vera is a viewer")
         page.keyboard.press("Escape")
         page.locator("#summary").get_by_role("link", name="Logs").click()
         expect(page.locator(".log")).to_contain_text(CRASH_LINE)
-        assert steps.list_failed_panels(page) == {"backups"}
-        steps.press(page, page.get_by_role("button", name="Connect"))
+        assert user_actions.list_failed_panels(page) == {"backups"}
+        user_actions.press(page, page.get_by_role("button", name="Connect"))
         expect(page.locator("#shell-state")).to_contain_text("Refused: vera is a viewer")
 
 
@@ -106,10 +106,10 @@ def check_tenant(team):
         log_in_at_provider(page, "tina")
         expect(page.locator("#projects")).to_contain_text("shop")
         expect(page.locator("main")).not_to_contain_text("bank")
-        assert steps.list_failed_panels(page) == {"silences"}
-        steps.visit(page, "/spec?project=bank")
+        assert user_actions.list_failed_panels(page) == {"silences"}
+        user_actions.visit(page, "/spec?project=bank")
         expect(page.locator("#spec")).to_contain_text("Refused: tina may not see")
-        steps.repair_crash_loop(page, "shop/mailer")
+        user_actions.repair_crash_loop(page, "shop/mailer")
         assert team.cluster.json("history", "shop/mailer")[0]["by"] == "tina"
         assert has_shell(team.cluster, "shop/mailer")
         team.cluster.dray("user", "rm", "tina")
@@ -174,15 +174,15 @@ def list_checks(team):
     return {
         "sibling": as_admin(DESKTOP, check_sibling, cluster),
         "logins": lambda: check_refused_logins(team),
-        "job": as_admin(PHONE, steps.check_job),
-        "shell": as_admin(PHONE, steps.check_shell, cluster),
-        "restore": as_admin(PHONE, steps.check_backup_and_restore, cluster),
+        "job": as_admin(PHONE, user_actions.check_job),
+        "shell": as_admin(PHONE, user_actions.check_shell, cluster),
+        "restore": as_admin(PHONE, user_actions.check_backup_and_restore, cluster),
         "viewer": lambda: check_viewer(team),
-        "silence": as_admin(PHONE, steps.check_silence, cluster),
+        "silence": as_admin(PHONE, user_actions.check_silence, cluster),
         "tenant": lambda: check_tenant(team),
-        "pages": as_admin(DESKTOP, steps.check_every_page, team.axe),
-        "repair": as_admin(PHONE, steps.repair_crash_loop, "shop/worker"),
-        "picture": as_admin(DESKTOP, steps.take_picture),
+        "pages": as_admin(DESKTOP, user_actions.check_every_page, team.axe),
+        "repair": as_admin(PHONE, user_actions.repair_crash_loop, "shop/worker"),
+        "picture": as_admin(DESKTOP, user_actions.take_picture),
     }
 
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.core.storage_pruning import ClusterImage, NodeVolume
 from dray.cli.dashboard.core.details import copyable_values
 from dray.cli.dashboard.core.page_locations import TABS, PageKind, PageLocation
-from dray.cli.dashboard.core.pages import ListPage, TextPage
-from dray.cli.tui.core.actions.selection import page_for_selection, selected_services
+from dray.cli.dashboard.core.page_state import ListPage, TextPage
+from dray.cli.tui.core.actions.selected_targets import page_for_selection, selected_services
 from dray.cli.tui.core.effects import CopyToClipboard, Effect, OpenShell, Quit, SaveToFile
 from dray.cli.views.tables import Table
 from dray.views import Job, Node, Problem, Project, Service, Task

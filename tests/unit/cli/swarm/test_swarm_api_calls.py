@@ -9,7 +9,7 @@ import pytest
 
 from dray.cli.workflows.swarm.core.suspension import build_suspended_spec, restore_original_spec
 from dray.cli.workflows.swarm.engine_calls import read_swarm
-from dray.cli.workflows.swarm.secrets import extract_secrets
+from dray.cli.workflows.swarm.secret_extraction import extract_secrets
 from dray.cli.workflows.swarm.swarm_services import SwarmServices
 from dray.errors import FailedPrecondition, InvalidRequest
 from tests.support.fakes.scripted_engine import Response

@@ -13,11 +13,11 @@ from textual.pilot import Pilot
 from dray.cli.dashboard.cluster_watch import follow_cluster
 from dray.cli.dashboard.core.page_locations import PageKind
 from dray.cli.tui.app import ClusterApp
-from dray.cli.tui.core.session import Session
+from dray.cli.tui.core.input_handling import Session
 from dray.clock import ManualClock
 from dray.errors import PermissionDenied
 from dray.views import ListProblemsResponse, Problem
-from tests.support.tui.cluster import HEADER, NOW_S, FakeClient, shop
+from tests.support.tui.fake_cluster import HEADER, NOW_S, FakeClient, shop
 
 DEADLINE_S = 20.0
 

@@ -11,8 +11,7 @@ from dray.cli.dashboard.core.changes import (
     scale_confirmation,
 )
 from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
-from dray.cli.dashboard.core.pages import ListPage
-from dray.cli.tui.core.commands import COMMANDS
+from dray.cli.dashboard.core.page_state import ListPage
 from dray.cli.tui.core.effects import (
     ApplyChange,
     CopyToClipboard,
@@ -22,12 +21,13 @@ from dray.cli.tui.core.effects import (
     Quit,
 )
 from dray.cli.tui.core.frame import render_frame
-from dray.cli.tui.core.session import Session
+from dray.cli.tui.core.input_handling import Session
+from dray.cli.tui.core.key_bindings import COMMANDS
 from dray.model import Availability, ServiceKey
 from dray.views import TaskTarget
 from tests.support.builders import task_id
-from tests.support.tui.cluster import NOW_S
-from tests.unit.cli.tui.sessions import a_session
+from tests.support.tui.fake_cluster import NOW_S
+from tests.unit.cli.tui.sample_session import a_session
 
 
 def press(session: Session, keys: str) -> Effect | None:

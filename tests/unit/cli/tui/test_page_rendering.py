@@ -6,16 +6,16 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.dashboard.core.lists import ListRow
+from dray.cli.dashboard.core.list_pages import ListRow
 from dray.cli.dashboard.core.page_locations import PageKind
-from dray.cli.dashboard.core.pages import ListPage
+from dray.cli.dashboard.core.page_state import ListPage
 from dray.cli.dashboard.core.styled_text import display_width
 from dray.cli.tui.core.frame import render_frame
-from dray.cli.tui.core.session import Session
+from dray.cli.tui.core.input_handling import Session
 from dray.model import Event, EventKind, EventLevel
 from dray.views import SlotState, SlotStateCount
-from tests.support.tui.cluster import NOW_S
-from tests.unit.cli.tui.sessions import a_session
+from tests.support.tui.fake_cluster import NOW_S
+from tests.unit.cli.tui.sample_session import a_session
 
 
 def picture(session: Session, width: int = 80, height: int = 24) -> list[str]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from dray.cli.dashboard.core.cluster import STALE_STATE_TTL_S, ClusterState
+from dray.cli.dashboard.core.cluster_state import STALE_STATE_TTL_S, ClusterState
 from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
-from dray.cli.dashboard.core.pages import PAGE_BYTES_MAX, PAGE_LINES_MAX, TextLine, TextPage
+from dray.cli.dashboard.core.page_state import PAGE_BYTES_MAX, PAGE_LINES_MAX, TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import (
     Line,
     Span,
@@ -19,7 +19,7 @@ from dray.cli.dashboard.core.styled_text import (
 )
 from dray.cli.dashboard.core.usage import SAMPLES_MAX, UsageSamples, sparkline
 from dray.views import NO_HEADER, ObjectChange, SlotState, WatchResponse
-from tests.support.tui.cluster import HEADER, NOW_S, a_screen_task
+from tests.support.tui.fake_cluster import HEADER, NOW_S, a_screen_task
 
 UNOBSERVED = replace(HEADER, is_observed=False)
 

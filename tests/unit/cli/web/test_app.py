@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 import pytest
 
-from dray.cli.dashboard.core.cluster import ClusterState
+from dray.cli.dashboard.core.cluster_state import ClusterState
 from dray.cli.dashboard.page_loaders import PageDataSources
-from dray.cli.web.guard import Tokens
 from dray.cli.web.panels import LOADER_BY_PANEL
+from dray.cli.web.request_guard import Tokens
 from dray.cli.web.serving import create_app
 from dray.clock import ManualClock
 from dray.errors import FailedPrecondition, PermissionDenied, Unavailable
@@ -28,7 +28,7 @@ from dray.views import (
     TransferProgress,
     WatchResponse,
 )
-from tests.support.tui.cluster import HEADER, NOW_S, FakeClient, a_screen_task, shop
+from tests.support.tui.fake_cluster import HEADER, NOW_S, FakeClient, a_screen_task, shop
 
 WEB = "project=shop&service=web"
 PAGES = (

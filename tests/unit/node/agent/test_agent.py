@@ -65,7 +65,7 @@ from tests.support.clusters.node_agent import (
 )
 from tests.support.fakes.engine import Call
 from tests.support.fakes.runtime import FakeRuntime
-from tests.unit.node.agent.rig import CRASHES, ENDS, FAILS_HOOK, SICK, FakeRig, running
+from tests.unit.node.agent.agent_harness import CRASHES, ENDS, FAILS_HOOK, SICK, FakeRig, running
 
 S = AttemptState
 NEVER = RestartPolicy(RestartCondition.NONE)

@@ -9,7 +9,7 @@ import os
 from dray.model import AttemptState, ContentKind, ContentRef, FileMount, ProjectParts
 from dray.node.agent.tasks.contents import Content
 from tests.support.clusters.node_agent import a_task, an_entry
-from tests.unit.node.agent.rig import FakeRig
+from tests.unit.node.agent.agent_harness import FakeRig
 
 
 async def test_a_cancelled_fetch_of_a_secret_is_retried(tmp_path):

@@ -11,7 +11,7 @@ from dray.model import AttemptState, Health, ServiceKey
 from dray.node.agent import agent
 from dray.node.agent.null_adapters import NullDiscovery
 from tests.support.clusters.node_agent import a_task
-from tests.unit.node.agent.rig import FakeRig
+from tests.unit.node.agent.agent_harness import FakeRig
 
 WEB = ServiceKey("shop", "web")
 

@@ -11,7 +11,7 @@ from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.tasks import engine_outage
 from tests.support.clusters.node_agent import a_task
 from tests.support.fakes.runtime import FakeRuntime
-from tests.unit.node.agent.rig import FakeRig
+from tests.unit.node.agent.agent_harness import FakeRig
 
 
 @pytest.fixture

@@ -44,7 +44,7 @@ from tests.support.clusters.node_agent import Contents, Rig, a_task, an_entry
 from tests.support.fakes.engine import FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.image_archives import stream
-from tests.unit.node.agent.rig import PINNED, a_work
+from tests.unit.node.agent.agent_harness import PINNED, a_work
 
 LOGIN = b'{"username": "me", "password": "new"}'
 

@@ -10,7 +10,7 @@ from dray.model import Confinement, ContainerLimits, ResourceLimits, Security
 from dray.node.agent.core.container_request import build_container_request
 from dray.node.runtime.interface import ContainerNetwork
 from tests.support.clusters.node_agent import an_entry
-from tests.unit.node.agent.rig import a_work
+from tests.unit.node.agent.agent_harness import a_work
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from dray.names import TaskId
 from dray.node.runtime.interface import Container
 from tests.support.clusters.node_agent import a_task, task_id
 from tests.support.fakes.engine import FakeContainer
-from tests.unit.node.agent.rig import FakeRig, running
+from tests.unit.node.agent.agent_harness import FakeRig, running
 
 S = AttemptState
 

@@ -10,7 +10,7 @@ from dray.node.runtime.docker.core.create_request import build_create_body
 from dray.node.runtime.interface import ContainerNetwork
 from dray.node.runtime.processes import read_default_pids_limit
 from tests.support.clusters.node_agent import an_entry
-from tests.unit.node.agent.rig import a_work
+from tests.unit.node.agent.agent_harness import a_work
 
 
 @pytest.mark.parametrize(

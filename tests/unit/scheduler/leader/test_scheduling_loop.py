@@ -74,7 +74,7 @@ from tests.support.builders import (
     node_id,
     reserving,
 )
-from tests.support.fakes.images import PresentImages
+from tests.support.fakes.present_images import PresentImages
 from tests.support.fakes.store import CommitFault, MemoryData, MemoryStore
 
 DEADLINE_S = 20.0

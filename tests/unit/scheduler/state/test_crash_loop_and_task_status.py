@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.dashboard.core.lists import is_healthy, summarize_service_state
+from dray.cli.dashboard.core.list_pages import is_healthy, summarize_service_state
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.status_and_explain import ExplainView
 from dray.cli.views.tasks import TasksView

@@ -10,7 +10,7 @@ from dray.cluster.upgrades import UpgradeStep
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.scheduler.features.upgrades.core import machine
 from dray.views import UpgradePhase
-from tests.unit.scheduler.features.upgrades.model import BUNDLE, NEW, OLD, Model
+from tests.unit.scheduler.features.upgrades.simulated_cluster import BUNDLE, NEW, OLD, Model
 
 DONE, STOPPED = UpgradePhase.DONE, UpgradePhase.STOPPED
 

@@ -11,7 +11,7 @@ from dray.errors import FailedPrecondition, InvalidRequest
 from dray.scheduler.features.upgrades.core.facts import NodeFacts
 from dray.scheduler.features.upgrades.core.start import UpgradeRequest, start_upgrade
 from dray.views import Upgrade, UpgradePhase
-from tests.unit.scheduler.features.upgrades.model import BUNDLE, NEW, OLD, Model
+from tests.unit.scheduler.features.upgrades.simulated_cluster import BUNDLE, NEW, OLD, Model
 
 FACTS = Model(1, 1).facts
 REQUEST = UpgradeRequest("u", NEW, (BUNDLE,))

@@ -12,7 +12,7 @@ from dray.scheduler.features.upgrades.core import machine
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts, EtcdFacts, NodeFacts
 from dray.scheduler.features.upgrades.core.machine import advance, list_orders
 from dray.views import NodeUpgradeState, Upgrade, UpgradePhase
-from tests.unit.scheduler.features.upgrades.model import BUNDLE, NEW, OLD
+from tests.unit.scheduler.features.upgrades.simulated_cluster import BUNDLE, NEW, OLD
 
 STAGE = UpgradeOrder("u", UpgradeStep.STAGE, NEW, BUNDLE.sha256, BUNDLE.size_bytes, OLD, 20.0)
 SWITCH = replace(STAGE, step=UpgradeStep.SWITCH)

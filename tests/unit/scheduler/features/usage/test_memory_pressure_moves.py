@@ -14,7 +14,7 @@ from dray.scheduler.planning.rebalance.shortages import list_shortages
 from dray.scheduler.store.core.records import RebalancingRecord
 from dray.views import RebalanceSettings
 from tests.support.builders import a_service
-from tests.support.clusters.usage import UsageCluster
+from tests.support.clusters.resource_usage import UsageCluster
 
 
 def _crowd(sizes, **options):

@@ -22,7 +22,7 @@ from dray.scheduler.planning.rebalance import plan_allowed_moves
 from dray.scheduler.planning.rebalance.shortages import predict_drain_shortages
 from dray.views import RebalanceGoal
 from tests.support.builders import a_service, node_id
-from tests.support.clusters.usage import UsageCluster
+from tests.support.clusters.resource_usage import UsageCluster
 
 PACKED = ServiceExtensions(policy=PackingPolicy.BINPACK)
 

@@ -11,7 +11,7 @@ from dray.scheduler.features.usage.core.explanation import advise_on_resources
 from dray.scheduler.planning.placement.needs import GUESSED_MEMORY_BYTES, estimate_need
 from dray.scheduler.store.core.usage_records import DailyPeak, UsageRecord
 from tests.support.builders import a_key, a_service
-from tests.support.clusters.usage import UsageCluster
+from tests.support.clusters.resource_usage import UsageCluster
 
 HOUR_S, DAY_S = 3_600, 86_400
 

@@ -46,7 +46,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_container,
     with_extensions,
 )
-from tests.unit.scheduler.features.volumes.writers import PGDATA, db, mount, on
+from tests.unit.scheduler.features.volumes.writer_builders import PGDATA, db, mount, on
 from tests.unit.scheduler.planning.reconcile import volume_handover
 
 VOLUMES = (

@@ -46,7 +46,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_record,
     with_state,
 )
-from tests.unit.scheduler.planning.round.set_cluster import Cluster, as_services
+from tests.unit.scheduler.planning.round.member_set_cluster import Cluster, as_services
 
 N1, N2, N3 = map(node_id, (1, 2, 3))
 PORT = {"ports": (PublishedPort(5432, 5432, mode=PublishMode.HOST),)}

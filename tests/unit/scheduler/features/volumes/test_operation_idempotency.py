@@ -10,7 +10,7 @@ import pytest
 from dray.scheduler.features.volumes.core.operations import Kind, VolumeBusy
 from dray.scheduler.features.volumes.runner import Runner
 from dray.scheduler.store.core.volume_records import VolumeOperation
-from tests.unit.scheduler.features.volumes.operations import DATA, POOLED, store
+from tests.unit.scheduler.features.volumes.operation_builders import DATA, POOLED, store
 
 
 class SlowTerm:

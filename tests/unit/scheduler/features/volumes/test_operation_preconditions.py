@@ -40,7 +40,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_state,
     with_store,
 )
-from tests.unit.scheduler.features.volumes.operations import (
+from tests.unit.scheduler.features.volumes.operation_builders import (
     DATA,
     DB,
     GONE,

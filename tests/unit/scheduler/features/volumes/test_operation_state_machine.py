@@ -25,7 +25,7 @@ from dray.scheduler.store.core.volume_records import (
     VolumeReplication,
 )
 from tests.unit.scheduler.features.volumes.builders import N2
-from tests.unit.scheduler.features.volumes.operations import (
+from tests.unit.scheduler.features.volumes.operation_builders import (
     DATA,
     PLAIN,
     POOLED,

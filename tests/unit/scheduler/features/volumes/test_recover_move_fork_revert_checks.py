@@ -49,7 +49,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_state,
     with_store,
 )
-from tests.unit.scheduler.features.volumes.operations import (
+from tests.unit.scheduler.features.volumes.operation_builders import (
     DATA,
     DB,
     GONE,
@@ -63,7 +63,7 @@ from tests.unit.scheduler.features.volumes.operations import (
     with_pin,
     with_tasks,
 )
-from tests.unit.scheduler.features.volumes.writers import add_pins, on, with_pins
+from tests.unit.scheduler.features.volumes.writer_builders import add_pins, on, with_pins
 
 CALL = replace(call_as(""), now_unix_s=50.0)
 STALE = with_pin(SINGLE, generation=2, stale_copies=(VolumeCopy(N2, "n2", 1, True),))

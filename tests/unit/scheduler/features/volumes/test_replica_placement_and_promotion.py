@@ -81,7 +81,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_state,
     with_store,
 )
-from tests.unit.scheduler.features.volumes.operations import (
+from tests.unit.scheduler.features.volumes.operation_builders import (
     DB,
     pause,
     silence,

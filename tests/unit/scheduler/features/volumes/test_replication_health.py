@@ -31,7 +31,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_record,
     with_state,
 )
-from tests.unit.scheduler.features.volumes.operations import pause, silence, with_pin
+from tests.unit.scheduler.features.volumes.operation_builders import pause, silence, with_pin
 
 MANUAL = protected(service(loss_max_s=0.0))
 SYNCED = HolderHealth(95.0, is_synced=True)

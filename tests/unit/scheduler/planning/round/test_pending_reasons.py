@@ -27,7 +27,7 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import RunHistory
 from tests.support.builders import EPOCH, GIB, a_container, a_group, a_record, a_service, node_id
-from tests.unit.scheduler.planning.round.leader import Leader, asking
+from tests.unit.scheduler.planning.round.in_memory_leader import Leader, asking
 
 CAPACITY = NodeCapacity(4000, 8 * GIB)
 DOWN = NodeObservation(NodeCondition.DOWN, 0.0)

@@ -46,7 +46,7 @@ from tests.support.builders import (
     node_id,
     reserving,
 )
-from tests.unit.scheduler.planning.round.leader import ROOM, ROUNDS, Leader, asking
+from tests.unit.scheduler.planning.round.in_memory_leader import ROOM, ROUNDS, Leader, asking
 
 
 def test_a_higher_priority_displaces_a_lower_one() -> None:

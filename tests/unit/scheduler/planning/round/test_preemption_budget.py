@@ -18,7 +18,7 @@ from dray.model import (
 from dray.scheduler.planning.reconcile import ActionReason, NodeObservation, ObservedState
 from dray.scheduler.planning.round.plan import plan_round
 from tests.support.builders import EPOCH, a_record, a_service, reserving
-from tests.unit.scheduler.planning.round.leader import ROOM, Leader
+from tests.unit.scheduler.planning.round.in_memory_leader import ROOM, Leader
 
 TASK_COUNT = 6  # fill the cluster
 

@@ -22,7 +22,12 @@ from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeRepl
 from dray.views import RebalanceGoal
 from tests.support.builders import a_key, node_id
 from tests.unit.dray.compose.project.autoscale_files import loaded as load_service
-from tests.unit.scheduler.planning.round.set_cluster import VOLUMES, Cluster, as_services, number_of
+from tests.unit.scheduler.planning.round.member_set_cluster import (
+    VOLUMES,
+    Cluster,
+    as_services,
+    number_of,
+)
 
 PRIMARY = {"x-dray": {"set": {"primary": "is-primary"}}}
 

@@ -46,8 +46,8 @@ from tests.support.builders import (
     node_id,
     reserving,
 )
-from tests.support.fakes.images import confirm_all
-from tests.unit.scheduler.planning.round.leader import ROOM, Leader, asking, stored
+from tests.support.fakes.present_images import confirm_all
+from tests.unit.scheduler.planning.round.in_memory_leader import ROOM, Leader, asking, stored
 
 ROUNDS = 20
 

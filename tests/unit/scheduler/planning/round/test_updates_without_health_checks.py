@@ -32,7 +32,7 @@ from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.usage_records import PortsVerdict
 from dray.views import RolloutState
 from tests.support.builders import EPOCH, a_key, a_record, a_service, a_slot
-from tests.unit.scheduler.planning.round.leader import ROOM, Leader, stored
+from tests.unit.scheduler.planning.round.in_memory_leader import ROOM, Leader, stored
 
 PLAIN = UpdatePolicy(prefers_rollback=True, has_default_order=True, has_default_monitor=True)
 STEP_S = 0.25

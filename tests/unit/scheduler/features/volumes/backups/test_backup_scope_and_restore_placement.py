@@ -29,8 +29,13 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_record,
     with_store,
 )
-from tests.unit.scheduler.features.volumes.operations import POOLED, pause, silence, with_tasks
-from tests.unit.scheduler.features.volumes.writers import add_pins, db, on, with_pins
+from tests.unit.scheduler.features.volumes.operation_builders import (
+    POOLED,
+    pause,
+    silence,
+    with_tasks,
+)
+from tests.unit.scheduler.features.volumes.writer_builders import add_pins, db, on, with_pins
 
 FILE = """
 services:
