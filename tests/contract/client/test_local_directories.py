@@ -222,7 +222,7 @@ async def test_a_first_up_is_refused_while_compose_runs_on_the_servers_directory
         status, messages = await rig.up()
         assert (status, "`dray import compose shop` takes" in messages) == (1, True), messages
         snapshot = rig.made.first.mirror.snapshot
-        assert not (snapshot.projects or snapshot.volume_pins)
+        assert (len(snapshot.projects), len(snapshot.volume_pins)) == (0, 0)
         assert (await rig.up("-p", "copy"))[0] == 0
         stopped = replace(entry, writers=(replace(writer, is_running=False),))
         inventories[node_id(2)] = [DataInventory((stopped,))]
