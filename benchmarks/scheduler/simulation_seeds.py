@@ -4,7 +4,7 @@
 [--runs FILE]` runs the worlds of `tests/simulation/scheduler/world.py` one after the other, in so
 many processes. Prints JSON: how many were run, which were broken and how, the longest time that a
 slot was without a task though it could have had one, and the CPU time of a world. A broken one is
-run again alone with `./dev.sh test --layer simulation -- --seed N -k 'scheduler and seeds'`.
+run again alone with `./dev.sh test --layer simulation -- --seed N -k 'scheduler and faults'`.
 `--runs` keeps what each world came to, a line each, so that a long run may be made in parts: those
 that are in the file are not run again, and all of them are reported. `--only one` asks for nothing
 but the singleton. `--story load` runs worlds with a service that is scaled automatically, and

@@ -123,7 +123,7 @@ def test_the_guard_reports_each_faulty_test_with_its_line(faulty_tests: Verdict,
     assert faulty_tests.names(f"tests/unit/test_{name}.py", line, text), faulty_tests.output
 
 
-def test_all_faults_are_counted(faulty_tests: Verdict) -> None:
+def test_the_summary_line_counts_each_faulty_test_as_failed_once(faulty_tests: Verdict) -> None:
     """The last line counts every faulty test as failed, once."""
     assert faulty_tests.output.splitlines()[-1] == f"0 passed, {len(FAULTS)} failed"
 
@@ -219,7 +219,9 @@ def test_a_renumbered_proto_field_fails_the_check(spoilt: Spoilt) -> None:
     assert spoilt.verdict.names(spoilt.renumbered, None, says), spoilt.verdict.output
 
 
-def test_every_static_layer_counts_its_violation(spoilt: Spoilt) -> None:
+def test_lint_imports_proto_and_conventions_layers_each_report_a_failure_count(
+    spoilt: Spoilt,
+) -> None:
     """Each of the four layers has failed, and the last line is the plain count."""
     for layer in ("lint", "imports", "proto", "conventions"):
         assert re.search(rf"^{layer} .* [1-9]\d* failed", spoilt.verdict.output, re.MULTILINE), (

@@ -59,7 +59,7 @@ def broad_handlers(path: Path) -> Iterator[tuple[ast.ExceptHandler, str]]:
             yield node, owners[-1] if owners else "the module"
 
 
-def test_functions_are_short() -> None:
+def test_no_function_has_more_than_70_lines() -> None:
     """No function has more than 70 lines."""
     found = [
         tree.shown(
@@ -74,7 +74,7 @@ def test_functions_are_short() -> None:
     assert not found, tree.report(found)
 
 
-def test_modules_are_short() -> None:
+def test_no_module_has_more_than_1000_lines() -> None:
     """No module has more than 1,000 lines."""
     found = [
         tree.shown(path, MODULE_LINES_MAX, f"{lines} lines; the limit is {MODULE_LINES_MAX}")

@@ -15,7 +15,7 @@ from tests.differential.scenario import (
 SCENARIOS = load_scenarios()
 
 
-def test_every_scenario_is_recorded():
+def test_every_scenario_has_a_recording_and_a_unique_name():
     """`python -m tests.differential NAME` records one that is new or changed."""
     assert [scenario.name for scenario in SCENARIOS if load_recording(scenario) is None] == []
     assert len({scenario.name for scenario in SCENARIOS}) == len(SCENARIOS)
@@ -28,7 +28,7 @@ def test_every_listed_difference_has_a_scenario():
 
 
 @pytest.mark.parametrize("aspect", ASPECTS)
-def test_only_a_declared_and_announced_difference_passes(aspect):
+def test_a_difference_from_compose_passes_only_if_declared_and_printed(aspect):
     """One that is undeclared, silent or gone is a fault."""
     differences = {"known": Difference("", "", "", says="unlike Compose")}
 

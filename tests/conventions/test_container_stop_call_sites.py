@@ -67,7 +67,7 @@ def find_stops(tree):
     return names
 
 
-def test_only_the_listed_modules_end_containers():
+def test_only_listed_modules_stop_kill_or_remove_containers():
     """Others ask `agent/core/stop_gate.py`, and pass its decision to `stop_container`."""
     top = TOP / "node"
     used = {

@@ -28,7 +28,7 @@ def find_old_spellings(paths):
     ]
 
 
-def test_hints_use_new_spellings():
+def test_source_scripts_and_templates_use_no_deprecated_command_names():
     """In the source, its scripts and its templates."""
     findings = find_old_spellings(
         path
@@ -40,6 +40,6 @@ def test_hints_use_new_spellings():
 
 
 @pytest.mark.parametrize("text", ["`dray backup`", 'dray volume "\n  f"recover x', "dray\ncost"])
-def test_an_old_spelling_is_found(text):
+def test_the_deprecated_command_pattern_matches_even_across_lines(text):
     """Even across lines."""
     assert OLD.search(text)

@@ -76,7 +76,7 @@ def test_nothing_is_loaded_from_other_hosts(site: Path, pages: dict[Path, Page])
     assert not {url for url in urls if urlsplit(url).netloc}
 
 
-def test_search_knows_the_usual_terms(site: Path) -> None:
+def test_the_search_index_has_terms_such_as_quorum_failover_and_rbac(site: Path) -> None:
     """The index has the words that users of other orchestrators search for, as stems."""
     index = (site / "searchindex.js").read_text("utf-8")
     for stem in ("quorum", "failov", "mtls", "rbac", "discoveri", "troubleshoot"):

@@ -75,7 +75,7 @@ def test_documented_dray_commands_parse(path: Path) -> None:
     assert not mistakes, tree.report(mistakes)
 
 
-def test_no_page_uses_an_old_spelling() -> None:
+def test_only_the_command_reference_uses_deprecated_command_names() -> None:
     """They still parse, but only the command reference lists them."""
     pattern = re.compile(
         rf"(?:`|^ *|[$#] )dray ({'|'.join(NEW_SPELLING_BY_OLD)})(?![\w-])", re.MULTILINE
@@ -100,6 +100,6 @@ def test_no_page_uses_an_old_spelling() -> None:
         "Run `dray volume backup` or `dray ps --no-such-flag`.",
     ],
 )
-def test_a_wrong_command_is_found(page: str) -> None:
+def test_the_docs_checker_detects_an_invalid_dray_command(page: str) -> None:
     """Each way to show a command is checked."""
     assert len(mistakes_in(page)) == 1

@@ -31,7 +31,7 @@ def test_an_example_loads_without_warnings(
     assert (status, capsys.readouterr().err) == (0, "")
 
 
-def test_every_example_is_listed() -> None:
+def test_the_examples_readme_links_to_every_example() -> None:
     """The index links to the README of each project; another test checks that links resolve."""
     index = (EXAMPLES / "README.md").read_text()
     assert PROJECTS

@@ -50,7 +50,7 @@ def find_programs(module: ast.Module) -> Iterator[tuple[int, str]]:
                 yield command.lineno, word
 
 
-def test_every_program_is_in_the_table():
+def test_every_external_program_called_is_in_the_capabilities_table():
     """Otherwise nothing tells a user which package to install."""
     findings = [
         tree.shown(path, line, f"add {program} to dray/machine/core/capabilities.py")

@@ -128,7 +128,7 @@ def test_module_names_and_paths_resolve() -> None:
     assert not findings, tree.report(findings)
 
 
-def test_only_listed_modules_below_the_cli_start_it() -> None:
+def test_only_modules_listed_in_the_cli_readme_run_the_cli_as_a_subprocess() -> None:
     """The import contract cannot see a subprocess, so cli/README.md gives the reason for each."""
     callers = {
         str(path.relative_to(tree.TOP))

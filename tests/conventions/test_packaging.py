@@ -59,7 +59,7 @@ def about(wheel: Path) -> Message:
         return Parser().parsestr(archive.read(name).decode())
 
 
-def test_wheel_installs_one_name(wheel: Path) -> None:
+def test_the_wheel_contains_only_the_dray_package_metadata_and_man_page(wheel: Path) -> None:
     """The wheel installs `dray`, its own metadata and `man dray`, and nothing beside them."""
     with zipfile.ZipFile(wheel) as archive:
         names = archive.namelist()
@@ -182,7 +182,7 @@ def test_each_extra_installs_only_its_dependencies(
     assert not brought & absent
 
 
-def test_no_program_is_imported_without_the_dray_prefix() -> None:
+def test_no_subpackage_is_imported_without_the_dray_prefix() -> None:
     """No module imports a program by its directory's name: it would be loaded twice."""
     found = [
         tree.shown(path, node.lineno, ast.unparse(node))

@@ -74,7 +74,7 @@ def test_no_file_has_a_machine_specific_path() -> None:
     assert not found, tree.report(found)
 
 
-def test_nothing_is_marked_unfinished() -> None:
+def test_no_file_has_a_todo_style_marker() -> None:
     """No comment promises later work: an issue says it, or it is done."""
     found = [
         tree.shown(path, number, f"is marked unfinished: {match[0]}")
@@ -117,7 +117,7 @@ def wanted() -> list[Requirement]:
     return [r for text in texts if (r := Requirement(text)).name != table["project"]["name"]]
 
 
-def test_lock_satisfies_the_project() -> None:
+def test_the_lock_file_pins_every_requirement_at_an_allowed_version() -> None:
     """The lock pins everything the project asks for, at versions that it accepts."""
     locked = locked_versions()
     assert wanted()
@@ -140,7 +140,7 @@ def test_lock_is_hashed() -> None:
     assert not bare, bare
 
 
-def test_lab_code_avoids_the_sdks_container_list() -> None:
+def test_no_code_calls_docker_containers_list_without_ignore_removed() -> None:
     """The SDK's own list fails when a container is removed meanwhile."""
     raw = ".".join(("docker", "containers", "list"))
     found = [

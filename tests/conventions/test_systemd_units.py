@@ -113,7 +113,7 @@ def test_the_node_unit_keeps_its_runtime_directory_and_is_not_bound_to_docker() 
 
 
 @pytest.mark.parametrize("name", ["etcd", "scheduler"])
-def test_units_that_hold_keys_are_sandboxed(name: str) -> None:
+def test_the_etcd_and_scheduler_units_are_sandboxed(name: str) -> None:
     """It reads root's keys and writes its own folder; Docker's socket is out of its reach."""
     service = parsed(installed(name))["Service"]
     assert "DynamicUser" not in service

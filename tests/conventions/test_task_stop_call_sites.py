@@ -43,7 +43,7 @@ def find_bypasses(name, module):
             yield f"{name}:{node.lineno}: marks a task as stopping"
 
 
-def test_only_the_gate_stops_tasks():
+def test_no_scheduler_or_docker_api_module_bypasses_the_task_stop_gate():
     """Return a `StopTask` or a `MoveTask` from the planner instead."""
     findings = [
         finding

@@ -80,7 +80,7 @@ def a_world(specs: Iterable[ServiceSpec], cpus: list[int]) -> World:
 
 
 @given(specs=projects, cuts=st.lists(st.integers(0, 6), max_size=3), data=st.data())
-def test_with_room_all_run_and_each_group_on_one_node(
+def test_with_enough_capacity_each_colocation_group_runs_on_one_node(
     specs: tuple[ServiceSpec, ...], cuts: list[int], data: st.DataObject
 ) -> None:
     """Over commits cut short, and services that are added one after another."""

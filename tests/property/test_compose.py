@@ -82,7 +82,9 @@ def test_a_round_trip_through_yaml_keeps_the_meaning(project: dict[str, Any]) ->
 
 
 @given(_PROJECTS, st.booleans())
-def test_merging_with_nothing_changes_nothing(project: dict[str, Any], first: bool) -> None:
+def test_merging_with_a_file_without_services_changes_nothing(
+    project: dict[str, Any], first: bool
+) -> None:
     """A file that only has empty services changes nothing, before or after."""
     expected = config_of(_text(project))
     files = {"a.yaml": _text(project), "b.yaml": "services: {}\n"}
@@ -91,7 +93,9 @@ def test_merging_with_nothing_changes_nothing(project: dict[str, Any], first: bo
 
 
 @given(_PROJECTS)
-def test_merging_with_itself_keeps_names(project: dict[str, Any]) -> None:
+def test_merging_a_file_with_itself_keeps_services_and_their_main_keys(
+    project: dict[str, Any],
+) -> None:
     """A file over itself has the same services, each with the same image and variables."""
     once = config_of(_text(project))
     files = {"a.yaml": _text(project), "b.yaml": _text(project)}
@@ -110,7 +114,7 @@ def test_text_without_a_dollar_is_not_touched(text: str) -> None:
 
 
 @given(_TEXTS)
-def test_escaped_text_comes_back(text: str) -> None:
+def test_interpolation_turns_doubled_dollar_signs_back_into_the_original_text(text: str) -> None:
     """Doubling every dollar sign gives the text itself, whatever it is."""
     assert substitute_variables(text.replace("$", "$$"), {"A": "x"}.get) == text
 
@@ -146,7 +150,9 @@ _ANYTHING = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from(["web", "db"]), _ANYTHING, max_size=2), _ANYTHING)
-def test_any_file_is_taken_or_refused(services: dict[str, Any], more: Any) -> None:
+def test_any_yaml_structure_loads_or_is_rejected_without_an_exception(
+    services: dict[str, Any], more: Any
+) -> None:
     """Whatever a file says, it is taken, or refused with a message; nothing is raised."""
     project: Any = {"services": services}
     if isinstance(more, dict):
@@ -160,7 +166,7 @@ def test_any_file_is_taken_or_refused(services: dict[str, Any], more: Any) -> No
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_taken_or_refused(content: bytes) -> None:
+def test_arbitrary_bytes_load_or_are_rejected_without_an_exception(content: bytes) -> None:
     """Bytes that are no file at all are refused with a message."""
     files = MemoryFiles({"compose.yaml": content})
     result = canonicalise(LoadRequest(("/shop/compose.yaml",)), files)

@@ -40,7 +40,9 @@ def test_the_order_of_keys_does_not_matter(
 
 
 @given(SERVICES, TOP)
-def test_nothing_is_dropped_in_silence(service: dict[str, Any], top: dict[str, Any]) -> None:
+def test_no_key_of_a_valid_service_is_reported_as_unknown(
+    service: dict[str, Any], top: dict[str, Any]
+) -> None:
     """Every key is read, refused, at fault or listed as ignored; the walk finds none left over."""
     result = project_of(a_config(service, **top))
     unknown = [each for each in result.unsupported_keys if "does not know this key" in each.message]
@@ -61,7 +63,9 @@ def test_an_unknown_key_is_always_refused(service: dict[str, Any], data: st.Data
 
 
 @given(SERVICES)
-def test_without_refused_keys_nothing_is_refused(service: dict[str, Any]) -> None:
+def test_allow_ignored_turns_every_unsupported_key_into_an_ignored_key(
+    service: dict[str, Any],
+) -> None:
     """What --allow-ignored leaves out is what was refused, and no more."""
     config = a_config(service)
     strict = project_of(config)
@@ -72,7 +76,7 @@ def test_without_refused_keys_nothing_is_refused(service: dict[str, Any]) -> Non
 
 
 @given(st.dictionaries(st.sampled_from([*SERVICE, "gpus", "secrets", "build"]), _ANY))
-def test_no_value_breaks_the_conversion(service: dict[str, Any]) -> None:
+def test_converting_a_service_with_arbitrary_values_never_raises(service: dict[str, Any]) -> None:
     """Values of any shape end in findings, never in an exception."""
     result = project_of(a_config(service))
     assert result.project.services[0].name == "web"
@@ -102,7 +106,9 @@ def _put(around: Any, steps: list[str], value: Any) -> None:
 
 @example([(["services", "*", "volumes_from"], True)])
 @given(st.lists(st.tuples(st.sampled_from(_PATHS), _ANY), min_size=1, max_size=6))
-def test_no_value_of_any_key_breaks_the_conversion(told: list[tuple[list[str], Any]]) -> None:
+def test_converting_an_arbitrary_value_at_any_key_never_raises(
+    told: list[tuple[list[str], Any]],
+) -> None:
     """A value of any shape at any key of the table ends in findings, never in an exception."""
     config: dict[str, Any] = {"name": "shop", "services": {"web": {"image": "nginx"}}}
     for steps, value in told:

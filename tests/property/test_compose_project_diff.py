@@ -25,7 +25,9 @@ def test_a_diff_is_empty_for_equal_projects_only(
 
 
 @given(SERVICES, SERVICES)
-def test_only_a_new_task_replaces_containers(old: dict[str, Any], new: dict[str, Any]) -> None:
+def test_a_service_is_replaced_only_if_its_container_ports_or_kind_change(
+    old: dict[str, Any], new: dict[str, Any]
+) -> None:
     """What makes a container, its ports and its kind replace a service; the rest is not new."""
     before, after = (project_of(a_config(each)).project for each in (old, new))
     effects = [each.effect for each in diff_projects(before, after).services]

@@ -52,6 +52,6 @@ def test_no_node_sends_many_copies_and_each_zone_is_entered_once(zones, rng):
     st.sets(st.integers(1, 39)),
     st.sampled_from([0.0, SLOW_WINDOW_S]),
 )
-def test_one_working_source_is_enough(zones, rng, broken, step_s):
+def test_distribution_reaches_every_node_despite_broken_or_slow_sources(zones, rng, broken, step_s):
     """Also if every copy is slow."""
     assert len(spread(zones, rng, broken=broken, step_s=step_s)) == len(zones) - 1

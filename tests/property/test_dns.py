@@ -249,7 +249,9 @@ def test_cached_answers_are_never_stale(steps: list[tuple[object, ...]]) -> None
 
 @settings(max_examples=15)
 @given(changes())
-def test_the_mirrored_view_answers_like_the_original(steps: list[tuple[object, ...]]) -> None:
+def test_a_zone_fed_with_deltas_answers_like_one_built_from_the_full_view(
+    steps: list[tuple[object, ...]],
+) -> None:
     """Told of each change, the server's process answers as if it had the view itself."""
     world = World()
     sent = DeltaEncoder()

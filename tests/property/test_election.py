@@ -90,7 +90,9 @@ OWN_KEY_OF_AN_OLD_TERM: list[Event] = [
 
 
 @given(st.lists(st.tuples(EVENTS, st.floats(0, 3)), max_size=40))
-def test_terms_never_overlap_and_end_with_the_lease(steps: list[tuple[Event, float]]) -> None:
+def test_leader_terms_never_overlap_or_outlive_their_lease(
+    steps: list[tuple[Event, float]],
+) -> None:
     """Whatever is told: a term begins only after the last one ended, with a lease that is good.
 
     Nothing is asked for while it is on its way, no campaign is made against a leader that is seen,

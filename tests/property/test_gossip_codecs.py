@@ -210,7 +210,9 @@ def ordered(facts: ServiceFacts) -> ServiceFacts:
 
 
 @given(services)
-def test_services_round_trip(facts: ServiceFacts) -> None:
+def test_service_facts_round_trip_and_encode_the_same_in_any_endpoint_order(
+    facts: ServiceFacts,
+) -> None:
     """What is said of a service comes back; the order of endpoints does not change the bytes."""
     packed = encode_service_facts(facts)
     assert isinstance(packed, bytes)

@@ -73,7 +73,9 @@ def test_merging_is_idempotent(given_facts: list[Fact]) -> None:
 
 
 @given(st.lists(facts, max_size=12), st.lists(facts, max_size=12))
-def test_stores_that_exchange_all_are_equal(ours: list[Fact], theirs: list[Fact]) -> None:
+def test_two_stores_are_equal_after_exchanging_all_facts(
+    ours: list[Fact], theirs: list[Fact]
+) -> None:
     """Two nodes that tell each other everything they still hold end up with the same."""
     one, other = store_of(ours), store_of(theirs)
     for source, target in ((one, other), (other, one)):

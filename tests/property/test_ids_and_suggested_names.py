@@ -30,13 +30,13 @@ def is_label(name: str) -> bool:
 
 
 @given(st.binary(min_size=ID_BYTES, max_size=ID_BYTES))
-def test_every_id_is_read_back(raw: bytes) -> None:
+def test_an_id_round_trips_from_bytes_to_text_and_back(raw: bytes) -> None:
     """From bytes to text and back changes nothing."""
     assert id_bytes(id_text(raw)) == raw
 
 
 @given(st.text(max_size=30) | _ID_LIKE)
-def test_every_text_is_one_id_or_none(text: str) -> None:
+def test_any_text_round_trips_as_an_id_or_is_rejected(text: str) -> None:
     """From text to bytes and back changes nothing; all other text is refused."""
     try:
         raw = id_bytes(text)
@@ -67,7 +67,7 @@ def test_a_refused_name_gets_a_suggestion_that_is_accepted(name: str) -> None:
 
 
 @given(_NAMES)
-def test_an_accepted_service_has_a_label(name: str) -> None:
+def test_every_valid_service_name_maps_to_a_valid_dns_label(name: str) -> None:
     """Every accepted name of a service resolves under a label."""
     with suppress(InvalidRequest):
         assert check_service_name(name) == name

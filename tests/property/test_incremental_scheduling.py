@@ -217,7 +217,7 @@ TWO_PROJECTS_GO: list[tuple[object, ...]] = [
     st.integers(1, 4),
     st.lists(st.booleans(), min_size=12, max_size=12),
 )
-def test_size_limited_rounds_reach_the_same_result(
+def test_size_limited_rounds_converge_and_leave_nothing_for_a_full_plan(
     events: list[tuple[object, ...]], tasks_max: int, steps_max: int, full: list[bool]
 ) -> None:
     """A part at a time, each within its limits, until all is done that can be, and no longer."""

@@ -29,7 +29,9 @@ def export_of(world: World) -> str:
 
 
 @given(replicas=st.integers(1, 3), data=st.data())
-def test_new_tasks_find_the_data_of_the_last_ones(replicas: int, data: st.DataObject) -> None:
+def test_new_tasks_are_placed_only_on_nodes_that_mount_the_same_export(
+    replicas: int, data: st.DataObject
+) -> None:
     """Over mounts that come and go, nodes that die, drains, and commits cut short."""
     spec = a_service(replicas=replicas)
     container = replace(spec.task.container, mounts=(Mount(MountKind.BIND, PATH, "/data"),))

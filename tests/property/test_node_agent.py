@@ -71,7 +71,9 @@ async def act(machine: Machine, verb: str, what: object) -> None:
 
 @settings(max_examples=60)
 @given(st.lists(STEPS, max_size=14))
-def test_a_node_killed_between_any_two_steps_goes_on(script: list[tuple[str, object]]) -> None:
+def test_an_agent_killed_at_any_step_converges_without_duplicate_containers(
+    script: list[tuple[str, object]],
+) -> None:
     """No task has two running containers, none goes back, and the last assignment is reached."""
     with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
         asyncio.run(play(Machine(Path(folder) / "node"), script))

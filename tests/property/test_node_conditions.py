@@ -35,7 +35,9 @@ def evidence(draw: st.DrawFn) -> PeerEvidence:
 
 
 @given(STREAMS, evidence())
-def test_a_node_is_down_only_with_enough_evidence(stream: StreamStatus, said: PeerEvidence) -> None:
+def test_a_node_is_down_only_if_it_left_or_enough_peers_cannot_reach_it(
+    stream: StreamStatus, said: PeerEvidence
+) -> None:
     """A node is down only when it left, or nobody hears it and enough of those asked miss it."""
     if node_condition(stream, said, NOW_S) is not NodeCondition.DOWN:
         return
@@ -51,7 +53,9 @@ def test_a_node_is_down_only_with_enough_evidence(stream: StreamStatus, said: Pe
 
 
 @given(STREAMS, evidence())
-def test_a_live_stream_is_never_lost(stream: StreamStatus, said: PeerEvidence) -> None:
+def test_a_node_is_ready_or_isolated_exactly_when_its_stream_is_up(
+    stream: StreamStatus, said: PeerEvidence
+) -> None:
     """With its stream up a node is ready or isolated, without it neither."""
     condition = node_condition(stream, said, NOW_S)
     up = {NodeCondition.READY, NodeCondition.ISOLATED}
@@ -59,7 +63,7 @@ def test_a_live_stream_is_never_lost(stream: StreamStatus, said: PeerEvidence) -
 
 
 @given(STREAMS, evidence(), st.randoms(use_true_random=False))
-def test_the_order_of_findings_does_not_matter(
+def test_the_node_condition_does_not_depend_on_the_order_of_peer_reports(
     stream: StreamStatus, said: PeerEvidence, random: st.DataObject
 ) -> None:
     """The order of findings changes nothing."""

@@ -245,7 +245,7 @@ def test_placement_keeps_all_invariants_on_random_clusters(
 
 
 @given(cluster=clusters, groups=group_lists(), data=st.data())
-def test_the_order_of_nodes_means_nothing(
+def test_placement_is_deterministic_and_independent_of_node_order(
     cluster: tuple[PlacementNode, ...],
     groups: tuple[TaskGroup, ...],
     data: st.DataObject,
@@ -298,7 +298,7 @@ def test_replicas_spread_evenly_over_zones_with_room(
         pids=st.integers(0, 3),
     ),
 )
-def test_a_node_class_equals_adjusted_capacities(
+def test_node_class_overcommit_and_reserve_place_like_adjusted_capacities(
     cluster: tuple[PlacementNode, ...],
     groups: tuple[TaskGroup, ...],
     percent: tuple[int, int],

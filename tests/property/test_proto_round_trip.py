@@ -42,7 +42,9 @@ def test_every_model_class_round_trips_through_protobuf(name: str, data: st.Data
 
 @settings(max_examples=15)
 @given(data=st.data())
-def test_equal_values_have_equal_bytes(data: st.DataObject) -> None:
+def test_a_project_spec_serializes_to_the_same_bytes_after_a_round_trip(
+    data: st.DataObject,
+) -> None:
     """What is read and written again has the same bytes: digests of specs can be compared."""
     value: object = data.draw(values_of("ProjectSpec"))
     sent = to_proto(value, spec_pb2.ProjectSpec).SerializeToString(deterministic=True)
@@ -63,7 +65,9 @@ def _damaged(data: st.DataObject, valid: bytes) -> bytes:
 @pytest.mark.parametrize("name", sorted(CONVERTED))
 @settings(max_examples=10)
 @given(data=st.data())
-def test_a_damaged_message_is_read_or_refused(name: str, data: st.DataObject) -> None:
+def test_a_corrupted_message_parses_or_raises_invalid_request(
+    name: str, data: st.DataObject
+) -> None:
     """Damaged bytes give a value of the class that can be sent again, or an InvalidRequest."""
     cls = CLASSES[name]
     valid = to_proto(data.draw(values_of(name)), MESSAGES[name]).SerializeToString()
@@ -74,7 +78,7 @@ def test_a_damaged_message_is_read_or_refused(name: str, data: st.DataObject) ->
 
 @settings(max_examples=10)
 @given(junk=st.binary(max_size=64), name=st.sampled_from(sorted(CONVERTED)))
-def test_junk_is_read_or_refused(junk: bytes, name: str) -> None:
+def test_random_bytes_parse_or_raise_invalid_request(junk: bytes, name: str) -> None:
     """Random bytes raise nothing but InvalidRequest."""
     with suppress(InvalidRequest):
         message = parse(junk, MESSAGES[name])
@@ -83,6 +87,8 @@ def test_junk_is_read_or_refused(junk: bytes, name: str) -> None:
 
 
 @given(st.integers(-1, 20), st.text(), st.none() | st.binary())
-def test_any_refusal_becomes_an_error(code: int, message: str, detail: bytes | None) -> None:
+def test_any_rpc_error_code_and_detail_convert_to_a_dray_error(
+    code: int, message: str, detail: bytes | None
+) -> None:
     """Whatever a stranger sends as an error's detail, the caller gets a DrayError."""
     assert isinstance(error_from_proto(code, message, detail), DrayError)

@@ -117,7 +117,7 @@ def test_every_plan_is_safe_and_deterministic(world: World) -> None:
 
 
 @given(world=roomy)
-def test_nothing_is_concluded_when_nothing_is_known(world: World) -> None:
+def test_without_node_reports_the_plan_assumes_no_task_exit_or_node_loss(world: World) -> None:
     """Without reports only what was asked changes anything: no end, no loss is assumed."""
     snapshot = world.snapshot()
     ids = CountingIds()
@@ -133,7 +133,7 @@ def test_nothing_is_concluded_when_nothing_is_known(world: World) -> None:
 
 
 @given(world=roomy)
-def test_a_plan_carried_out_leaves_nothing_to_do(world: World) -> None:
+def test_planning_again_after_applying_a_plan_gives_no_actions(world: World) -> None:
     """Idempotence: until something is reported, the plan after a plan is empty."""
     world.conditions = {
         number: condition if condition is NodeCondition.DOWN else NodeCondition.READY
@@ -172,7 +172,7 @@ def test_every_state_converges_to_the_desired_one(
 
 
 @given(world=roomy, cuts=st.lists(st.integers(0, 6), max_size=3), data=st.data())
-def test_nodes_that_are_to_be_empty_become_empty(
+def test_drained_and_removed_nodes_end_up_without_tasks(
     world: World, cuts: list[int], data: st.DataObject
 ) -> None:
     """Drained, removed and dead nodes end without a task, in whatever order things happen."""

@@ -107,7 +107,7 @@ def check_limits(batch: WriteBatch, snapshot: Snapshot) -> None:
 
 @settings(max_examples=30)
 @given(plans())
-def test_every_prefix_of_the_batches_is_whole_steps(
+def test_each_committed_batch_applies_whole_steps_and_each_step_exactly_once(
     plan: tuple[Snapshot, list[AssignmentStep]],
 ) -> None:
     """After each transaction the assignments are those after its steps; each step is done once.

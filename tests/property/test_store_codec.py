@@ -134,7 +134,7 @@ def test_an_assignment_round_trips(assignment: Assignment) -> None:
 
 
 @given(assignment=assignments(), data=st.data())
-def test_a_damaged_assignment_is_read_or_refused(
+def test_a_corrupted_assignment_unpacks_or_raises_damaged_value(
     assignment: Assignment, data: st.DataObject
 ) -> None:
     """Cut or changed bytes raise nothing but DamagedValue; what is read can be stored again."""
@@ -163,7 +163,7 @@ def test_every_kind_of_stored_value_round_trips(kind: KeyKind, data: st.DataObje
     assert decode_as(stored("/dray/v1/x", value), cls) == value
 
 
-def test_records_and_messages_mirror_each_other() -> None:
+def test_record_classes_and_protobuf_messages_have_the_same_names() -> None:
     """Every class of `records` has a message and the other way round."""
     names = {
         name
@@ -180,7 +180,9 @@ def test_records_and_messages_mirror_each_other() -> None:
     number=st.integers(0, keys.KEY_NUMBER_MAX),
     digest=st.binary(min_size=1, max_size=4),
 )
-def test_every_key_is_read_back(project: str, service: str, number: int, digest: bytes) -> None:
+def test_every_store_key_parses_back_to_its_kind_and_parts(
+    project: str, service: str, number: int, digest: bytes
+) -> None:
     """A key says what it is about, whatever names people choose."""
     key = ServiceKey(project, service)
     padded = f"{number:010d}"
@@ -219,7 +221,9 @@ def test_every_key_is_read_back(project: str, service: str, number: int, digest:
 
 
 @given(NAMES, PARTS, PARTS)
-def test_a_prefix_holds_exactly_its_own_keys(project: str, service: str, other: str) -> None:
+def test_a_projects_key_prefix_matches_no_other_projects_keys(
+    project: str, service: str, other: str
+) -> None:
     """No project's prefix is the beginning of another project's keys."""
     prefix = keys.prefix_of(KeyKind.SERVICE, project)
     assert keys.service_key(ServiceKey(project, service)).startswith(prefix)

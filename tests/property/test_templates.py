@@ -31,7 +31,7 @@ templates = st.lists(actions | st.text(max_size=4), max_size=8).map("".join)
 
 
 @given(templates | st.text())
-def test_a_template_is_filled_in_or_refused(text: str) -> None:
+def test_any_template_expands_within_the_length_limit_or_reports_a_problem(text: str) -> None:
     """Nothing else comes of it, and the result has a bound."""
     found = expand_placeholders(text, VALUES.root_value)
     assert isinstance(found, TemplateProblem) or len(found) <= OUTPUT_LENGTH_MAX

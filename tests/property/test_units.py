@@ -28,33 +28,33 @@ _PARTS = st.tuples(
 
 
 @given(st.integers(0, SIZE_BYTES_MAX))
-def test_a_size_is_read_back(size_bytes: int) -> None:
+def test_a_byte_size_round_trips_through_format_and_parse(size_bytes: int) -> None:
     """Writing and reading a size changes nothing."""
     assert parse_bytes(format_bytes(size_bytes)) == size_bytes
 
 
 @given(st.integers(0, CPU_MILLIS_MAX))
-def test_cpus_are_read_back(cpu_millis: int) -> None:
+def test_a_cpu_count_round_trips_through_format_and_parse(cpu_millis: int) -> None:
     """Writing and reading a count of CPUs changes nothing."""
     assert parse_cpus(format_cpus(cpu_millis)) == cpu_millis
 
 
 @given(st.integers(0, 10**16))
-def test_a_number_of_nanoseconds_is_read_back(duration_ns: int) -> None:
+def test_a_duration_in_whole_nanoseconds_round_trips_exactly(duration_ns: int) -> None:
     """Writing and reading a duration changes nothing, to the nanosecond, up to 115 days."""
     duration_s = duration_ns / 1e9
     assert parse_duration(format_duration(duration_s)) == duration_s
 
 
 @given(st.floats(0, DURATION_S_MAX, allow_nan=False))
-def test_any_duration_is_read_back_closely(duration_s: float) -> None:
+def test_any_duration_round_trips_within_half_a_nanosecond(duration_s: float) -> None:
     """Writing and reading moves a duration by half a nanosecond, or a float's precision."""
     tolerance_s = 5.1e-10 + duration_s * 2**-52
     assert abs(parse_duration(format_duration(duration_s)) - duration_s) <= tolerance_s
 
 
 @given(st.lists(_PARTS, min_size=1, max_size=3))
-def test_parsed_quantities_round_trip_through_formatting(parts: list[tuple[object, str]]) -> None:
+def test_a_parsed_duration_round_trips_through_formatting(parts: list[tuple[object, str]]) -> None:
     """Reading is stable: what a text meant, its written form means."""
     try:
         duration_s = parse_duration("".join(f"{number:f}{unit}" for number, unit in parts))

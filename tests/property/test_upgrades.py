@@ -58,7 +58,7 @@ def check_restarts(model, orders):
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_an_upgrade_is_safe_and_can_be_finished(seed):
+def test_an_upgrade_under_random_faults_restarts_safely_and_completes_on_retry(seed):
     """One manager at a time, only in a healthy cluster, and etcd never skips a version."""
     rng = random.Random(seed)
     etcd = rng.choice(("3.4.23", "3.5.16", "3.6.1"))

@@ -33,7 +33,7 @@ def replay(seed: int) -> str:
     """Return how to run this world again, to be printed with a failure."""
     return (
         f"seed={seed} commit={_commit()}\n"
-        f"replay: ./dev.sh test --layer simulation -- --seed {seed} -k 'gossip and seeds'"
+        f"replay: ./dev.sh test --layer simulation -- --seed {seed} -k 'gossip and faults'"
     )
 
 

@@ -86,7 +86,9 @@ async def test_a_certificate_is_renewed_when_the_ca_suggests_it(proxy, port, tmp
         assert "is a replacement of" in await asyncio.to_thread(server.log.read_text)
 
 
-async def test_a_finalize_of_12_seconds_gives_one_certificate(proxy, port, tmp_path):
+async def test_a_finalize_response_delayed_by_12_seconds_issues_only_one_certificate(
+    proxy, port, tmp_path
+):
     """Some CAs sign before they respond."""
 
     def delay(path, forward):

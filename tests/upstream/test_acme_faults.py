@@ -47,7 +47,7 @@ def _eab_pebble(port, tmp_path_factory):
         yield server
 
 
-async def test_expiry_is_reported_once_before_and_once_after(proxy, port, tmp_path):
+async def test_certificate_expiring_and_expired_events_are_each_emitted_once(proxy, port, tmp_path):
     """The CA is down when the renewal is due; a new leader repeats no event."""
     async with acme_cluster(port, tmp_path) as rig:
         await rig.enable(proxy)
@@ -94,7 +94,7 @@ async def test_an_order_survives_one_fault_in_each_request(proxy, pebble, port, 
         assert (3.0 in rig.clock.sleeps_s) == (fault == "503")
 
 
-async def test_an_invalid_order_keeps_its_reason_and_is_not_continued(proxy, port, tmp_path):
+async def test_an_invalid_order_records_the_cas_reason_and_is_discarded(proxy, port, tmp_path):
     """Pebble does not check CAA records, so the proxy turns its order invalid."""
     caa = problem(403, "caa", "CAA record for example.com prevents issuance")
 
@@ -114,7 +114,9 @@ async def test_an_invalid_order_keeps_its_reason_and_is_not_continued(proxy, por
         assert not rig.record(IngressKey.ORDER + HOST).public
 
 
-async def test_a_forgotten_account_is_registered_again(proxy, pebble, eab_pebble, port, tmp_path):
+async def test_an_account_that_the_ca_has_lost_is_registered_again(
+    proxy, pebble, eab_pebble, port, tmp_path
+):
     """Another Pebble behind the same URL is a CA that has lost its database."""
     proxy.backend = eab_pebble
     async with acme_cluster(port, tmp_path) as rig:

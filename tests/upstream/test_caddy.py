@@ -60,7 +60,9 @@ def test_the_default_image_has_the_tested_version() -> None:
     assert IMAGE.replace("caddy:", "v") == upstream.RECIPES["caddy-2.11"].go_version
 
 
-async def test_an_upload_waits_for_a_slow_start(caddy_program: str, tmp_path: Path) -> None:
+async def test_a_request_with_a_body_waits_12_seconds_for_a_replica_and_keeps_its_body(
+    caddy_program: str, tmp_path: Path
+) -> None:
     """It waits for more than ten seconds, and keeps its body, which Caddy 2.6 loses."""
     port, clock = free_port(), SystemClock()
     async with run_proxy(caddy_program, one_route(port), tmp_path, [REPLICA]) as proxy:
@@ -83,7 +85,7 @@ async def test_a_body_above_the_limit_gets_413(caddy_program: str, tmp_path: Pat
     assert response.status == 413
 
 
-async def test_only_named_headers_keep_an_underscore_or_dot(
+async def test_headers_with_an_underscore_or_dot_are_dropped_unless_listed_as_kept(
     caddy_program: str, tmp_path: Path
 ) -> None:
     """A kept header displaces its hyphenated spelling, which CGI would confuse with it."""
@@ -149,7 +151,7 @@ async def test_the_proxy_protocol_carries_the_clients_address(
     ]
 
 
-async def test_a_restarted_proxy_finds_the_client_behind_two_proxies_again(
+async def test_client_address_detection_behind_two_proxies_returns_after_a_caddy_restart(
     caddy_program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It starts from a file that suits every version; then the daemon loads the newer options."""

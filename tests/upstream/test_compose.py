@@ -9,7 +9,7 @@ from tests.differential.scenario import load_scenarios
 
 
 @pytest.mark.timeout(1800)
-def test_compose_gives_the_recorded_results():
+def test_docker_compose_still_gives_the_recorded_parity_results():
     """Recording again changes nothing that is compared."""
     scenarios = [
         dataclasses.replace(
@@ -22,7 +22,7 @@ def test_compose_gives_the_recorded_results():
 
 
 @pytest.mark.timeout(2400)
-def test_dray_gives_the_recorded_results():
+def test_dray_matches_the_recorded_compose_results_except_declared_differences():
     """No scenario has an undeclared or silent difference."""
     with parallel_runner.start_dray() as dray:
         parallel_runner.assert_no_faults(dray, load_scenarios())

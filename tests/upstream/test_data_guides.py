@@ -295,7 +295,7 @@ def lose_all_nodes(reader):
 
 
 @pytest.mark.timeout(1800)
-def test_the_guides_can_be_followed(lab_factory, tmp_path):
+def test_every_command_in_the_volume_backup_and_recovery_guides_works(lab_factory, tmp_path):
     """Each command succeeds, the data is what the page promises, and no block is left out."""
     with machines(lab_factory(5, images=(BUSYBOX, POSTGRES))) as cluster:
         reader = Reader(cluster, tmp_path)

@@ -137,7 +137,7 @@ def test_upgrade_to_3_6_keeps_quorum_and_data(
         assert managers[0].log.read_text().count("corrected") == repairs == 1
 
 
-def test_a_cluster_that_failed_its_upgrade_is_repaired(
+def test_members_that_exit_on_3_6_with_too_many_learners_are_repaired_at_restart(
     tmp_path: Path, etcd: dict[str, Path]
 ) -> None:
     """All members have exited with 3.6 already, as they do when an older dray starts them."""
@@ -297,7 +297,7 @@ def test_space_is_reclaimed_on_all_members(
         wait_until_writable(managers)
 
 
-def test_etcd_3_5_26_does_not_repair_every_member_record(
+def test_repair_member_list_still_finds_a_wrong_record_after_etcd_3_5_37_ran(
     tmp_path: Path, etcd: dict[str, Path]
 ) -> None:
     """This is why dray compares the member lists before it starts any release."""

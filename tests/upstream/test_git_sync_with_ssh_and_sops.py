@@ -46,7 +46,7 @@ def ssh_port(tmp_path):
             server.terminate()
 
 
-def test_ssh_checks_both_keys(tmp_path, ssh_port):
+def test_an_ssh_fetch_fails_with_a_wrong_host_key_or_client_key(tmp_path, ssh_port):
     """The host key is found by name, also when the connection is pinned to an address."""
     remote = GitRemote(tmp_path / "shop")
     commit, url = remote.commit({"a": "b"}), f"ssh://git@localhost:{ssh_port}{remote.directory}"

@@ -13,7 +13,7 @@ from tests.lab import releases
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("suite", releases.SUITES)
-def test_a_large_service_is_balanced(suite, monkeypatch):
+def test_a_large_service_is_balanced_evenly_with_each_releases_nftables(suite, monkeypatch):
     """Some releases accept a list and swap the bytes of its keys, which only traffic shows."""
     root = releases.root_of(suite)
     [loader] = root.glob("usr/lib/*-linux-gnu/ld-linux-*.so.?")

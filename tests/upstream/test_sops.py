@@ -79,7 +79,7 @@ def vault():
 
 
 @pytest.mark.parametrize("suffix", PLAINTEXTS)
-def test_every_format_is_a_secret_and_an_env_file(sops, suffix):
+def test_every_sops_format_decrypts_as_a_secret_and_as_an_env_file(sops, suffix):
     """A client and a server get the same project, each from a new encryption."""
     (sops.home / "compose.yaml").write_text(COMPOSE)
     request = LoadRequest((str(sops.home / "compose.yaml"),), env_files=(str(sops.home / "file"),))

@@ -31,7 +31,7 @@ MAKE_IMAGE = (
 )
 
 
-def test_an_interrupted_removal_of_a_manager_is_finished(world):
+def test_rerunning_node_rm_finishes_an_interrupted_manager_removal(world):
     """The admin's own rules stay, even one that dray would have added."""
     world.on(2, "ufw allow ssh; ufw allow 80,443/tcp; ufw --force enable")
     world.dray(f"init --yes {N1}")

@@ -27,7 +27,7 @@ PASSWORD = "correct horse $1"
 WATCH_ARGUMENTS = "while sleep 0.1; do cat /proc/[0-9]*/cmdline | grep -ao 'DRAY-1-[A-Z2-7]'; done"
 
 
-def test_a_damaged_bundle_or_no_confirmation_changes_nothing(world):
+def test_init_with_a_damaged_bundle_or_without_yes_installs_nothing(world):
     """Both are found before the first package is installed."""
     (bundle,) = LAPTOP.glob("dist/*")
     (LAPTOP / "damaged").write_bytes(bundle.read_bytes()[:-1000])
@@ -111,7 +111,7 @@ def test_setup_works_with_sudo_password_jump_host_and_locked_apt(world):
     assert world.list_nodes() == {"n1": "manager", "n2": "worker"}
 
 
-def test_user_data_is_valid_and_joins_a_host(world):
+def test_cloud_init_user_data_passes_the_schema_check_and_joins_a_host(world):
     """Only cloud-init's schema check runs; the test carries out the two modules."""
     (bundle,) = LAPTOP.glob("dist/*")
     url = f"http://127.0.0.1:8000/{bundle.name}"
@@ -144,7 +144,7 @@ def test_a_worker_behind_nat_is_added_over_ssh(world):
     assert "192.0.2.4" not in world.on(1, "ufw status")
 
 
-def test_another_cluster_is_never_taken_over(world):
+def test_init_and_node_add_refuse_a_host_that_belongs_to_another_cluster(world):
     """Neither by `dray init` of another user, nor by `dray node add`."""
     # As in a cloud, the address that ssh uses is on no interface of the host.
     translate = world.machines.outside(

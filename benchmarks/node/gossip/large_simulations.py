@@ -69,7 +69,7 @@ def worlds(first: int, count: int) -> dict[str, object]:
         "first_seed": first,
         "seeds": done,
         "broken": broken,
-        "replay": "./dev.sh test --layer simulation -- --seed SEED -k 'gossip and seeds'",
+        "replay": "./dev.sh test --layer simulation -- --seed SEED -k 'gossip and faults'",
         "cpu_seconds": round(time.process_time() - begin_s, 1),
     }
 

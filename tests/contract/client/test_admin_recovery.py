@@ -63,7 +63,7 @@ async def test_recovery_uses_a_separate_user_instead_of_reinstating_a_former_adm
         assert made.first.mirror.snapshot.users.get("root") == before
 
 
-async def test_recovery_works_after_a_ca_rotation_and_is_audited_once():
+async def test_admin_recovery_after_a_ca_change_without_a_leader_records_one_event():
     """Also if a leader is elected only afterwards."""
     with capture_logs() as logged:
         async with cluster(authority=CA, leads=False) as made:

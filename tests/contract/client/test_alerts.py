@@ -179,7 +179,7 @@ async def test_alerts_to_a_target_that_omits_logs_quote_no_container_output():
     assert "password" not in json.dumps(message)
 
 
-async def test_the_doctor_fails_while_a_problem_lasts(monkeypatch):
+async def test_dray_doctor_exits_1_and_lists_an_open_crash_loop_problem(monkeypatch):
     """Open ports and ready nodes do not make a cluster well."""
 
     async def find_no_addresses(*_):
@@ -267,7 +267,7 @@ async def test_a_target_url_with_percent_encoded_credentials_is_accepted():
         ("mailto://", "gone", "550.*no such mailbox"),
     ],
 )
-async def test_a_failed_mail_has_its_cause(start, to, cause):
+async def test_a_failed_mail_raises_with_the_starttls_or_smtp_error(start, to, cause):
     """Apprise's own warning is the same for a wrong password, certificate or port."""
     async with receiving() as receiver:
         url = f"{start}127.0.0.1:{receiver.smtp_port}?from=dray@a.test&to={to}@a.test"

@@ -82,7 +82,7 @@ async def test_even_an_admins_task_cannot_create_certificates_tokens_or_users() 
                     await call
 
 
-async def test_unknown_foreign_and_socketless_tasks_give_no_access() -> None:
+async def test_api_calls_for_a_task_without_the_socket_or_not_on_this_node_are_denied() -> None:
     """One without the socket, one of another machine, or none at all."""
     async with applied() as (made, _, node):
         for task in (TASKS["none"], task_id(9)):

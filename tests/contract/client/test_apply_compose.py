@@ -47,7 +47,7 @@ def write_files(directory, files):
     ]
 
 
-async def test_the_rpc_and_up_do_not_replace_each_others_tasks(tmp_path):
+async def test_apply_compose_after_dray_up_changes_nothing_unless_pull_is_always(tmp_path):
     """Pins, logins and copied files stay, although the tag moves. A follower takes the calls."""
     service = "{image: 'r.test/web:${TAG}', env_file: web.env, volumes: ['./conf:/conf:ro']}"
     files = build_files(service) | {".env": "TAG=1", "web.env": "A=b", "conf/key": "k"}
@@ -111,7 +111,7 @@ async def test_errors_have_positions_and_the_schedulers_variables_are_unset():
     assert len(error.problems) == 2
 
 
-async def test_a_load_is_killed_at_its_timeout_and_the_queue_is_bounded(monkeypatch):
+async def test_a_compose_load_past_its_timeout_or_the_per_caller_limit_is_refused(monkeypatch):
     """One caller's full queue does not refuse another. The guard checks that no process stays."""
     monkeypatch.setattr(loader, "LOAD_TIMEOUT_S", 0.001)
     monkeypatch.setattr(loader, "LOADS_PER_CALLER_MAX", 1)
@@ -121,7 +121,7 @@ async def test_a_load_is_killed_at_its_timeout_and_the_queue_is_bounded(monkeypa
     assert list(map(type, errors)) == [ResourceExhausted, Unavailable, ResourceExhausted]
 
 
-async def test_an_image_that_cannot_be_pulled_changes_nothing(tmp_path):
+async def test_apply_compose_with_an_unpullable_image_fails_and_keeps_the_project(tmp_path):
     """A rollout could stop the running container first."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
         await with_nodes(made, 1)

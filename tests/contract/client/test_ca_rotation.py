@@ -158,7 +158,7 @@ async def test_tokens_work_until_their_ca_retires(authority):
             await joined(made, before, node_id=node_id(4), node_name="n4")
 
 
-async def test_users_with_an_old_certificate_are_named(authority):
+async def test_get_authority_lists_users_with_an_old_ca_certificate_until_they_renew(authority):
     """By when they last got one; whoever never logged in needs nothing."""
     async with cluster(authority=authority) as made:
         made.limits = PATIENT
@@ -176,7 +176,7 @@ async def test_users_with_an_old_certificate_are_named(authority):
                     await asyncio.sleep(0.01)
 
 
-async def test_a_scheduler_that_missed_a_rotation_catches_up(authority):
+async def test_an_issuer_started_after_a_rotation_uses_the_new_ca_and_trusts_both(authority):
     """It reads the authorities when it starts, and its first certificate is trusted by all."""
     async with cluster(authority=authority) as made:
         made.limits = PATIENT

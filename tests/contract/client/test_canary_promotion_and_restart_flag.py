@@ -21,7 +21,7 @@ from tests.support.builders import a_container, a_key, a_service, a_slot, a_task
 ONE, TWO = ServiceRevision(1), ServiceRevision(2)
 
 
-async def test_an_update_is_promoted_and_reverted() -> None:
+async def test_a_canary_step_is_promoted_and_a_revert_skips_a_scale_only_revision() -> None:
     """The step is named, so that who says it twice does not skip the next one."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)

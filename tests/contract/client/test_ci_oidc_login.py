@@ -50,7 +50,7 @@ def _issuer(tmp_path):
         yield issuer
 
 
-async def test_wrong_tokens_are_refused_with_the_reason(issuer):
+async def test_oidc_tokens_with_a_wrong_audience_issuer_or_claim_are_denied(issuer):
     """No URL in a token is requested, and the key alone is not enough."""
     async with serve_cluster() as (made, root):
         key = await add_key(made, root, oidc=issuer.rule)
@@ -110,7 +110,7 @@ async def test_a_ci_login_outlives_its_oidc_token_and_is_audited(issuer):
     assert token not in str(logged)
 
 
-async def test_the_cache_follows_key_rotation_and_bridges_an_outage(issuer):
+async def test_cached_issuer_keys_follow_rotation_and_outlast_an_outage_for_an_hour(issuer):
     """Parallel logins and unknown key ids cause no further downloads."""
     clock = StoppedClock()
     verifier = oidc.OidcVerifier(clock)
@@ -138,7 +138,9 @@ async def test_the_cache_follows_key_rotation_and_bridges_an_outage(issuer):
         await verify("first")
 
 
-async def test_a_broken_issuer_is_reported(issuer, monkeypatch):
+async def test_issuer_redirects_bad_documents_tls_errors_and_timeouts_are_reported(
+    issuer, monkeypatch
+):
     """Redirects and key sets on other hosts are not followed."""
     healthy = issuer.documents
     elsewhere = f"https://localhost:{issuer.server_port}/elsewhere"
@@ -209,7 +211,7 @@ async def test_the_action_deploys_with_the_runners_token(issuer, tmp_path):
     assert outputs == "exit-status=0\nexit-status=1\n"
 
 
-def test_the_action_checks_its_inputs(tmp_path):
+def test_the_github_action_rejects_an_empty_key_and_a_non_boolean_dry_run(tmp_path):
     """No input is expanded into a script, and a doubtful one deploys nothing."""
     assert not any("${{" in step.get("run", "") for step in ACTION["runs"]["steps"])
     assert "key is empty" in run_action(tmp_path, {}, {}).stdout

@@ -53,7 +53,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-async def test_a_containers_error_cannot_control_the_terminal() -> None:
+async def test_ps_events_and_explain_escape_control_characters_in_a_task_error() -> None:
     """It is shown with escapes."""
     text = "no such file: \x1b]0;title\x9b\u202e"
     event = Event(1, 60.0, EventKind.SERVICE, EventLevel.INFO, "shop/web", text, text)
@@ -70,7 +70,7 @@ async def test_a_containers_error_cannot_control_the_terminal() -> None:
             assert out.replace("\n", "").isprintable()
 
 
-async def test_stopped_services_come_back_with_their_replicas() -> None:
+async def test_start_restores_the_replica_counts_from_before_stop() -> None:
     """What runs on every node cannot be stopped, and is told."""
     async with cluster() as made, made.client() as client:
         services = (
@@ -98,7 +98,7 @@ async def test_stopped_services_come_back_with_their_replicas() -> None:
         assert "there is no service shop/nope" in (await run_command(made, "stop", "shop/nope"))[2]
 
 
-async def test_a_stop_reports_services_that_keep_running() -> None:
+async def test_stop_reports_that_global_services_and_unfinished_jobs_keep_running() -> None:
     """Whoever names it learns it from the status, too; what removes it names the project."""
     job = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
     services = (a_service("web"), a_service("agent", mode=GLOBAL), a_service("load", mode=job))
@@ -179,7 +179,7 @@ async def test_removing_one_service_keeps_the_rest_of_the_project() -> None:
         assert "volumes of a whole project" in (await run_command(made, "down", "shop/db", "-v"))[2]
 
 
-async def test_a_removal_says_what_it_waits_for() -> None:
+async def test_down_prints_how_many_containers_are_still_stopping_until_its_timeout() -> None:
     """Containers have seconds to end, and nobody likes to wait for nothing."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -297,7 +297,7 @@ async def cut_off(made: Cluster, **memory: object) -> None:
 @pytest.mark.parametrize(
     "command", ["stop -p shop", "scale shop/web=0", "down shop/web", "down -p shop"]
 )
-async def test_a_container_on_a_cut_off_node_is_not_reported_as_stopped(
+async def test_stopping_a_task_on_a_down_node_times_out_unless_it_is_a_singleton(
     command: str, is_singleton: bool
 ) -> None:
     """The leader gives its task up, but only a singleton is sure to have ended."""
@@ -376,7 +376,7 @@ async def test_a_stop_of_a_project_suspends_its_schedules() -> None:
 
 
 @pytest.mark.parametrize("command", ["restart shop/web", "scale shop/web=2", "start shop/web"])
-async def test_a_wait_ends_at_a_failed_migration_that_the_command_did_not_name(
+async def test_restart_scale_and_start_fail_when_a_job_dependency_has_failed(
     command: str,
 ) -> None:
     """The service would wait for it forever."""

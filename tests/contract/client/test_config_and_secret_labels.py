@@ -11,7 +11,7 @@ from dray.model import ConfigSpec, ProjectSpec, SecretSpec
 from tests.contract.client.rig import cluster
 
 
-async def test_relabeling_keeps_the_contents() -> None:
+async def test_relabeling_a_config_or_secret_changes_its_labels_but_not_its_content() -> None:
     """Other data, an unknown key and a complete apply are refused."""
     config = ConfigSpec("site", "shop_site", content=b"text", template_driver="golang")
     secret = SecretSpec("pw", "shop_pw", content=b"hush")

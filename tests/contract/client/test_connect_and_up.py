@@ -62,7 +62,7 @@ async def connected(admin):
             yield made, client
 
 
-async def test_the_library_and_the_command_deploy_the_same(admin):
+async def test_client_up_after_dray_up_of_the_same_file_changes_nothing(admin):
     """Nothing is written after the first deployment, although the secret is encrypted again."""
 
     def deploy_blocking():
@@ -83,7 +83,9 @@ async def test_the_library_and_the_command_deploy_the_same(admin):
     ("state", "kind"),
     [(RolloutState.ROLLED_BACK, dray.DeployRolledBack), (RolloutState.PAUSED, dray.DeployFailed)],
 )
-async def test_a_failed_update_raises(admin, state, kind):
+async def test_up_raises_deploy_rolled_back_or_deploy_failed_when_the_rollout_fails(
+    admin, state, kind
+):
     """The error names the service."""
     async with connected(admin) as (made, client):
         await asyncio.gather(client.up(), start_task(made))
@@ -96,7 +98,7 @@ async def test_a_failed_update_raises(admin, state, kind):
     assert (raised.type, raised.value.context) == (kind, {"project": "shop", "service": "web"})
 
 
-async def test_invalid_input_and_timeouts_raise_their_errors(admin):
+async def test_up_raises_for_a_wrong_sops_key_unknown_service_no_capacity_or_timeout(admin):
     """Only the timeout leaves a project behind."""
     async with connected(admin) as (_, client):
         with pytest.raises(dray.InvalidCompose, match=r"compose.yaml:7:.*none of its keys"):
@@ -127,7 +129,9 @@ async def test_connect_reports_an_expired_certificate_or_unknown_context(admin, 
             await asyncio.to_thread(dray.connect)
 
 
-async def test_connect_renews_the_certificate(admin, monkeypatch):
+async def test_an_open_client_renews_an_expiring_certificate_and_keeps_its_streams(
+    admin, monkeypatch
+):
     """A client that is already open switches to the new one, and its streams go on."""
     await asyncio.to_thread(monkeypatch.setattr, "dray.deploy.connecting.REFRESH_INTERVAL_S", 0.01)
     async with connected(admin) as (_, client):

@@ -39,7 +39,7 @@ async def test_up_waits_for_the_removal_of_the_previous_project() -> None:
         assert [each.service for each in reply.services] == ["web"]
 
 
-async def test_a_revision_conflict_or_a_removal_past_the_timeout_raises() -> None:
+async def test_retry_after_removal_raises_on_a_revision_conflict_or_at_its_timeout() -> None:
     """Nor is a project that stays longer than anybody waits."""
     context = Context(CliSettings(), io.StringIO(), io.StringIO())
     async with cluster() as made, made.client() as client:
@@ -61,7 +61,7 @@ async def test_a_revision_conflict_or_a_removal_past_the_timeout_raises() -> Non
             )
 
 
-async def test_the_refusal_of_a_new_project_mentions_no_removal() -> None:
+async def test_retry_after_removal_reraises_an_unrelated_refusal_and_prints_nothing() -> None:
     """The project has never existed."""
     context = Context(CliSettings(), io.StringIO(), io.StringIO())
 

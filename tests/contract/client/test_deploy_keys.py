@@ -35,7 +35,7 @@ from tests.contract.client.rig import DEADLINE_S, project_of
 from tests.support.builders import a_service
 
 
-async def test_parallel_jobs_deploy_with_their_users_rights():
+async def test_parallel_key_logins_record_one_use_and_get_only_the_users_projects():
     """Twenty logins write the last use once, although the key's first manager is lost."""
     async with serve_cluster(2) as (made, root):
         key = await add_key(made, root)
@@ -212,7 +212,7 @@ async def test_the_cli_and_library_need_only_the_deploy_key_variable(tmp_path, m
         assert not made.first.mirror.snapshot.deploy_keys
 
 
-async def test_removing_a_user_names_the_credentials_that_they_created():
+async def test_removing_a_user_warns_of_the_tokens_and_deploy_keys_they_created():
     """They know these secrets, which outlive their own access."""
     async with serve_cluster(1) as (made, root):
         await add_key(made, root)

@@ -164,7 +164,7 @@ async def try_to_enter(client: Client, name: str) -> list[bool]:
     return outcomes
 
 
-async def test_a_deployer_cannot_enter_a_container_with_more_rights() -> None:
+async def test_a_deployer_cannot_exec_into_a_task_whose_socket_has_more_rights() -> None:
     """A restart gives the service the deployer's rights, and lets the deployer in."""
     async with deploy_as("root") as scene:
         await scene.start_task("ask")

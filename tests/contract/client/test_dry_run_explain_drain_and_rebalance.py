@@ -137,7 +137,7 @@ async def test_tasks_that_cannot_leave_a_drained_node_are_reported() -> None:
         assert explained.pending[0].slots == (a_slot(1), a_slot(2))
 
 
-async def test_an_update_without_a_node_says_why() -> None:
+async def test_an_update_with_no_suitable_node_is_listed_in_the_services_problems() -> None:
     """The old task runs, so no slot is pending; `dray up` shows the service's problems."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -237,7 +237,7 @@ async def test_a_drain_preview_lists_the_tasks_to_move() -> None:
         assert after.record.availability is Availability.ACTIVE
 
 
-async def test_without_a_leader_a_dry_run_says_so() -> None:
+async def test_a_dry_run_without_a_leader_lists_changes_but_no_actions_and_warns() -> None:
     """The changes are told, the plan is not, and a warning says why."""
     async with cluster(leads=False) as made, made.client() as client:
         reply = await client.apply_project(project_of(a_service("web")), DRY)
@@ -251,7 +251,7 @@ async def explained(client: Client) -> ExplainServiceResponse:
     return await client.explain_service("shop", "web")
 
 
-async def test_a_pending_task_is_explained_node_by_node() -> None:
+async def test_explain_lists_each_nodes_reasons_for_refusing_a_pending_task() -> None:
     """Each node says with numbers what it lacks; a paused one says so."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
@@ -315,7 +315,7 @@ async def test_log_tails_are_fetched_concurrently(monkeypatch: pytest.MonkeyPatc
         assert [len(each.log_lines) for each in (await explained(client)).restarting] == [1, 1]
 
 
-async def test_a_rollout_is_explained_with_its_progress() -> None:
+async def test_get_service_reports_a_running_rollouts_updated_and_total_counts() -> None:
     """The stored verdict and the tasks that are there give its state and its counts."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -357,7 +357,7 @@ async def test_old_revisions_are_dropped_but_those_in_use_stay() -> None:
         assert [each.revision for each in history.revisions] == [9, 8, 7, 6, 5, 4, 1]
 
 
-async def test_a_rebalance_preview_moves_nothing() -> None:
+async def test_plan_rebalance_lists_moves_and_freed_nodes_and_rejects_zero_moves_max() -> None:
     """The moves that empty a node are told with their slots; too many are refused."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
@@ -412,7 +412,7 @@ async def test_a_rebalance_request_is_idempotent_and_can_be_stopped() -> None:
             await client.update_rebalancing(start=RebalanceGoal.EVEN, stop=True)
 
 
-async def test_the_failover_delay_of_the_cluster_is_stored():
+async def test_update_cluster_stores_failover_delays_and_rejects_out_of_range_values():
     """A call without a value changes nothing, and one out of range is refused."""
     async with cluster() as made, made.client() as client:
         assert (await client.update_cluster(failover_delay_s=30.0)).cluster.failover_delay_s == 30

@@ -127,7 +127,7 @@ async def test_a_stream_with_an_empty_first_message_is_refused(method: str) -> N
         check(method, caught.value)
 
 
-async def test_a_store_outage_names_the_full_disk() -> None:
+async def test_a_write_while_etcd_is_unreachable_names_the_node_with_the_full_disk() -> None:
     """Whoever wants to change something is told where there is no room: etcd itself cannot say."""
     limits = ClientLimits(call_s=1.0, attempt_s=1.0, unreachable_s=0.5)
     async with cluster() as made, Client([made.first.address], limits=limits) as client:
@@ -140,7 +140,7 @@ async def test_a_store_outage_names_the_full_disk() -> None:
         assert "cannot be reached" in refused.value.message
 
 
-async def test_a_stalled_upload_of_a_project_is_ended(monkeypatch) -> None:
+async def test_a_stalled_project_upload_fails_with_deadline_exceeded(monkeypatch) -> None:
     """The scheduler does not wait for the rest of it before it refuses."""
     monkeypatch.setattr(large_projects, "UPLOAD_TIMEOUT_S", 0.5)
     async with cluster() as made, client_channel(made.first.address, None) as channel:

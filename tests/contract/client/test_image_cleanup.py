@@ -64,7 +64,7 @@ async def clean_up(made: Cluster, used_bytes: int, *images: StoredImage) -> list
     return removed
 
 
-async def test_needed_and_irreplaceable_images_stay() -> None:
+async def test_cleanup_keeps_deployed_in_use_locally_built_and_user_tagged_images() -> None:
     """Even on a full disk, and on a node that has no task of their service."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -84,7 +84,7 @@ async def test_needed_and_irreplaceable_images_stay() -> None:
         assert removed == ["unused:1", f"unused@{DIGEST}"]
 
 
-async def test_the_oldest_images_go_until_the_disk_has_space() -> None:
+async def test_above_the_disk_threshold_the_oldest_images_are_removed_first() -> None:
     """Below the threshold none does."""
     async with cluster() as made:
         await with_nodes(made, 1)
@@ -143,7 +143,7 @@ class SmallNode:
         yield FakeRelay(script, request)
 
 
-async def test_an_upload_that_does_not_fit_makes_room_but_spares_other_uploads() -> None:
+async def test_an_upload_to_a_full_disk_frees_old_images_but_not_other_uploads() -> None:
     """The disk is below its threshold. The first image of a deployment is in no revision yet."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)

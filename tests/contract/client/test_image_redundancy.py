@@ -174,7 +174,7 @@ async def run_on_first_node(made, service):
 
 
 @pytest.mark.parametrize("registry_error", [None, PermissionDenied("the login has expired")])
-async def test_a_pulled_image_reaches_a_node_that_can_run_it_and_has_space(registry_error):
+async def test_a_spare_image_is_pulled_or_copied_once_an_eligible_node_has_space(registry_error):
     """It is copied if the registry refuses. Until then, the reason is known."""
     constraint = PlacementConstraint("node.hostname", ConstraintOp.NOT_EQUAL, "n2")
     service = replace(a_service(placement=Placement((constraint,))), image_pin=PIN)
@@ -195,7 +195,7 @@ async def test_a_pulled_image_reaches_a_node_that_can_run_it_and_has_space(regis
         assert redundancy.list_missing_copies() == {}
 
 
-async def test_an_image_of_one_node_reaches_later_nodes_and_follows_a_rebuild():
+async def test_a_local_image_is_copied_to_a_new_node_and_again_after_a_rebuild():
     """No registry is asked for its name, and no node's own tag changes."""
     async with cluster() as made:
         await with_nodes(made, 1)
@@ -213,7 +213,7 @@ async def test_an_image_of_one_node_reaches_later_nodes_and_follows_a_rebuild():
         assert (engines.ids[node_id(3)], engines.pulls) == ({"app": "of a user"}, 0)
 
 
-async def test_the_copy_goes_to_another_zone():
+async def test_the_spare_image_copy_goes_to_a_node_in_another_zone():
     """A node of the same zone that has it is not enough."""
     async with cluster() as made:
         await made.register(*(a_node(n, labels={"zone": "ab"[n == 5]}) for n in range(1, 7)))
@@ -226,7 +226,7 @@ async def test_the_copy_goes_to_another_zone():
 
 
 @pytest.mark.parametrize("is_older", [False, True])
-async def test_the_node_of_a_replica_gets_an_image_that_no_registry_has(is_older):
+async def test_a_pull_of_an_image_that_no_registry_has_copies_it_from_another_node(is_older):
     """Tasks of an older release look only for its own name."""
     async with cluster() as made:
         await with_nodes(made, 2)

@@ -39,7 +39,7 @@ def services(count, routes, **options):
         (17, 50, {}, "bytes of certificates"),
     ],
 )
-def test_each_limit_counts_the_whole_cluster(count, routes, options, unit):
+def test_route_count_and_size_limits_count_the_routes_of_all_projects(count, routes, options, unit):
     """The last service is one too many; a cluster that has it already can still be updated."""
     *others, last = services(count, routes, **options)
     check_route_limits(a_snapshot([], {}), PROJECT, others)

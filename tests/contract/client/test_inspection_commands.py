@@ -87,7 +87,9 @@ def test_version_works_without_a_cluster(
 
 
 @pytest.mark.parametrize("command", ["ps", "top", "token"])
-def test_without_a_cluster_commands_say_how_to_get_one(capsys, monkeypatch, command) -> None:
+def test_without_a_cluster_commands_fail_and_suggest_dray_init(
+    capsys, monkeypatch, command
+) -> None:
     """Calls, streams and commands that need a certificate alike."""
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -96,7 +98,7 @@ def test_without_a_cluster_commands_say_how_to_get_one(capsys, monkeypatch, comm
     assert "`dray init USER@HOST`" in capsys.readouterr().err
 
 
-async def test_service_urls_are_shown_without_changing_rows(tmp_path) -> None:
+async def test_up_ps_and_explain_print_a_services_ingress_url(tmp_path) -> None:
     """The rows that scripts read stay as they are."""
     file, url = tmp_path / "compose.yaml", "https://shop.test"
     service = {"image": "web:1", "x-dray": {"ingress": ["shop.test:80/https"]}}
@@ -139,7 +141,7 @@ async def test_secrets_are_listed_with_users_and_ages() -> None:
         assert (await run_command(made, "secrets", "ls", "-p", "nope"))[0] == ExitCode.REFUSED
 
 
-async def test_the_deployed_config_hides_values() -> None:
+async def test_config_deployed_hides_env_values_by_default_and_secrets_always() -> None:
     """Environment values are printed on request, secrets never."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(shop())

@@ -35,7 +35,7 @@ def _authority():
     return CertificateAuthority.new(NOW_S)
 
 
-async def test_a_machine_joins_and_renews_its_certificate(authority):
+async def test_a_worker_token_gives_a_renewable_certificate_with_only_node_rights(authority):
     """A token lets machines in, as nodes and as nothing else."""
     async with (
         cluster(authority=authority) as made,
@@ -122,7 +122,7 @@ async def test_a_deployer_changes_only_its_own_projects(authority):
                 await anext(dan.fetch_image("n1", ImageFetch("web:1"), project="bank"))
 
 
-async def test_a_forwarded_call_keeps_its_caller(authority):
+async def test_a_call_forwarded_to_the_leader_has_the_original_users_rights(authority):
     """The leader believes another scheduler about who asks, and nobody else."""
     async with cluster(2, authority=authority) as made:
         await with_nodes(made, 1)
@@ -144,7 +144,7 @@ def lines_of(logged, name):
     return sorted(each["method"] for each in lines)
 
 
-async def test_a_write_records_its_user(authority):
+async def test_events_and_the_audit_log_name_the_user_who_made_a_write(authority):
     """The revision and the event name the user, and the log has one line a call."""
     with capture_logs() as logged:
         async with cluster(2, authority=authority) as made:
@@ -231,7 +231,9 @@ def test_every_rpc_has_a_declared_right():
 
 
 @pytest.mark.parametrize("role", list(Role), ids=lambda role: role.name.lower())
-async def test_every_call_is_refused_to_those_who_may_not_make_it(authority, role):
+async def test_each_role_is_denied_the_rpcs_it_has_no_right_to_and_all_calls_are_logged(
+    authority, role
+):
     """Each call over the wire, with each role; a deployer names no project here.
 
     The log has one line of each, refused or not.

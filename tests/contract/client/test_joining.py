@@ -41,7 +41,7 @@ async def test_a_host_with_a_wrong_clock_is_refused_until_it_is_set() -> None:
         assert found.reply.name == "n1"
 
 
-async def test_a_machine_of_another_cluster_is_not_let_in() -> None:
+async def test_a_join_with_another_clusters_id_is_refused_and_registers_no_node() -> None:
     """It says to which one it belongs, and leaves no entry in this one."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     async with (
@@ -69,7 +69,7 @@ async def test_a_manager_that_does_not_respond_is_skipped() -> None:
         assert await choose_scheduler(closed, token.text) == closed[0]
 
 
-async def test_a_host_that_cannot_encrypt_joins_a_plain_cluster() -> None:
+async def test_a_host_that_cannot_encrypt_can_join_an_unencrypted_cluster() -> None:
     """tests/integration/cli/test_leave.py has it refused by an encrypted one."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     async with (
@@ -105,7 +105,9 @@ async def test_a_restored_clusters_first_manager_registers_beside_the_old_nodes(
             assert (await own.get_node(node_id(9))).node is not None
 
 
-async def test_hosts_that_join_together_do_not_conflict(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_joins_get_distinct_subnets_without_store_conflicts(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Each would otherwise try the same subnet, and all but one would start again."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     async with (

@@ -35,7 +35,7 @@ def _authority(monkeypatch):
     return CertificateAuthority.new(SystemClock().unix_s())
 
 
-async def test_the_old_secrets_key_is_kept_for_a_new_manager(authority):
+async def test_retiring_the_old_secrets_key_is_refused_because_of_a_new_manager(authority):
     """The new manager may have no other."""
     async with (
         rig.cluster(authority=authority) as made,
@@ -45,7 +45,7 @@ async def test_the_old_secrets_key_is_kept_for_a_new_manager(authority):
             await client.retire_secrets_keys()
 
 
-async def test_the_old_ca_is_kept_for_a_new_manager(authority):
+async def test_retiring_the_old_ca_is_refused_because_of_a_new_manager(authority):
     """The new manager's etcd may show a certificate of it."""
     async with rig.cluster(authority=authority) as made:
         made.limits = rig.PATIENT

@@ -182,7 +182,7 @@ async def test_up_fills_a_volume_on_any_node_and_then_sends_edits(tmp_path, numb
         assert not (await client.remove_project("shop", remove_volumes=True)).volumes
 
 
-async def test_a_bundle_does_the_same(tmp_path):
+async def test_apply_compose_syncs_a_directory_to_its_volume_and_refuses_conflicts(tmp_path):
     """As a git sync does; what looks like data is left out."""
 
     def build(text):
@@ -230,7 +230,7 @@ async def test_a_first_up_is_refused_while_compose_runs_on_the_servers_directory
         assert (status, "web starts empty at /conf" in messages) == (0, True), messages
 
 
-async def test_a_directory_of_a_node_becomes_a_volume_in_place(tmp_path):
+async def test_locate_directories_turns_a_nodes_directory_into_a_volume_in_place(tmp_path):
     """Once, and only for its own project; a dry run claims nothing."""
     path = str(tmp_path / "laptop/conf")
     claim = DirectoryClaim(VolumeSpec("./conf", NAME, local=LocalDirectory()), path, ("n2",), True)
@@ -247,7 +247,7 @@ async def test_a_directory_of_a_node_becomes_a_volume_in_place(tmp_path):
             await client.locate_directories("bank", [claim])
 
 
-async def test_a_cluster_with_an_older_node_gets_no_directories(tmp_path):
+async def test_up_with_a_local_directory_fails_while_a_node_runs_an_older_release(tmp_path):
     """That node would mount an empty one."""
     async with two_nodes(tmp_path) as (rig, _):
         set_wire_minor(rig.made, 2, 16)

@@ -105,7 +105,7 @@ async def test_logs_of_many_nodes_are_merged_by_time(asked: int) -> None:
             await texts(client, LogQuery("shop", slots=(1,)))
 
 
-async def test_logs_of_a_service_on_no_node_give_a_notice() -> None:
+async def test_logs_of_a_slot_or_project_without_tasks_give_a_no_tasks_notice() -> None:
     """No lines without a word would look like a quiet service."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
@@ -184,7 +184,7 @@ async def test_log_grep_skips_an_older_node_and_fails_on_an_older_leader(
             await texts(client, LogQuery("shop", grep="@"))
 
 
-async def test_a_node_that_gets_a_task_does_not_repeat_its_lines() -> None:
+async def test_followed_logs_repeat_no_lines_when_a_node_gets_a_task() -> None:
     """Following it resumes after what it sent when it had none."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
@@ -199,7 +199,7 @@ async def test_a_node_that_gets_a_task_does_not_repeat_its_lines() -> None:
         assert following.read_to == (LogPosition(task_id(2), 1, 20, 1),)
 
 
-async def test_followed_logs_take_in_nodes_that_come_later() -> None:
+async def test_followed_logs_include_a_task_placed_later_on_another_node() -> None:
     """A task that is placed on another node while logs are followed is heard as well."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
@@ -256,7 +256,7 @@ async def test_followed_logs_resume_after_a_node_outage() -> None:
         assert asked_again == [rest] * len(asked_again)
 
 
-async def test_followed_logs_report_a_leader_change_as_such() -> None:
+async def test_followed_logs_raise_not_leader_on_a_leader_change() -> None:
     """Clients resume after that error, but not after an internal one."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
@@ -266,7 +266,7 @@ async def test_followed_logs_report_a_leader_change_as_such() -> None:
                 await anext(_followed(client))
 
 
-async def test_followed_logs_of_a_node_that_comes_late_begin_with_its_last_lines() -> None:
+async def test_followed_logs_request_only_the_tail_from_a_node_that_connects_late() -> None:
     """Not with all that it has: after an election no node has connected yet."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
@@ -311,7 +311,7 @@ async def test_exec_relays_input_output_and_exit_code_for_the_named_replica(aske
         assert opened.exec == replace(start, target=TaskTarget(task_id(2)))
 
 
-async def test_streams_begin_at_a_scheduler_that_answers() -> None:
+async def test_logs_and_exec_skip_an_unreachable_scheduler_and_fail_if_none_responds() -> None:
     """The first one named is dead: logs, commands and copies go to the next; none is an error."""
     nobody = HostPort("127.0.0.1", 1)
     async with cluster() as made:
@@ -371,7 +371,7 @@ async def pieces(*archive: bytes) -> AsyncIterator[bytes]:
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])
-async def test_archives_are_copied_both_ways(asked: int) -> None:
+async def test_copy_to_and_from_a_task_relay_the_archive_and_the_nodes_errors(asked: int) -> None:
     """Pieces arrive whole and in order; large ones are cut to what the contract allows."""
     async with cluster(2) as made, made.client(made.schedulers[asked]) as client:
         relays = await two_running(made, client)
@@ -468,7 +468,9 @@ async def test_usage_history_comes_from_the_named_node() -> None:
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])
-async def test_an_image_goes_to_the_node_that_is_named(asked: int) -> None:
+async def test_load_image_relays_the_archive_to_the_named_node_and_returns_its_errors(
+    asked: int,
+) -> None:
     """The node gets the archive as it is; what it refuses is told."""
     async with cluster(2) as made, made.client(made.schedulers[asked]) as client:
         relays = await two_running(made, client)
@@ -621,7 +623,7 @@ async def test_a_watch_started_without_a_leader_moves_to_the_new_leader() -> Non
             assert again[-1].header.is_observed
 
 
-async def test_a_watch_can_wait_for_an_unreachable_cluster(
+async def test_a_patient_watch_keeps_retrying_an_unreachable_cluster_and_others_fail(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """`dray up` says after its own timeout that what was applied goes on."""
@@ -660,7 +662,7 @@ async def test_the_synchronous_client_supports_calls_and_streams() -> None:
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])
-async def test_a_forwarded_connection_carries_data_both_ways(asked: int) -> None:
+async def test_port_forward_relays_data_both_ways_and_reports_the_nodes_errors(asked: int) -> None:
     """To the node that runs the slot; the end of what the user sends is no end of the answer."""
 
     async def request() -> AsyncIterator[bytes]:

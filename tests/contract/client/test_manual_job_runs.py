@@ -66,7 +66,7 @@ async def test_a_manual_run_is_a_job_with_the_given_command_and_no_health_check(
         assert spec.task.container_name == "shell"
 
 
-async def test_an_invalid_run_is_refused() -> None:
+async def test_a_run_of_an_unknown_service_of_a_run_or_with_bad_options_is_refused() -> None:
     """Nothing is made of it."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(BACKUP, WEB))
@@ -116,7 +116,7 @@ async def test_jobs_are_listed_with_their_runs() -> None:
         assert asked[0] == node_id(1)
 
 
-async def test_a_stuck_run_is_a_problem_of_its_job() -> None:
+async def test_a_run_whose_task_is_rejected_is_listed_as_stuck_in_the_jobs_problems() -> None:
     """`up` and `explain` print problems, so neither calls the job well while ticks are skipped."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)

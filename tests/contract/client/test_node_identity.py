@@ -58,7 +58,7 @@ async def join(made, token, number, **options):
     return (await join_with_token(made.first.address, token.text, **node, **options)).tls
 
 
-async def test_a_token_does_not_give_the_certificate_of_a_known_node():
+async def test_a_join_token_cannot_claim_the_id_of_an_existing_node():
     """Nor that of a removed one whose tasks are still assigned to it."""
     async with serve_two_nodes() as (made, root):
         token = await token_for(root, CA, TokenKind.WORKER)
@@ -160,7 +160,7 @@ async def test_an_operator_creates_tokens_for_new_workers_only():
             await olga.create_token(certificate, TokenKind.WORKER)
 
 
-async def test_the_certificate_of_the_ca_is_no_token():
+async def test_create_token_rejects_the_cas_or_a_users_certificate():
     """All users and nodes would count as its holders, and be locked out."""
     async with serve_two_nodes() as (_, root):
         for certificate in (CA.pem, user(CA, "root").cert):

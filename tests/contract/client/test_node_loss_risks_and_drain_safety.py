@@ -19,7 +19,7 @@ from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.support.builders import a_service, a_slot, a_task, node_id, reserving
 
 
-async def test_a_dry_run_predicts_the_risks_of_the_deployed_project(monkeypatch):
+async def test_a_dry_run_warns_of_the_capacity_risk_that_list_risks_reports_later(monkeypatch):
     """Two replicas fill two nodes."""
     monkeypatch.setattr(feature, "PREVIEW_TIMEOUT_S", 60)
     async with cluster() as made, made.client() as client:
@@ -42,7 +42,7 @@ async def test_a_dry_run_predicts_the_risks_of_the_deployed_project(monkeypatch)
         assert RisksView(reply).to_json()["is_safe"] is False
 
 
-async def test_the_cluster_is_not_reported_safe_while_a_node_is_silent():
+async def test_list_risks_is_not_safe_while_a_node_is_not_responding():
     """A node has fallen silent, and has no verdict yet."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)

@@ -159,7 +159,7 @@ async def test_shared_paths_and_global_services_are_not_pinned():
         assert not rig.pins
 
 
-async def test_a_new_mount_does_not_split_the_data_of_a_service():
+async def test_a_new_mount_with_data_on_another_node_is_not_pinned_and_gets_a_warning():
     """It could run nowhere."""
     async with three_nodes() as rig:
         rig.store(2, database("/srv/db"))
@@ -170,7 +170,7 @@ async def test_a_new_mount_does_not_split_the_data_of_a_service():
         assert rig.pins == {"/srv/db": "n2"}
 
 
-async def test_replicas_that_are_kept_apart_get_one_directory_each():
+async def test_replicas_limited_to_one_per_node_are_pinned_to_one_database_directory_each():
     """Their databases are no ambiguity."""
     async with three_nodes() as rig:
         for number in (2, 3):
@@ -182,7 +182,7 @@ async def test_replicas_that_are_kept_apart_get_one_directory_each():
         assert set(rig.pins.values()) == {"n2", "n3"}
 
 
-async def test_a_service_that_is_scaled_up_from_zero_finds_its_data():
+async def test_scaling_up_from_zero_pins_the_volume_to_the_node_with_its_data():
     """The data may have arrived after the apply."""
     async with three_nodes() as rig:
         await rig.deploy(extra="deploy: {replicas: 0}")
@@ -256,7 +256,7 @@ async def test_a_database_in_composes_anonymous_volume_gets_a_warning():
         assert f"{'f' * 64} on n2" in warnings
 
 
-async def test_a_tenant_neither_adopts_nor_detects_foreign_data():
+async def test_a_tenants_volume_is_pinned_only_to_data_labeled_with_its_project():
     """The volume has the prefix of the tenant's project."""
     writer = DataWriter("shop-db-1", "shop", "db", TARGET, is_running=True)
     async with three_nodes(as_tenant=True) as rig:
@@ -271,7 +271,7 @@ async def test_a_tenant_neither_adopts_nor_detects_foreign_data():
 
 
 @pytest.mark.parametrize("as_tenant", [True, False])
-async def test_an_assignment_lists_the_volumes_that_a_tenant_has_named(as_tenant):
+async def test_an_assignment_lists_tenant_volumes_only_for_a_tenants_project(as_tenant):
     """It refuses those that are from outside the cluster."""
     async with three_nodes(as_tenant=as_tenant) as rig:
         await rig.deploy()
@@ -292,7 +292,7 @@ async def test_a_database_volume_orphaned_by_compose_down_gets_a_warning(mounts)
 
 
 @pytest.mark.parametrize("scope", ["service", "project"])
-async def test_a_revert_finds_the_data_of_the_mount_that_it_restores(scope):
+async def test_a_revert_reports_existing_data_for_the_mount_that_it_restores(scope):
     """The data has arrived since that revision."""
     async with three_nodes() as rig:
         await rig.deploy("directory")
@@ -326,7 +326,7 @@ async def test_a_missing_external_volume_fails_an_update_but_warns_a_new_service
 
 
 @pytest.mark.parametrize("path", ["/srv/db/", "/srv/link"])
-async def test_a_second_project_is_refused_under_another_name_of_the_directory(path):
+async def test_a_second_database_on_a_symlink_or_alias_of_a_used_directory_is_refused(path):
     """Until the first one is stopped."""
     task = DataWriter("shop_db.1", "shop", "db", TARGET, True, ".", is_task=True)
     text = f"services: {{db: {{image: postgres, volumes: ['{path}:{TARGET}']}}}}\n"
@@ -340,7 +340,7 @@ async def test_a_second_project_is_refused_under_another_name_of_the_directory(p
         assert await rig.apply(text, "second") == ""
 
 
-async def test_a_bind_mount_of_a_database_volume_needs_a_constraint():
+async def test_a_bind_mount_of_a_database_under_var_lib_docker_needs_a_constraint():
     """Paths of Docker's own directory pin nothing."""
     path = "/var/lib/docker/volumes/old/_data"
     db = f"image: postgres, volumes: ['{path}:{TARGET}']"
@@ -353,7 +353,7 @@ async def test_a_bind_mount_of_a_database_volume_needs_a_constraint():
 
 
 @pytest.mark.parametrize("kind", ["volume", "directory"])
-async def test_a_wrong_choice_of_two_copies_is_corrected_by_a_failover(kind):
+async def test_a_constraint_change_to_the_other_copys_node_suggests_volume_failover(kind):
     """A changed constraint names that command."""
     source, _, name, _ = KINDS[kind]
     async with three_nodes() as rig:
@@ -395,7 +395,7 @@ async def test_a_second_database_on_a_returning_node_is_a_problem_until_removed(
     ("kind", "cause", "way"),
     [("external", "is external", "`name: data`"), ("directory", "host directory", "--node n1")],
 )
-async def test_a_refused_move_names_its_cause_and_another_way(kind, cause, way):
+async def test_moving_an_external_volume_or_host_directory_is_refused_with_a_hint(kind, cause, way):
     """So do the commands that need a node's listing."""
     source, _, name, _ = KINDS[kind]
     async with three_nodes() as rig:
@@ -408,7 +408,7 @@ async def test_a_refused_move_names_its_cause_and_another_way(kind, cause, way):
         assert cause in (await run_command(rig.made, "volume", "rm", f"shop/{source}"))[2]
 
 
-async def test_the_leader_keeps_the_volumes_of_unselected_services():
+async def test_tearing_down_one_service_removes_only_its_volumes_and_is_idempotent():
     """A repeated request gets the same response, and a stale revision is refused."""
     text = "services: {db: {image: a, volumes: ['aa:/a']}, tool: {image: a, volumes: ['bb:/b']}}"
     selection = ServiceSelection(("db",), ("aa",))
@@ -465,7 +465,7 @@ async def test_a_mount_that_its_postgresql_version_ignores_gets_a_warning(image,
         assert any("uses the existing data" in note for note in rig.notes) != is_missed
 
 
-async def test_a_corrected_mount_gets_a_warning_that_names_the_anonymous_volume():
+async def test_correcting_a_postgres_mount_warns_that_data_stays_in_the_anonymous_volume():
     """The named volume never had the database."""
     text = "services: {db: {image: 'postgres:17', volumes: ['data:TARGET']}}\nvolumes: {data: }"
     async with three_nodes() as rig:

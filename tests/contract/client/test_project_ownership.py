@@ -59,7 +59,7 @@ async def test_only_one_of_two_racing_tenants_gets_the_same_host_name():
 
 
 @pytest.mark.parametrize("taken", [route(), PublishedPort(80, 8080)])
-async def test_a_conflict_does_not_name_a_hidden_project(taken):
+async def test_a_route_or_port_conflict_does_not_name_the_other_tenants_project(taken):
     """Also in a dry run."""
     async with (
         two_tenants() as (made, log_in),

@@ -82,7 +82,9 @@ async def test_a_project_is_applied_changed_and_removed(new_store: NewStore) -> 
             await client.apply_project(project_of(web))
 
 
-async def test_a_repeated_call_is_carried_out_once(new_store: NewStore) -> None:
+async def test_a_write_repeated_with_the_same_request_id_is_applied_once(
+    new_store: NewStore,
+) -> None:
     """The same request id gives the first result, on any scheduler, however often it is sent."""
     async with cluster(2, new_store=new_store) as made:
         spec = project_of(a_service("web"))
@@ -220,7 +222,9 @@ async def test_each_service_keeps_a_unique_vip_until_it_is_removed(new_store: Ne
         assert made.first.mirror.snapshot.vips == {}
 
 
-async def test_ports_are_chosen_and_never_taken_twice(new_store: NewStore) -> None:
+async def test_a_published_port_is_auto_assigned_and_a_taken_one_is_refused(
+    new_store: NewStore,
+) -> None:
     """An open port is chosen and kept; a port that another service publishes is refused."""
     async with cluster(new_store=new_store) as made, made.client() as client:
         web = a_service("web", ports=(a_port(80),))
@@ -243,7 +247,9 @@ async def test_ports_are_chosen_and_never_taken_twice(new_store: NewStore) -> No
             await client.apply_project(project_of(hosted, name="other"))
 
 
-async def test_a_rollback_target_keeps_its_configs(new_store: NewStore) -> None:
+async def test_a_renamed_config_is_kept_for_rollback_until_the_next_apply(
+    new_store: NewStore,
+) -> None:
     """A config under a new name replaces the old one only once nothing runs with that."""
 
     def project(name: str) -> ProjectSpec:
@@ -289,7 +295,9 @@ async def test_a_new_service_may_take_the_port_of_one_removed_in_the_same_apply(
         assert [each.kind for each in reply.services] == [ChangeKind.CREATED, ChangeKind.REMOVED]
 
 
-async def test_projects_that_race_share_no_port(new_store: NewStore) -> None:
+async def test_of_two_concurrent_applies_that_publish_the_same_port_one_is_refused(
+    new_store: NewStore,
+) -> None:
     """Of two that publish one port at once on two schedulers one is refused, and told by whom."""
     async with cluster(2, new_store=new_store) as made:
         one, two = made.schedulers
@@ -440,7 +448,7 @@ async def test_an_external_config_inherits_its_owners_template_driver(new_store:
     ],
     ids=["name", "empty", "key", "twice", "label", "replicas", "reference"],
 )
-async def test_a_project_that_contradicts_itself_is_refused(
+async def test_a_project_with_an_invalid_name_or_duplicate_service_is_refused(
     new_store: NewStore, spec: ProjectSpec, message: str
 ) -> None:
     """The refusal names the field, and nothing is stored."""
@@ -504,7 +512,9 @@ def _static_project(*services: ServiceSpec, name: str = "shop") -> ProjectSpec:
     return ProjectSpec(name, services, (network,))
 
 
-async def test_a_static_address_has_one_owner(new_store: NewStore) -> None:
+async def test_a_static_address_is_refused_to_other_services_until_it_is_released(
+    new_store: NewStore,
+) -> None:
     """It is refused to others with its owner's name, and nothing of their project is applied.
 
     It stays over revisions, moves within the project, and is free once nobody names it.

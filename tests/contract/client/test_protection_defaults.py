@@ -22,7 +22,7 @@ from tests.support.builders import a_container, a_node, a_service, node_id
 PROTECT = ("cluster", "protect", "--copies", "2", "--volume-loss", "1m")
 
 
-async def test_defaults_are_previewed_confirmed_kept_across_applies_and_removed():
+async def test_cluster_protect_defaults_need_confirmation_survive_applies_and_can_be_reset():
     """Nothing changes before the answer, and the same file applies without a change after it."""
     container = replace(a_container(), mounts=(Mount(MountKind.VOLUME, "data", "/data"),))
     project = project_of(a_service("db", container=container))
@@ -57,7 +57,7 @@ async def test_defaults_are_previewed_confirmed_kept_across_applies_and_removed(
         assert not (await client.list_replicated_volumes()).volumes
 
 
-async def test_an_older_scheduler_gets_a_file_without_its_opt_outs(monkeypatch):
+async def test_an_apply_is_resent_without_the_single_copy_field_to_an_older_scheduler(monkeypatch):
     """It has no defaults, and refuses fields that it does not know."""
     send = Client._send_project
 

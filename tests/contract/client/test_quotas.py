@@ -16,7 +16,7 @@ from tests.contract.client.rig import cluster, project_of, with_nodes
 from tests.support.builders import a_service, reserving
 
 
-async def test_a_quota_holds_for_all_writes(new_store):
+async def test_apply_scale_and_revert_over_quota_are_refused_but_scaling_down_is_not(new_store):
     """Applying, scaling and reverting are refused whole; giving up and staying are not."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(2, new_store=new_store, authority=authority) as made:
@@ -62,7 +62,7 @@ async def test_a_quota_holds_for_all_writes(new_store):
             await dan.scale_services("shop", {"web": 30})
 
 
-async def test_a_quota_holds_for_a_large_project(new_store):
+async def test_a_replica_quota_is_enforced_on_a_project_written_in_several_transactions(new_store):
     """It takes effect in one transaction of several, which has room for the guard."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(new_store=new_store, authority=authority) as made:

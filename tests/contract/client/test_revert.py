@@ -101,7 +101,7 @@ async def test_a_revert_that_was_rolled_back_can_be_repeated() -> None:
         assert made.first.mirror.snapshot.services[a_key("web")].revision == 4
 
 
-async def test_a_release_that_never_got_a_task_is_skipped() -> None:
+async def test_a_revert_skips_a_release_that_never_got_a_task() -> None:
     """It waited for a migration, for example, while the old task served."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -126,7 +126,7 @@ async def test_a_release_whose_migration_failed_is_marked_as_failed() -> None:
         assert (await client.list_revisions("shop", "web")).revisions[1].outcome is FAILED
 
 
-async def test_without_an_earlier_release_that_served_a_revert_is_refused() -> None:
+async def test_a_revert_is_refused_if_every_earlier_release_failed() -> None:
     """The healthy service stays; a number still deploys the failed one."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -141,7 +141,7 @@ async def test_without_an_earlier_release_that_served_a_revert_is_refused() -> N
         assert images(made) == {"web:bad"}
 
 
-async def test_the_last_release_that_served_is_not_pruned() -> None:
+async def test_the_last_working_release_is_not_pruned_after_many_failed_ones() -> None:
     """However many failed ones follow it."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -200,7 +200,7 @@ async def test_a_project_revert_restores_configs_but_keeps_secrets_and_scaling()
             await client.revert_project("shop")
 
 
-async def test_undoing_an_apply_that_was_rolled_back_keeps_the_tasks_that_serve() -> None:
+async def test_a_project_revert_after_an_automatic_rollback_replaces_no_tasks() -> None:
     """They already run what comes back."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -226,7 +226,7 @@ async def test_a_project_revert_that_needs_a_deleted_secret_changes_nothing() ->
         assert images(made) == {"web:2", "api:2"}
 
 
-async def test_an_apply_that_only_starts_stopped_services_is_not_a_release() -> None:
+async def test_a_project_revert_skips_an_apply_that_only_started_stopped_services() -> None:
     """After `stop` and `up`, a revert still undoes the apply before them."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -249,7 +249,7 @@ async def test_a_revert_that_would_change_nothing_is_refused() -> None:
             await client.revert_project("shop")
 
 
-async def test_a_follower_marks_a_failed_first_revision_too() -> None:
+async def test_a_failed_first_revision_is_marked_failed_when_applying_through_a_follower() -> None:
     """No rollout records that failure: only the leader has the reports of the tasks."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
         await with_nodes(made, 1)
@@ -272,7 +272,9 @@ async def test_an_unchanged_apply_through_a_follower_replaces_a_failed_task() ->
     [(release("1"), True), (release("bad"), False), (release("1", secret=b"new"), False)],
     ids=["the file that served", "the failed file", "with a secret"],
 )
-async def test_applying_the_file_that_served_keeps_rolled_back_tasks(next_release, keeps_task):
+async def test_after_a_rollback_applying_the_last_working_file_replaces_no_tasks(
+    next_release, keeps_task
+):
     """Only the failed revision needs a forced retry; the healthy task is the one to have."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)

@@ -212,7 +212,7 @@ async def test_certificate_expiry_ends_streams_and_calls_on_an_open_connection()
                 await call
 
 
-async def test_a_renewal_extends_the_connections_of_that_login_only():
+async def test_a_renewal_extends_open_connections_only_of_the_renewed_key():
     """Another key of the same user may be a stolen one."""
     async with connect_eve() as (made, other_login, _):
         tls = shown_by(made.first.certificates.signing_ca, IdentityKind.USER, "eve")
@@ -259,7 +259,7 @@ async def test_retiring_a_ca_ends_the_streams_of_logins_that_were_not_renewed(sc
                 pass
 
 
-async def test_the_leader_ends_a_stream_whose_follower_is_behind(monkeypatch):
+async def test_a_removed_users_watch_ends_even_through_a_follower_with_stale_state(monkeypatch):
     """A follower that is cut off from etcd never sees the removal."""
     async with connect_eve(1) as (made, eve, _):
         watch = eve.watch([WatchKind.SERVICE])
@@ -274,7 +274,7 @@ async def test_the_leader_ends_a_stream_whose_follower_is_behind(monkeypatch):
             await read_all(eve.watch([WatchKind.SERVICE]))
 
 
-async def test_a_removed_node_no_longer_acts_for_its_tasks():
+async def test_calls_and_watches_of_a_removed_node_and_its_tasks_are_denied():
     """The assignment of a pinned task outlives `node rm --force`."""
     async with (
         applied() as (made, root, node),

@@ -196,7 +196,9 @@ async def find_allowed_rpcs(channel, values):
     ("caller", "removed"),
     [(caller, removed) for caller, (_, things) in CALLERS.items() for removed in things.split()],
 )
-async def test_a_caller_has_its_rpcs_until_it_is_revoked(caller, removed):
+async def test_each_caller_may_call_exactly_its_listed_rpcs_and_none_after_revocation(
+    caller, removed
+):
     """The connection stays open, so that TLS does not do the refusing."""
     root_tls = shown_by(CA, IdentityKind.USER, "root")
     async with cluster(authority=CA) as made, made.client(tls=root_tls) as root:

@@ -20,7 +20,7 @@ def build_files(**services):
     return {"compose.yaml": f"name: shop\nvolumes: {{data: }}\nservices:\n{lines}"}
 
 
-async def test_no_write_adds_a_second_database_server():
+async def test_a_write_that_starts_a_second_database_server_on_a_volume_is_refused():
     """Clients run beside the server, and a stopped server may be replaced."""
     async with cluster(1) as made, made.client(made.first) as client:
         await with_nodes(made, 1)
@@ -42,7 +42,7 @@ async def test_no_write_adds_a_second_database_server():
             await client.scale_services("shop", {"db": 1})
 
 
-async def test_only_a_service_that_the_file_lacks_is_an_orphan():
+async def test_sharing_a_volume_with_an_orphan_is_refused_but_not_with_an_inactive_profile():
     """One in an inactive profile still shares its volume on purpose."""
     async with cluster(1) as made, made.client(made.first) as client:
         await with_nodes(made, 1)

@@ -39,7 +39,7 @@ async def read_password(made):
     return await store.read_content("shop", ContentKind.SECRET, "password")
 
 
-async def test_up_without_the_file_keeps_the_value_and_replaces_nothing(checkout):
+async def test_up_without_the_secrets_file_keeps_the_stored_value_and_replaces_nothing(checkout):
     """Before there is a value, only a service that needs none can be deployed."""
     async with cluster() as made:
         status, _, err = await run_command(made, "up", "-d")
@@ -60,7 +60,7 @@ async def test_up_without_the_file_keeps_the_value_and_replaces_nothing(checkout
         assert await read_password(made) == b"hunter2"
 
 
-async def test_an_unreadable_file_is_not_taken_for_an_absent_one(checkout):
+async def test_up_fails_on_an_oversized_secret_file_despite_a_stored_value(checkout):
     """It may hold a new value, which must not be skipped in silence."""
     await asyncio.to_thread((checkout / "password.txt").write_bytes, b"x" * 9_000_000)
     async with cluster() as made, made.client() as client:
@@ -98,7 +98,7 @@ async def test_a_secret_that_no_file_declares_yet_survives_a_deployment(checkout
         ]
 
 
-async def test_compose_files_sent_to_the_cluster_keep_the_value():
+async def test_apply_compose_without_the_secrets_file_keeps_the_stored_value():
     """A git sync loads its files in the same way."""
     async with cluster() as made, made.client() as client:
         await client.set_secret("shop", "password", b"hunter2")
@@ -106,7 +106,7 @@ async def test_compose_files_sent_to_the_cluster_keep_the_value():
         assert await read_password(made) == b"hunter2"
 
 
-async def test_a_shared_secret_cannot_be_copied_by_its_key():
+async def test_another_projects_shared_secret_cannot_be_copied_through_stored_key():
     """The copy would outlive the owner's consent."""
     async with cluster() as made, made.client() as client:
         await client.set_secret("bank", "key", b"value")

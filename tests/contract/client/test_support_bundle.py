@@ -57,7 +57,7 @@ async def test_one_failing_node_does_not_stop_log_collection(tmp_path, second):
     assert b"a/b.1" in files["events.json"]
 
 
-async def test_without_a_leader_a_node_adds_its_own_logs(tmp_path):
+async def test_without_a_leader_the_bundle_has_the_local_nodes_redacted_logs(tmp_path):
     """They pass the same filter."""
 
     def set_up_node():
@@ -72,7 +72,7 @@ async def test_without_a_leader_a_node_adds_its_own_logs(tmp_path):
     assert "status.json" in files
 
 
-def test_messages_about_workloads_are_omitted():
+def test_the_report_omits_workload_problem_messages_but_keeps_node_ones():
     """They end with the container's last lines."""
     problems = [
         Problem("crash-loop", "a/b", message="CANARY"),

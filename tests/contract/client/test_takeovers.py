@@ -142,7 +142,7 @@ def _short_intervals(monkeypatch):
     monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
 
 
-async def test_tasks_start_on_the_node_only_after_it_has_confirmed_the_stop():
+async def test_a_takeover_starts_tasks_in_dependency_order_after_compose_has_stopped():
     """A lost node and a new leader only delay it; nothing else changes the project meanwhile."""
     async with two_nodes() as rig:
         await rig.start(write=Write(dry_run=True))
@@ -173,7 +173,7 @@ async def test_tasks_start_on_the_node_only_after_it_has_confirmed_the_stop():
             await rig.start()
 
 
-async def test_compose_runs_again_only_after_the_failed_tasks_are_gone():
+async def test_a_failed_takeover_resumes_compose_only_after_its_tasks_are_gone():
     """If its containers do not start, that is stored, and a user may have it tried again."""
     async with two_nodes() as rig:
         await rig.start()
@@ -193,7 +193,7 @@ async def test_compose_runs_again_only_after_the_failed_tasks_are_gone():
         await rig.wait(TakeoverPhase.RETURNED)
 
 
-async def test_a_refused_stop_returns_the_project_before_any_task_starts():
+async def test_a_takeover_whose_compose_stop_fails_resumes_the_compose_containers():
     """As when Compose has recreated a container since the plan."""
     async with two_nodes() as rig:
         await rig.start()
@@ -203,7 +203,7 @@ async def test_a_refused_stop_returns_the_project_before_any_task_starts():
         assert rig.actions[-2:] == [ComposeAction.STOP, ComposeAction.RESUME]
 
 
-async def test_replication_ends_the_way_back():
+async def test_replicating_a_volume_removes_the_compose_containers_and_prevents_undo():
     """Docker would refuse to replace a volume of the stopped containers."""
     async with two_nodes() as rig:
         await rig.take_over()
@@ -216,7 +216,7 @@ async def test_replication_ends_the_way_back():
             await rig.client.end_takeover("shop", is_undo=True)
 
 
-async def test_what_can_be_foreseen_is_refused_before_anything_stops():
+async def test_a_takeover_with_other_placement_volumes_or_env_is_refused_before_any_stop():
     """Also for a client that asks for no plan first."""
     async with two_nodes() as rig:
         elsewhere = "deploy: {placement: {constraints: [node.hostname == n1]}}, restart:"

@@ -222,7 +222,7 @@ async def test_a_just_started_task_has_not_converged() -> None:
         assert SystemClock().unix_s() >= now_unix_s + 1.0
 
 
-async def test_the_result_of_a_jobs_earlier_revision_does_not_count() -> None:
+async def test_a_jobs_result_from_an_earlier_revision_does_not_complete_or_fail_it() -> None:
     """A verdict is about the revision that ran; a failure for good is told as such."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -334,7 +334,7 @@ async def test_each_reported_container_state_maps_to_a_slot_state(
         assert states(await client.list_tasks("shop")) == [(1, expected)]
 
 
-async def test_tasks_of_a_lost_node_are_unknown() -> None:
+async def test_a_task_on_a_down_node_has_state_unknown_with_that_reason() -> None:
     """A task whose node cannot be heard is unknown, with the node's condition as the reason."""
     async with cluster() as made, made.client() as client:
         await three_replicas(made, client)
@@ -406,7 +406,7 @@ async def test_an_exited_task_without_restarts_is_completed_or_failed(
         assert (await told())[:2] == (False, 0), "its task is of the old content"
 
 
-async def test_a_failure_is_not_final_under_a_new_restart_policy() -> None:
+async def test_an_exited_task_is_not_counted_as_failed_after_restarts_are_enabled() -> None:
     """Whoever adds `restart: always` to what has ended is not told that it has failed for good."""
     spec = a_service("web")
     never = replace(spec, task=replace(spec.task, restart=RestartPolicy(RestartCondition.NONE)))
@@ -549,7 +549,7 @@ async def test_status_and_info_show_leader_store_and_counts() -> None:
         assert (rotated.key_id, rotated.key_ids) == (1, (1, 0))
 
 
-async def test_events_are_filtered_newest_first() -> None:
+async def test_events_are_listed_newest_first_and_filtered_by_subject_kind_level_and_time() -> None:
     """Events of a project, a service, a node, a kind or a level can be asked for."""
     told = [
         Event(1, 10.0, EventKind.NODE, EventLevel.WARNING, "node n1", "down", "node down"),
@@ -598,7 +598,7 @@ async def test_task_counts_of_a_large_cluster_are_cached() -> None:
         }
 
 
-async def test_a_port_held_by_another_program_is_reported() -> None:
+async def test_a_taken_host_port_is_a_problem_and_blocks_convergence_only_on_all_nodes() -> None:
     """On some nodes: the service is as asked for, with a problem; on all of them it is not."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
@@ -619,7 +619,7 @@ async def test_a_port_held_by_another_program_is_reported() -> None:
             assert (service.problems, service.is_converged) == (tuple(problems), number == 1)
 
 
-async def test_a_damaged_service_is_reported_and_left_unchanged() -> None:
+async def test_an_undecodable_service_is_reported_and_blocks_writes_to_its_project_only() -> None:
     """A damaged service: status names it, its project refuses writes, another one goes on."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)

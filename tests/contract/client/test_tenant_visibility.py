@@ -22,7 +22,7 @@ LISTING_RPCS = {
 
 @pytest.mark.parametrize("scheduler", [0, 1], ids=["leader", "follower"])
 @pytest.mark.parametrize(("own", "other"), PAIRS)
-async def test_no_response_mentions_the_other_project(own, other, scheduler):
+async def test_no_response_to_a_tenant_mentions_another_tenants_project(own, other, scheduler):
     """Every call, for all projects and for its own; an admin gets both from the same requests."""
     variants = ({}, {"node": "n1"}, {"project": own, "service": "job", "node": "n1"})
     async with two_tenants() as (made, log_in):
@@ -74,7 +74,7 @@ async def test_the_id_of_another_projects_task_gives_no_access():
         assert made.first.relays.opened == []
 
 
-async def test_a_page_token_of_another_user_shows_nothing_more():
+async def test_an_admins_page_token_shows_a_tenant_no_services_of_other_projects():
     """Tokens are easy to guess."""
     async with two_tenants() as (made, log_in):
         request = build_request("ListServices")
@@ -101,7 +101,7 @@ async def test_a_tenant_gets_its_own_events_counts_and_storage():
                 await client.explain_dns(query)
 
 
-async def test_no_pattern_gives_a_tenant_the_proxies_or_cluster_events():
+async def test_a_wildcard_tenant_sees_neither_the_ingress_project_nor_cluster_events():
     """The subject "cluster" and the ingress project match `*`."""
     async with two_tenants() as (made, log_in):
         async with made.client(made.first, tls=log_in("root")) as root:

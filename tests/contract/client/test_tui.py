@@ -62,7 +62,7 @@ async def test_without_a_leader_the_last_states_stay_on_the_screen() -> None:
             await asyncio.wait([news])
 
 
-async def test_a_viewer_gets_a_refusal_instead_of_a_prompt() -> None:
+async def test_previewing_any_change_as_a_viewer_raises_permission_denied() -> None:
     """The cluster says it of every change, before anybody has answered a question."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     volume, web = StoredVolume("data"), ServiceKey("shop", "web")

@@ -69,7 +69,7 @@ async def test_a_hanging_leader_does_not_fail_a_new_clients_call() -> None:
                 assert not (await client.list_projects()).header.is_observed
 
 
-async def test_an_error_of_the_only_scheduler_is_not_taken_for_a_timeout() -> None:
+async def test_the_only_schedulers_unavailable_error_reaches_the_caller_with_its_message() -> None:
     """It is there, and has a reason."""
     async with cluster(1) as made:
         limits = ClientLimits(call_s=0.5, attempt_s=0.5, unreachable_s=0.2)
@@ -78,7 +78,7 @@ async def test_an_error_of_the_only_scheduler_is_not_taken_for_a_timeout() -> No
                 await client.explain_dns(DnsQuery("web"))
 
 
-async def test_a_client_turns_to_a_scheduler_that_answers() -> None:
+async def test_a_client_fails_over_to_the_next_scheduler_and_fails_if_none_responds() -> None:
     """One that is gone is left for the next; with none the address is named."""
     async with cluster(2) as made:
         one, two = made.schedulers

@@ -34,7 +34,7 @@ async def test_up_pins_a_tag_until_it_is_pulled_again(tmp_path):
 ROUTED = "{image: web, x-ports: ['shop.test:80/https']}"
 
 
-async def test_up_enables_ingress_on_demand_once(tmp_path):
+async def test_up_with_a_route_enables_ingress_and_removes_the_on_demand_node_label(tmp_path):
     """It takes the label and a host name, and removes the label."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -88,7 +88,7 @@ async def test_disabling_during_a_deployment_cancels_ingress_on_demand(tmp_path,
         assert not (await client.get_ingress()).is_enabled
 
 
-async def test_a_refused_project_starts_no_proxies(tmp_path):
+async def test_up_refused_for_a_port_conflict_does_not_enable_ingress(tmp_path):
     """Another project has its port."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -120,7 +120,7 @@ def directory(tmp_path):
     return tmp_path / "shop"
 
 
-async def test_up_copies_a_file_from_outside_the_project_directory(directory):
+async def test_up_turns_a_bind_mounted_file_outside_the_project_directory_into_a_config(directory):
     """As a bind mount it would become an empty directory on another node."""
     async with cluster() as made:
         await with_nodes(made, 2)
@@ -131,7 +131,7 @@ async def test_up_copies_a_file_from_outside_the_project_directory(directory):
     assert [config.target for config in container.configs] == ["/etc/app.conf"]
 
 
-async def test_down_does_not_count_a_volume_that_stays():
+async def test_down_with_volumes_keeps_and_does_not_count_a_manually_created_volume():
     """The project declares two volumes, but a user had created one of them."""
     own, manual = StoredVolume("own", "local", "shop"), StoredVolume("manual", "local", "")
     async with cluster() as made, made.client() as client:

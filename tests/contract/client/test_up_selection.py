@@ -27,7 +27,9 @@ async def deploy(made, directory, *flags, status=0, **values):
     return {service.record.spec.name: service.record.revision for service in services}
 
 
-async def test_recreation_follows_the_flags(tmp_path):
+async def test_force_recreate_always_recreate_deps_and_no_recreate_select_what_is_replaced(
+    tmp_path,
+):
     """`--no-recreate` refuses a change that would replace containers all the same."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -52,7 +54,7 @@ async def test_a_skipped_services_config_change_is_deferred_or_warned_about(tmp_
     assert "`dray restart shop/db`" in capsys.readouterr().err
 
 
-async def test_services_of_inactive_profiles_are_no_orphans(tmp_path):
+async def test_remove_orphans_keeps_the_services_of_inactive_profiles(tmp_path):
     """Nor are their `pre_start` steps, or services that are not named."""
     async with cluster() as made:
         await with_nodes(made, 1)
@@ -62,7 +64,7 @@ async def test_services_of_inactive_profiles_are_no_orphans(tmp_path):
             assert before.keys() - after.keys() == {"old"}
 
 
-async def test_the_note_that_a_job_is_retried_is_printed_by_only_one_of_two_ups(tmp_path, capsys):
+async def test_the_job_retry_note_is_printed_once_across_two_ups(tmp_path, capsys):
     """Compose would neither retry it nor remove its container."""
     more = "app: {image: app, depends_on: {web: {condition: service_completed_successfully}}}"
     async with cluster() as made:

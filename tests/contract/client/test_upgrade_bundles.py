@@ -28,7 +28,9 @@ async def chunks(content):
     yield content
 
 
-async def test_a_bundle_arrives_intact_or_not_at_all(tmp_path, monkeypatch):
+async def test_a_damaged_bundle_is_refused_and_a_good_one_is_served_to_an_upgrade(
+    tmp_path, monkeypatch
+):
     """Too short, too long or changed: no file is left."""
     monkeypatch.setattr(ApiScheduler, "directory", tmp_path)
     async with cluster() as made, made.client() as client:

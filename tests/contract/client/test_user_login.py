@@ -105,7 +105,7 @@ async def test_a_quota_is_given_changed_and_taken_away(authority, admin):
         assert (status, "-1" in err, err.count("\n")) == (2, True, 1)
 
 
-async def test_disallow_withdraws_every_spelling(authority, admin):
+async def test_disallow_also_removes_equivalent_spellings_of_the_allowance(authority, admin):
     """Otherwise the command succeeds, and the tenant keeps the item."""
     items = ("cap_add=NET_ADMIN", "host_path=/srv:ro", "image=nginx")
     synonyms = ("cap_add=cap_net_admin", "host_path=/srv/:ro", "image=docker.io/library/nginx")
@@ -116,7 +116,7 @@ async def test_disallow_withdraws_every_spelling(authority, admin):
         assert out.endswith("and use port=80\n")
 
 
-async def test_disallow_warns_of_a_wider_item(authority, admin):
+async def test_disallow_warns_when_an_allowed_port_range_still_covers_the_port(authority, admin):
     """The admin learns which other item to withdraw."""
     async with administered(authority, admin):
         flags = ("--allow=port=80", "--allow=port=80-89")
@@ -126,7 +126,7 @@ async def test_disallow_warns_of_a_wider_item(authority, admin):
         assert "ann can still use port=80, because port=80-89 is allowed" in err
 
 
-async def test_dns_takes_the_project_from_the_service(authority, admin, eve):
+async def test_dns_with_a_service_of_another_project_is_denied_to_a_tenant(authority, admin, eve):
     """A tenant must pass --service, and writes it as in other commands."""
     async with administered(authority, admin):
         login = await admin.does("user", "add", "eve", "--role=tenant", "--project=shop")
@@ -231,7 +231,9 @@ def _other_servers(authority, tmp_path):
     )
 
 
-async def test_a_login_at_a_foreign_server_is_refused_with_the_cause(authority, eve, other_servers):
+async def test_a_login_at_a_server_with_other_tls_or_that_hangs_up_names_the_cause(
+    authority, eve, other_servers
+):
     """One with TLS of its own, one that hangs up, and one whose certificate begins in 40 days."""
     token = Token.new(authority.key.public_key()).text
 
@@ -248,7 +250,7 @@ async def test_a_login_at_a_foreign_server_is_refused_with_the_cause(authority, 
             assert said in await refused(eve, f"{host}:{port}", token)
 
 
-async def test_expired_or_obsolete_access_suggests_a_new_login(authority, admin):
+async def test_an_expired_certificate_or_a_recreated_cluster_suggests_a_new_login(authority, admin):
     """Its certificate has ended, or the cluster was recreated: a login mends both."""
     async with administered(authority, admin) as made:
         await admin.change(cert_expires_unix_s=NOW_S - 1.0)

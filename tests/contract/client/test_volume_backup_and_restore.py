@@ -149,7 +149,7 @@ def lose_node(made, number):
     made.lead()
 
 
-async def test_only_a_manager_gets_the_passphrase():
+async def test_only_backup_jobs_on_managers_get_the_passphrase_and_etcd_never_has_it():
     """It opens the cluster's keys. Nor is it readable in the store."""
     async with shop() as (made, root, nodes):
         await drain(root.back_up_volume("shop", "data"))
@@ -203,7 +203,7 @@ async def test_a_failed_restore_leaves_the_volume_where_it_was(step):
         assert made.first.mirror.snapshot.volume_pins[DATA].node_id == node_id(2)
 
 
-async def test_a_service_that_starts_during_a_restore_keeps_its_copy():
+async def test_a_restore_fails_and_keeps_the_pin_if_the_service_starts_meanwhile():
     """Otherwise what it writes would end up in a stale copy."""
     async with shop() as (made, root, nodes):
         await drain(root.back_up_volume("shop", "data"))
@@ -248,7 +248,7 @@ async def test_damage_is_reported_until_a_newer_backup_is_restored():
 
 
 @pytest.mark.parametrize("context", [{"missing": "healthcheck"}, {}])
-async def test_a_manual_verification_without_a_health_check_casts_no_doubt(context):
+async def test_a_verification_that_lacks_a_health_check_records_no_problem(context):
     """Any other failure is recorded."""
     async with shop() as (_, root, nodes):
 
@@ -316,7 +316,7 @@ async def test_a_full_target_is_pruned_without_a_successful_backup(monkeypatch):
         await nodes.wait_for(lambda: any(j.expire and j.expire.frees_space for _, j in nodes.jobs))
 
 
-async def test_a_removed_target_is_one_warning_for_each_policy(monkeypatch):
+async def test_removing_a_backup_target_emits_one_event_per_volume_that_used_it(monkeypatch):
     """No backup is attempted any more, so none fails."""
     monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
     async with shop() as (_, root, _):
@@ -349,7 +349,7 @@ async def test_the_schedule_makes_backups_and_expires_old_ones(monkeypatch):
         assert [int(item.snapshot_id) for item in nodes.snapshots] == [3, 4, 5, 6]
 
 
-async def test_a_hanging_hook_does_not_stop_the_expiry(monkeypatch):
+async def test_expiry_of_old_backups_runs_while_a_backup_hook_hangs(monkeypatch):
     """It does not use the repository. The expiry gives way when the hook ends."""
     monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
     monkeypatch.setattr(history, "SLOW_AFTER_S", 0.0)
@@ -412,7 +412,9 @@ async def test_an_unexpectedly_empty_backup_is_a_problem_until_a_good_one_is_mad
         ("bank", "x_data", ("", ""), "that its project declares"),
     ],
 )
-async def test_a_tenant_reaches_only_its_own_volumes(project, volume, source, message):
+async def test_a_tenant_cannot_restore_or_list_other_projects_backups_or_host_paths(
+    project, volume, source, message
+):
     """No job is started, and it sees neither other volumes nor the target's URL."""
     async with shop() as (made, root, nodes):
         await root.set_user(User("eve", Role.TENANT, ("bank",)))
@@ -445,7 +447,7 @@ async def test_an_external_volume_is_backed_up_and_restored_only_on_its_node():
         assert (restored.node, restored.is_external, restored.made) == ("n2", True, None)
 
 
-async def test_the_backup_status_of_a_removed_project_stays_with_its_data():
+async def test_a_removed_projects_backup_status_is_kept_only_for_volumes_that_remain():
     """That of a deleted volume goes."""
     async with shop() as (made, root, _):
         await drain(root.back_up_volume("shop", "data"))

@@ -10,7 +10,9 @@ from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster
 
 
-async def test_only_a_leader_knows_that_a_replica_is_pending(monkeypatch):
+async def test_volume_ls_shows_replica_age_unknown_without_a_leader_and_pending_with_one(
+    monkeypatch,
+):
     """The response's header is the scheduler's; its volume is made up."""
     volume = ReplicatedVolume("shop", "data", "shop_data", "n1", 2, (Replica("n2", None),))
     list_volumes = Client.list_replicated_volumes

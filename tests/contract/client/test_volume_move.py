@@ -83,7 +83,7 @@ async def test_a_bad_target_is_refused_before_the_hint_to_stop_the_service() -> 
     ],
     ids=["label", "taint", "reported attribute"],
 )
-async def test_a_stopped_service_keeps_its_volume_off_an_excluded_node(
+async def test_moving_a_volume_to_a_node_excluded_by_constraint_or_taint_is_refused(
     constraint: PlacementConstraint, target: str, reason: str
 ) -> None:
     """The error names the service, the node and what excludes it."""
@@ -92,7 +92,7 @@ async def test_a_stopped_service_keeps_its_volume_off_an_excluded_node(
             await client.move_volume("shop", "shop_data", target)
 
 
-async def test_without_a_leader_the_stored_labels_decide() -> None:
+async def test_without_a_leader_a_move_is_checked_against_the_stored_node_labels() -> None:
     """A scheduler without node reports still refuses n2, and accepts n3."""
     async with database_cluster() as made, made.client() as client:
         made.lead_nobody()

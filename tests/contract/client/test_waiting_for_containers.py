@@ -17,7 +17,7 @@ from tests.support.builders import a_service, a_task
 WEB = ServiceTarget("shop", "web")
 
 
-async def test_the_wait_is_bounded(monkeypatch):
+async def test_after_its_timeout_wait_for_containers_returns_running_replicas_first(monkeypatch):
     """Afterwards the replicas that run come first, and none is left out."""
     monkeypatch.setattr(started, "START_TIMEOUT_S", 0.0)
     err = io.StringIO()
@@ -56,7 +56,7 @@ async def test_a_pending_start_is_awaited_but_a_failed_update_is_not():
     assert has_exited(replace(crashed, failed=1))
 
 
-async def test_one_off_runs_are_distinguished_from_services():
+async def test_is_one_off_tells_runs_from_services_that_are_named_like_runs():
     """A service may have the name of a run, and a run may have ended."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(a_service("web"), a_service("dry-run-1")))

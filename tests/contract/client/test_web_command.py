@@ -37,7 +37,7 @@ def report_route(made, digest):
 
 
 @pytest.mark.timeout(180)  # each command is a process
-async def test_enable_succeeds_only_once_the_nodes_serve_it(tmp_path):
+async def test_web_enable_succeeds_only_once_the_nodes_serve_the_dashboard(tmp_path):
     """A node of an older release loads the route, but has no server."""
     admin = await asyncio.to_thread(Person, tmp_path / "admin")
     async with administered(CA, admin) as made, made.client(tls=user(CA, "root")) as root:

@@ -91,7 +91,7 @@ async def test_an_email_mapping_needs_verification_and_outranks_a_group(issuer):
             assert not user or (await root.get_web()).sessions[0].user == user
 
 
-async def test_groups_arrive_with_the_scopes_that_the_client_may_use(issuer):
+async def test_group_login_works_whichever_scopes_the_provider_advertises_or_refuses(issuer):
     """As with Authentik, with Keycloak where the client lacks a scope, and with Okta."""
     async with serve_with_provider(issuer) as (_, server):
         for advertised, refused, needed in (
@@ -128,7 +128,7 @@ async def test_an_invalid_id_token_is_refused(issuer):
         assert not (await root.get_web()).sessions
 
 
-async def test_a_session_ends_with_its_mapping_or_provider(issuer):
+async def test_a_session_is_invalid_once_its_mapping_or_provider_is_removed(issuer):
     """A new user of the same name inherits no mapping."""
     async with serve_with_provider(issuer) as (root, server):
         ann = (await log_in(server, issuer)).text

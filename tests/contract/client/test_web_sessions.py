@@ -41,7 +41,7 @@ def route_project(**fields):
     return project_of(replace(service, dray=replace(service.dray, ingress=routes)))
 
 
-async def test_a_link_works_once_and_its_session_on_every_node():
+async def test_a_login_link_works_once_and_its_session_is_valid_on_every_node():
     """Also when two browsers open it at the same time. The store holds neither secret."""
     async with serve_dashboard(2) as (root, first, second):
         code = await create_link(first.made, root)
@@ -57,7 +57,7 @@ async def test_a_link_works_once_and_its_session_on_every_node():
         assert not await first.is_valid(unused)
 
 
-async def test_a_retried_login_gets_its_session():
+async def test_a_link_login_retried_with_the_same_request_id_gets_the_same_session():
     """The first attempt has used the link up."""
     async with serve_dashboard() as (root, server), server.connect() as client:
         code, write = await create_link(server.made, root), Write(client.ids.new())
@@ -81,7 +81,7 @@ async def test_links_and_sessions_expire():
         assert len(server.made.first.mirror.snapshot.web_sessions) == 1
 
 
-async def test_removing_a_user_ends_open_requests_for_good():
+async def test_removing_a_user_ends_requests_sessions_and_links_even_if_recreated():
     """On another node too; a new user of that name gets neither the session nor the link."""
     async with serve_dashboard(2) as (root, first, second):
         async with await add_user(first.made, root, "eve", Role.VIEWER) as eve:
@@ -151,7 +151,7 @@ async def test_logout_ends_one_session_and_disabling_the_dashboard_ends_all():
         assert not await Server(server.made, server.made.first).is_valid(other)
 
 
-async def test_a_users_sessions_are_bounded():
+async def test_exceeding_the_per_user_session_limit_ends_that_users_oldest_session():
     """The oldest ends, and no other user's."""
     async with (
         serve_dashboard() as (root, server),
@@ -199,7 +199,7 @@ async def test_the_page_says_that_there_is_no_leader():
         assert "n1" in (await server.request("GET", "/api/panels/nodes", token)).text
 
 
-async def test_the_page_keeps_its_state_while_a_lost_leader_is_on_record():
+async def test_the_page_shows_the_last_state_while_the_recorded_leader_is_unreachable():
     """Without quorum, nothing removes that record."""
     async with serve_dashboard() as (root, server):
         await with_nodes(server.made, 1)
@@ -224,7 +224,7 @@ async def test_the_page_keeps_its_state_while_a_lost_leader_is_on_record():
         await wait_for_status("no problems")
 
 
-async def test_no_project_shares_the_dashboards_host_name():
+async def test_a_project_route_and_the_dashboard_cannot_use_the_same_host_name():
     """Not a path of it, not a redirect, not even an admin's project, and in either order."""
     async with serve_dashboard() as (root, _):
         for fields in (

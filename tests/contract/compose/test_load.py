@@ -32,7 +32,7 @@ def _files(kind: str, folder: Path, text: str) -> tuple[FileSystem, str]:
 
 
 @pytest.mark.parametrize("kind", ["disk", "memory"])
-def test_both_file_systems_load_the_same_project(kind: str, tmp_path: Path) -> None:
+def test_disk_and_memory_file_systems_load_the_same_project(kind: str, tmp_path: Path) -> None:
     """Both file systems give the same project, and its config is plain data."""
     files, path = _files(kind, tmp_path, _TEXT)
     result = load(LoadRequest((path,)), files)
@@ -44,7 +44,9 @@ def test_both_file_systems_load_the_same_project(kind: str, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("kind", ["disk", "memory"])
-def test_a_wrong_file_is_refused(kind: str, tmp_path: Path) -> None:
+def test_a_wrong_type_and_an_unknown_key_are_rejected_with_positions_in_order(
+    kind: str, tmp_path: Path
+) -> None:
     """What is wrong is a value with a position, sorted by it."""
     text = _TEXT.replace("nginx", "[1]").replace("environment", "enviroment")
     files, path = _files(kind, tmp_path, text)
@@ -74,7 +76,7 @@ def test_a_request_without_a_file_is_rejected() -> None:
     assert result == Rejected((Problem(None, "", "no Compose file was given", "pass one with -f"),))
 
 
-def test_a_file_system_failure_becomes_a_problem() -> None:
+def test_a_read_error_becomes_a_problem_with_its_message_and_hint() -> None:
     """Its failure is a problem with its message and hint."""
 
     class Broken:

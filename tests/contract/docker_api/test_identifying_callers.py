@@ -41,7 +41,9 @@ class FixedCluster:
         return GetClusterInfoResponse(engine_access=self.response)
 
 
-async def test_the_last_access_decision_survives_an_outage_and_a_restart(tmp_path: Path) -> None:
+async def test_the_last_access_decision_is_reused_after_a_restart_without_schedulers(
+    tmp_path: Path,
+) -> None:
     """A proxy keeps its routes without managers, and a refused task stays refused."""
     store, outage = AccessStore(tmp_path / "access", task_id(1)), Unavailable("no scheduler")
 
@@ -60,7 +62,7 @@ async def test_the_last_access_decision_survives_an_outage_and_a_restart(tmp_pat
         await restart(outage)
 
 
-def test_a_process_that_has_exited_is_not_taken_for_the_host(
+def test_a_connection_from_a_process_that_has_exited_is_denied(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
     """With cgroup v1 it appears outside its container, while its children keep the connection."""

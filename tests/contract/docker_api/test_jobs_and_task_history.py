@@ -52,7 +52,7 @@ def build_lines(*sources: tuple[int, int]) -> list[LogLines]:
     return [LogLines(tuple(lines))]
 
 
-async def test_a_replicated_job_completes(
+async def test_service_update_of_a_finished_job_says_job_complete_and_logs_use_slot_0(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """The command counts a job's slots from 0, and inspects the task of every log line."""
@@ -75,7 +75,7 @@ async def test_a_replicated_job_completes(
         ]
 
 
-async def test_a_global_job_counts_only_its_nodes(
+async def test_a_finished_global_job_lists_as_completed_with_its_task_id_and_node(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """A finished task keeps its id and node, and is no longer desired."""
@@ -90,7 +90,7 @@ async def test_a_global_job_counts_only_its_nodes(
         assert (listed[1], tasks[1]) == ("0/0 (1/1 completed)\n", f"{task_id(1)} n1\n")
 
 
-async def test_a_failed_job_fails_the_command(
+async def test_service_create_of_a_failed_job_exits_1_with_the_reason(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """It would otherwise wait forever."""
@@ -104,7 +104,7 @@ async def test_a_failed_job_fails_the_command(
         assert (code, "the job has failed: no such table" in err) == (1, True), err
 
 
-async def test_each_crashed_container_is_a_task(
+async def test_each_crashed_container_is_listed_as_a_task_with_its_exit_code_and_logs(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """It has its own id, exit code and logs; the task that waits for its restart is ready."""

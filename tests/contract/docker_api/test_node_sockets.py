@@ -80,7 +80,7 @@ def listeners(tmp_path: Path) -> Iterator[list[socket.socket]]:
         ]
 
 
-async def test_root_acts_as_the_user_it_has_logged_in_as(
+async def test_the_node_socket_acts_as_roots_logged_in_user_and_the_read_only_one_refuses(
     listeners: list[socket.socket], engine: EngineDouble, tmp_path: Path
 ) -> None:
     """Nobody at first: the machine's certificate opens nothing. Its containers are there anyway."""

@@ -35,7 +35,7 @@ async def exchange(path: str, *sent: bytes) -> bytes:
     return found
 
 
-async def test_a_request_arrives_as_it_was_sent(
+async def test_an_engine_request_and_its_response_pass_through_byte_for_byte(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
     """Letter case, order and unknown headers stay; so does the answer."""
@@ -135,7 +135,7 @@ async def test_large_request_bodies_are_not_buffered(
     assert len(engine.received["/images/load"]) == (sent + 1) * MIB
 
 
-async def test_the_engine_learns_that_a_client_has_gone(
+async def test_a_client_disconnect_closes_the_engines_event_stream(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
     """Ctrl-C ends `docker events` in the engine, too."""
@@ -150,7 +150,7 @@ async def test_the_engine_learns_that_a_client_has_gone(
                 await asyncio.sleep(0.01)
 
 
-async def test_a_read_only_socket_changes_nothing(
+async def test_a_read_only_socket_refuses_posts_deletes_and_websocket_attach(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
     """Nor does it let anybody write to a container, which a GET could ask for."""
@@ -168,7 +168,7 @@ async def test_a_read_only_socket_changes_nothing(
     assert len(engine.heads) == 1
 
 
-async def test_a_read_only_socket_returns_no_files(
+async def test_a_read_only_socket_refuses_archive_and_export_however_the_path_is_encoded(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
     """However the path is spelled."""
@@ -202,7 +202,7 @@ async def test_a_read_only_socket_returns_no_files(
     assert tuple(head.split()[1].decode() for head in engine.heads) == allowed
 
 
-async def test_a_read_only_socket_passes_on_no_body(
+async def test_a_read_only_socket_strips_the_request_body_before_forwarding(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
     """An engine that frames it differently would take it for another request."""
@@ -274,7 +274,7 @@ def test_the_socket_is_private_and_replaces_only_a_stale_one(tmp_path: Path) -> 
     assert path.read_text() == "mine"
 
 
-async def test_local_calls_work_without_the_cluster(
+async def test_networks_and_info_are_served_while_the_cluster_is_unreachable(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
     """`docker compose` looks at networks before it starts anything; `/info` says what is wrong."""

@@ -12,7 +12,7 @@ from tests.support.builders import a_service
 from tests.support.fakes.recording_engine import EngineDouble
 
 
-async def test_only_rollback_previous_rolls_back(
+async def test_a_service_update_rolls_back_only_with_rollback_previous(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
     """CLI 29 sends `rollback=none` with every update; a refused request changes nothing."""

@@ -80,7 +80,7 @@ async def test_a_new_image_after_a_rollback_drops_the_old_digest_pin(
     assert stored.record.spec.pinned_image.reference == "web:3"
 
 
-async def test_a_manual_rollback_has_the_states_of_a_rollback(
+async def test_a_manual_rollback_reports_rollback_started_paused_and_completed(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """The verdict on the update before it is not reported as its own."""

@@ -108,7 +108,7 @@ async def test_routes_follow_the_access_table_until_the_user_is_removed(
     ],
     ids=["removed", "loses the project", "becomes a tenant"],
 )
-async def test_a_removed_users_streams_end_within_five_seconds(
+async def test_open_streams_end_within_five_seconds_when_their_user_loses_access(
     caller: str,
     afterwards: User | None,
     listener: socket.socket,

@@ -92,7 +92,7 @@ async def test_a_run_inherits_its_jobs_labels_except_those_of_swarm_cronjob(
             assert (await run_docker(path, tmp_path, *words))[1].split() == names
 
 
-async def test_a_job_keeps_its_schedule_and_its_run_can_be_removed(
+async def test_updating_a_job_keeps_its_schedule_and_removing_its_run_stops_it(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """An update runs nothing by itself; without its run's service the run is ended."""
@@ -113,7 +113,7 @@ async def test_a_job_keeps_its_schedule_and_its_run_can_be_removed(
         assert run.dray.run.stopped
 
 
-async def test_an_update_does_not_undo_a_concurrent_change(
+async def test_an_update_after_a_concurrent_scale_fails_as_out_of_sequence(
     listener: socket.socket, engine: EngineDouble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Somebody else scales the service after an update has read it."""

@@ -128,7 +128,7 @@ def test_a_services_vip_comes_from_the_newest_revision_preferring_live_nodes() -
         assert facts.endpoints == (endpoint(1), endpoint(2), endpoint(3))
 
 
-def test_a_service_may_have_no_endpoints() -> None:
+def test_a_service_fact_without_endpoints_is_listed_with_its_vip() -> None:
     """A node that only knows of a service makes its address known."""
     value = encode_service_facts(ServiceFacts(ServiceRevision(4), "10.224.0.9", affinity=True))
     assert isinstance(value, bytes)
@@ -138,7 +138,7 @@ def test_a_service_may_have_no_endpoints() -> None:
     assert view.service(WEB) == ServiceFacts(ServiceRevision(4), "10.224.0.9", affinity=True)
 
 
-def test_facts_are_read_until_deleted() -> None:
+def test_a_fact_is_found_by_its_key_until_it_is_deleted() -> None:
     """A fact about anything is found by its key; a deleted one is not."""
     key = FactKey(node_id("a"), "node:address")
     given = fact("a", key.name, b"here")
@@ -171,7 +171,7 @@ def test_view_sequence_numbers_increase() -> None:
     assert numbers[1] < numbers[2] <= numbers[3]
 
 
-def test_a_view_never_changes() -> None:
+def test_an_earlier_view_is_unaffected_by_later_changes() -> None:
     """What an older view says stays the same whatever happens afterwards."""
     states = (MemberState.ALIVE, MemberState.SUSPECT, MemberState.DEAD)
     changes: list[Member] = [member("a", state) for state in states]
@@ -202,7 +202,7 @@ def test_changed_since_lists_exactly_the_changed_services() -> None:
     assert last.changed_since(last.sequence) == frozenset()
 
 
-def test_added_endpoints_are_distinguished_from_other_changes() -> None:
+def test_only_adds_since_is_true_only_when_endpoints_were_added() -> None:
     """More endpoints of a service with ready ones only add; whatever else happens does not."""
     views = make(
         [
@@ -228,7 +228,7 @@ def test_added_endpoints_are_distinguished_from_other_changes() -> None:
     assert not views[-1].only_adds_since(views[-1].sequence + 1)
 
 
-def test_the_first_ready_endpoint_is_not_a_mere_addition() -> None:
+def test_only_adds_since_is_false_for_a_services_first_ready_endpoint() -> None:
     """One that becomes ready only adds if there was a ready one; the first one does not."""
 
     def of_health(health: Health, version: int) -> Fact:
@@ -248,14 +248,14 @@ def test_the_first_ready_endpoint_is_not_a_mere_addition() -> None:
     assert not back[-1].only_adds_since(back[-2].sequence)
 
 
-def test_replacing_a_dead_nodes_endpoints_is_not_a_mere_addition() -> None:
+def test_only_adds_since_is_false_when_an_endpoint_replaces_a_dead_nodes() -> None:
     """Names and tables lead to the dead until they hear of it, so they hear of it at once."""
     dead = member("a", MemberState.DEAD)
     views = make([member("a"), member("b"), service_fact("a", 1), dead, service_fact("b", 1)])
     assert not views[-1].only_adds_since(views[-2].sequence)
 
 
-def test_a_stopped_daemon_is_distinguished_from_a_dead_node() -> None:
+def test_is_daemon_down_is_true_for_a_dead_member_whose_port_refuses() -> None:
     """What the kernel of a dead member says decides: own findings before what others said.
 
     A change of it is a change of the services on that node.
@@ -299,7 +299,7 @@ def test_many_changes_of_one_service_name_only_that_one() -> None:
     assert views[-1].changed_since(views[1].sequence) == frozenset({WEB, API})
 
 
-def test_changes_since_an_unknown_view_are_unknown() -> None:
+def test_changed_since_a_future_sequence_number_returns_none() -> None:
     """A number that this node has not given out (it restarted) gets None."""
     view = make([member("a")])[-1]
     assert view.changed_since(view.sequence + 1) is None

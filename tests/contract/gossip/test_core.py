@@ -135,7 +135,7 @@ def test_view_changed_is_emitted_at_most_once_and_as_the_last_effect() -> None:
             assert views, "readers of the view learn of a member's change"
 
 
-def test_a_view_costs_the_same_at_any_size() -> None:
+def test_view_makes_as_many_calls_with_400_facts_as_with_one() -> None:
     """`view` makes as many calls with many facts as with few, and is the same object again."""
     counts = []
     for number in (1, 400):
@@ -164,7 +164,7 @@ def _calls(core: GossipCore) -> int:
     return calls
 
 
-def test_a_view_never_changes() -> None:
+def test_an_earlier_view_is_unaffected_by_later_events() -> None:
     """A view that was taken says the same after more events."""
     cluster = whole_cluster()
     view = cluster.view("a")

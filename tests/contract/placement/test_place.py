@@ -70,7 +70,7 @@ def test_an_empty_request_gives_an_empty_result() -> None:
     assert (nothing.placed, nothing.unplaced) == ((), ())
 
 
-def test_a_cluster_without_nodes_refuses_everything() -> None:
+def test_without_nodes_every_slot_is_unplaced() -> None:
     """With no nodes every slot is unplaced, and no node is counted."""
     result = place(build_placement_view([]), (a_group(slots=2), a_group(a_service("db"))))
     assert result.placed == ()
@@ -81,7 +81,7 @@ def test_a_cluster_without_nodes_refuses_everything() -> None:
     assert all(each.refusals == () and each.closest_node is None for each in result.unplaced)
 
 
-def test_a_used_node_comes_before_an_unused_one() -> None:
+def test_a_task_with_reservations_prefers_a_used_node_to_an_empty_one() -> None:
     """Of nodes that lose alike by taking the task, one that runs something is taken."""
     busy = a_placement_node(2, running=(a_share("db", 1, reserving(cpus=1, memory_gib=1)),))
     group = a_group(a_service(reservations=reserving(cpus=1, memory_gib=1)))
@@ -113,14 +113,14 @@ def test_equal_nodes_are_taken_by_id_whatever_their_order() -> None:
 
 
 @pytest.mark.parametrize("replicas", [2, 3, 5])
-def test_replicas_are_kept_apart(replicas: int) -> None:
+def test_replicas_are_placed_on_both_of_two_nodes(replicas: int) -> None:
     """No node gets all replicas of a service while another one has room."""
     nodes = [a_placement_node(1), a_placement_node(2)]
     names, _ = placed_by(nodes, a_group(slots=replicas))
     assert set(names) == {"n1", "n2"}
 
 
-def test_replicas_are_kept_apart_from_those_that_run() -> None:
+def test_a_new_replica_avoids_the_node_of_a_running_one() -> None:
     """What runs already counts: the second replica avoids the node of the first one."""
     nodes = [a_placement_node(1, running=(a_share(),)), a_placement_node(2)]
     names, _ = placed_by(nodes, a_group(slots=(2,), replicas_wanted=2))
@@ -134,7 +134,7 @@ def test_replicas_are_spread_even_onto_a_node_with_overbooked_memory() -> None:
     assert set(names) == {"n1", "n2"}
 
 
-def test_new_replicas_are_kept_apart_beside_the_old_ones() -> None:
+def test_two_new_replicas_go_to_different_nodes_while_old_ones_run_on_both() -> None:
     """While two old replicas still run on two nodes, the two new ones go to both."""
     nodes = [a_placement_node(number, running=(a_share(),)) for number in (1, 2)]
     names, _ = placed_by(nodes, a_group(slots=2, replicas_wanted=2))
@@ -168,7 +168,7 @@ def test_lost_replicas_are_shared_out_among_the_nodes_that_are_left() -> None:
     assert placed_by(uneven, last)[0] != ["n4"]
 
 
-def test_placement_preferences_outweigh_the_per_node_share() -> None:
+def test_affinity_spread_over_and_binpack_override_the_even_spread_of_replicas() -> None:
     """Half of the replicas follow a preference, on however few nodes it leaves."""
     cheap = {"zone": "a", "price": "1"}
     nodes = [a_placement_node(1, labels=cheap, running=(a_share("db"),))]
@@ -184,7 +184,7 @@ def test_placement_preferences_outweigh_the_per_node_share() -> None:
     assert sorted(placed_by(nodes, a_group(slots=4))[0]) == ["n1", "n2", "n3", "n4"]
 
 
-def test_all_replicas_share_a_node_when_no_other_will_do() -> None:
+def test_all_replicas_go_to_the_only_node_that_accepts_tasks() -> None:
     """Apart is a preference: availability of the service comes first."""
     nodes = [a_placement_node(1), a_placement_node(2, accepts_new=False)]
     assert placed_by(nodes, a_group(slots=3))[0] == ["n1"] * 3
@@ -213,7 +213,7 @@ def test_all_replicas_share_a_node_when_no_other_will_do() -> None:
     ],
     ids=["cpu", "memory", "disk", "pids", "tasks"],
 )
-def test_a_node_takes_what_fits_and_not_one_more(
+def test_a_task_beyond_a_nodes_capacity_is_refused_with_the_resource_as_reason(
     capacity: NodeCapacity, asked: ResourceReservations, reason: RefusalReason
 ) -> None:
     """In every resource two fit, the third is refused, and the reason names the resource."""
@@ -240,7 +240,7 @@ def test_a_node_with_overbooked_cpu_takes_only_tasks_that_reserve_no_cpu() -> No
     assert placed_by(nodes, a_group(a_service(reservations=reserving(0, 1))))[0] == ["n1"]
 
 
-def test_unreported_resources_do_not_limit_a_node() -> None:
+def test_unreported_disk_and_pid_capacity_does_not_limit_placement() -> None:
     """Disk and pids that are not reported are never used up, not even by the largest amounts."""
     asked = ResourceReservations(disk_bytes=HUGE, pids=HUGE)
     spec = a_service(reservations=asked)
@@ -249,7 +249,7 @@ def test_unreported_resources_do_not_limit_a_node() -> None:
     assert names == ["n1"] * 5
 
 
-def test_the_largest_amounts_do_not_wrap_around() -> None:
+def test_reservations_that_sum_beyond_64_bits_do_not_overflow() -> None:
     """Sums beyond 64 bits neither make room out of nothing nor raise."""
     running = (a_share("db", 400, ResourceReservations(memory_bytes=HUGE)),)
     nodes = [a_placement_node(1, running=running), a_placement_node(2)]
@@ -456,7 +456,7 @@ def test_an_unsatisfiable_gpu_request_blocks_no_other_task(gpu: GpuRequest) -> N
     assert [each.slots for each in result.unplaced] == [asks.slots]
 
 
-def test_reasons_come_most_frequent_first() -> None:
+def test_refusal_reasons_are_sorted_by_their_number_of_nodes() -> None:
     """Of a mixed refusal people read the commonest reason first, and every node counts once."""
     nodes = [
         a_placement_node(1, cpus=1, taints=(Taint("gpu"),)),

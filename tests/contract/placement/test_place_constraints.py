@@ -95,7 +95,7 @@ def near(name: str, **changes: object) -> Affinity:
 # ---- devices -------------------------------------------------------------------------------------
 
 
-def test_whole_gpus_are_given_out_once() -> None:
+def test_each_whole_gpu_goes_to_one_task_and_further_tasks_are_refused() -> None:
     """Two devices take two tasks; the third is refused, and each device is named once."""
     nodes = [gpu_node(1, "T4", "T4")]
     group = a_group(with_gpu("web", GpuRequest()), 3)
@@ -132,7 +132,7 @@ def test_gpus_of_running_tasks_are_unavailable() -> None:
     assert [each.gpu_ids for each in result.placed] == [("g1",)]
 
 
-def test_tasks_without_gpus_keep_off_the_nodes_that_have_them() -> None:
+def test_cpu_only_tasks_prefer_nodes_without_gpus_while_gpu_tasks_exist() -> None:
     """While GPU tasks are about, CPU tasks fill the nodes without GPUs first."""
     nodes = [gpu_node(1, "T4", "T4"), a_placement_node(2, cpus=64, memory_gib=64)]
     hungry = replace(
@@ -145,7 +145,7 @@ def test_tasks_without_gpus_keep_off_the_nodes_that_have_them() -> None:
     assert placed(nodes, *groups) == {"train": ["n1", "n1"], "web": ["n2"]}
 
 
-def test_generic_resources_are_counted() -> None:
+def test_generic_resources_limit_the_tasks_per_node() -> None:
     """Two slots for disks take two tasks; a node without any takes none."""
     slots = (GenericResource("ssd", 2),)
     nodes = [
@@ -167,7 +167,7 @@ def with_port(name: str, **changes: object) -> TaskGroup:
     return a_group(a_service(name, ports=(replace(port, **changes),)), 3)  # type: ignore[arg-type]
 
 
-def test_a_host_port_is_taken_once_a_node() -> None:
+def test_tasks_with_the_same_host_port_protocol_and_ip_never_share_a_node() -> None:
     """Within a group and between groups; other protocols, addresses and ports do not clash."""
     nodes = [a_placement_node(1), a_placement_node(2)]
     first = with_port("a")
@@ -195,7 +195,7 @@ def test_a_host_port_range_allows_one_task_per_port_on_a_node() -> None:
 # ---- rules about others --------------------------------------------------------------------------
 
 
-def test_required_affinity_follows_the_other_service() -> None:
+def test_required_affinity_places_a_task_on_the_other_services_node_or_refuses_it() -> None:
     """A task that must be near another comes after it, whatever the order of the groups."""
     nodes = [a_placement_node(1, cpus=1), a_placement_node(2)]
     big = a_group(a_service("db", reservations=reserving(cpus=2)))
@@ -291,7 +291,9 @@ PLACES_APART = (("a", "x"), ("b", "x"), ("b", "y"), ("a", "y"))
 
 @pytest.mark.parametrize("policy", [PackingPolicy.BINPACK, PackingPolicy.SPREAD])
 @pytest.mark.parametrize("replicas", [2, 3, 4, 5, 10])
-def test_no_zone_holds_more_than_half(policy: PackingPolicy, replicas: int) -> None:
+def test_no_zone_or_node_gets_more_than_half_of_the_replicas(
+    policy: PackingPolicy, replicas: int
+) -> None:
     """With room elsewhere a node, and a zone, gets half of the replicas, rounded up."""
     nodes = [
         a_placement_node(number, cpus=64, labels={"zone": zone})
@@ -325,7 +327,7 @@ def test_cheaper_nodes_fill_first() -> None:
     assert names == ["n3", "n1", "n2", "n4"]
 
 
-def test_classes_of_nodes_reserve_and_overcommit() -> None:
+def test_a_node_class_subtracts_its_system_reserve_and_applies_cpu_overcommit() -> None:
     """A class takes the system's reserve off and gives out a multiple of the rest."""
     rules = PlacementRules(
         classes=(NodeClass("batch", reserving(cpus=1, memory_gib=1), cpu_overcommit_percent=200),)

@@ -95,7 +95,7 @@ def test_a_higher_error_rate_rolls_the_canary_back() -> None:
     assert "7.0 % (14 of 200)" in verdict(world).message
 
 
-def test_errors_in_both_revisions_cause_no_rollback() -> None:
+def test_an_equal_error_rate_in_both_revisions_causes_no_rollback() -> None:
     """A broken database makes both fail alike."""
     world = an_update(STEPS)
     go(world)
@@ -104,7 +104,7 @@ def test_errors_in_both_revisions_cause_no_rollback() -> None:
     assert verdict(world).state is RolloutState.RUNNING
 
 
-def test_a_few_errors_cause_no_rollback() -> None:
+def test_errors_among_fewer_than_twenty_requests_cause_no_rollback() -> None:
     """One of three, or three of nineteen, may be chance."""
     world = an_update(STEPS)
     go(world)
@@ -166,7 +166,7 @@ def test_blue_green_waits_for_manual_promotion() -> None:
 
 
 @pytest.mark.parametrize("canary", [STEPS, BLUE_GREEN])
-def test_reverting_ends_the_new_tasks(canary: Canary) -> None:
+def test_reverting_a_canary_stops_the_new_tasks_and_keeps_the_old_ones(canary: Canary) -> None:
     """The content of revision 1 as revision 3: its tasks run, nothing has to start. Then again."""
     world = an_update(canary, 2)
     go(world)
@@ -232,7 +232,7 @@ def test_a_newer_update_replaces_the_canary() -> None:
     assert verdict(world).from_revision == OLD
 
 
-def test_a_lost_node_is_no_failure() -> None:
+def test_losing_the_canary_tasks_node_replaces_it_without_a_rollback() -> None:
     """The new task starts elsewhere, and so does the old one."""
     world = an_update(STEPS)
     go(world)
@@ -285,7 +285,7 @@ def test_a_lost_old_task_comes_back_beside_the_new_one() -> None:
     assert running(world) == {1: [1, 2], 2: [1, 2]}
 
 
-def test_an_old_task_stopped_for_capacity_is_not_recreated() -> None:
+def test_an_old_task_is_not_recreated_if_the_others_can_take_its_traffic() -> None:
     """As long as the others can take its traffic."""
     world = an_update(STEPS, 10)
     go(world)
@@ -319,7 +319,7 @@ def test_both_revisions_leave_a_drained_node() -> None:
     assert not [task for task in world.tasks[1] if not task.stop]
 
 
-def test_old_tasks_free_capacity_only_if_the_rest_can_take_the_traffic() -> None:
+def test_a_canary_replaces_an_old_task_with_ten_replicas_but_adds_one_with_two() -> None:
     """Of ten, one may; of two, none may, whose last one would get all the traffic."""
     for replicas, reason in ((10, ActionReason.NEW_REVISION), (2, ActionReason.CANARY_STARTED)):
         (move,) = an_update(STEPS, replicas).plan().actions

@@ -123,7 +123,7 @@ def test_blue_green_keeps_the_old_tasks_until_a_request_succeeds():
 
 
 @pytest.mark.parametrize("evidence", [{"has_replied": True}, {"health": Health.HEALTHY}], ids=str)
-def test_without_routes_a_reply_or_a_health_check_is_needed(evidence):
+def test_without_routes_a_step_waits_for_a_tcp_reply_or_a_health_check(evidence):
     """A program that only accepts connections may hang."""
     world = without_routes((PublishedPort(80, 8000),))
     observe(world)

@@ -94,7 +94,7 @@ def test_a_colocation_group_starts_on_one_node_in_one_round(specs: list[ServiceS
     assert world.plan().notes == ()
 
 
-def test_a_node_is_chosen_that_has_room_for_all() -> None:
+def test_a_group_goes_to_a_node_with_capacity_for_all_its_members() -> None:
     """Packing alone would take the smallest node that has room for the first one."""
     specs = [mounting("a", "v1"), mounting("b", "v2"), mounting("c", "v1", "v2", replicas=3)]
     world = a_world(*specs, cpus=[1, 4, 5])
@@ -112,7 +112,7 @@ def test_replicas_that_share_a_volume_get_a_node_with_room_for_all() -> None:
     assert nodes_of(world) == {"a": [2, 2, 2]}
 
 
-def test_capacity_counts_for_members_that_start_later() -> None:
+def test_node_choice_counts_the_reservations_of_members_that_wait_for_a_dependency() -> None:
     """A service that waits for another one counts when that one gets its node."""
     after = (Dependency("a", DependencyCondition.STARTED),)
     late = replace(mounting("b", "v1", reservations=reserving(cpus=3)), depends_on=after)
@@ -139,7 +139,7 @@ def test_a_member_that_does_not_fit_waits_for_its_groups_node() -> None:
 
 
 @pytest.mark.parametrize("reason", ["too large", "constraints", "ports", "anti-affinity"])
-def test_a_group_that_fits_no_node_starts_apart(reason: str) -> None:
+def test_members_of_a_group_that_fits_no_node_start_on_different_nodes(reason: str) -> None:
     """Then only the one that needs both volumes cannot run, and the plan says why."""
     changes: list[dict[str, object]] = [{}, {}]
     port = (PublishedPort(80, 80, mode=PublishMode.HOST),)
@@ -179,7 +179,7 @@ def test_replicas_with_per_slot_volumes_are_colocated_by_slot() -> None:
 
 
 @pytest.mark.parametrize("home", [1, 2, 3])
-def test_members_without_data_follow_those_with_data(home: int) -> None:
+def test_all_members_go_to_the_node_where_one_of_the_volumes_is_pinned(home: int) -> None:
     """One volume is on a node already: the others' go there, over any number of steps."""
     specs = [mounting("a", "v1"), mounting("b", "v1", "v2"), mounting("c", "v2", "v3")]
     world = a_world(*specs, mounting("d", "v3"))
@@ -188,7 +188,7 @@ def test_members_without_data_follow_those_with_data(home: int) -> None:
     assert nodes_of(world) == {name: [home] for name in "abcd"}
 
 
-def test_data_split_over_two_nodes_stays_and_is_reported() -> None:
+def test_a_service_whose_volumes_are_on_two_nodes_does_not_start_and_gets_a_note() -> None:
     """It cannot be brought together without loss; who has none of it is not held back."""
     specs = [mounting("a", "v1"), mounting("b", "v2"), mounting("c", "v1", "v2")]
     world = a_world(*specs, mounting("d", "v1", "v3"), mounting("e", "v3"))

@@ -79,7 +79,7 @@ def shop(db=DB, **more):
 
 
 @pytest.mark.parametrize("marks", [{}, {"is_restart": True}, {"reverted_from": 1}], ids=str)
-def test_a_failed_migration_holds_any_update(marks):
+def test_a_failed_migration_blocks_updates_restarts_and_reverts_of_its_dependent(marks):
     """A changed secret, a restart and a revert all keep the running task."""
     stack = shop()
     stack.behaviour["migrate", 2] = "failed"
@@ -113,7 +113,7 @@ def test_an_update_waits_for_the_update_of_a_transitive_dependency():
     assert stack.run() == ["db:2", "worker:2"]
 
 
-def test_a_pre_start_step_waits_and_is_waited_for():
+def test_a_pre_start_step_runs_after_the_database_is_healthy_and_before_its_service():
     """A step that still retries is replaced only when the new database is healthy."""
     stack = Stack(db=DB, web={"depends_on": {"db": HEALTHY}, "pre_start": [{"command": ["x"]}]})
     step = "web-pre-start-1"
@@ -127,7 +127,7 @@ def test_a_pre_start_step_waits_and_is_waited_for():
 
 
 @pytest.mark.parametrize("is_required", [True, False])
-def test_a_rolled_back_dependency_holds_what_was_applied_with_it(is_required):
+def test_a_rolled_back_required_dependency_blocks_the_update_applied_with_it(is_required):
     """A later change is meant for the revision that runs, and goes ahead."""
     db = {**DB, "deploy": {"update_config": {"failure_action": "rollback"}}}
     stack = Stack(db=db, web={"depends_on": {"db": {**HEALTHY, "required": is_required}}})
@@ -160,7 +160,7 @@ def test_updating_an_exited_service_waits_for_its_migration():
 
 
 @pytest.mark.parametrize("changed", [("db", "migrate"), ("db", "migrate", "web")])
-def test_a_failover_does_not_wait(changed):
+def test_a_task_on_a_down_node_is_replaced_without_waiting_for_its_dependencies(changed):
     """The deployed revision starts on another node while its dependencies are not ready."""
     stack = shop()
     stack.behaviour["db", 2] = "starting"

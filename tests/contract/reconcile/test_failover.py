@@ -104,7 +104,7 @@ def test_a_drain_keeps_a_starting_replacement_while_no_task_serves(state, health
     assert move.order is UpdateOrder.START_FIRST
 
 
-def test_after_a_reboot_the_first_task_that_serves_is_kept():
+def test_after_a_node_reboot_the_replacement_is_kept_if_it_is_healthy_first():
     """Both start; the replacement is ready first."""
     world, number, old = settled()
     world.conditions[number] = NodeCondition.DOWN
@@ -117,7 +117,7 @@ def test_after_a_reboot_the_first_task_that_serves_is_kept():
 
 
 @pytest.mark.parametrize("state", [AttemptState.PULLING, AttemptState.REJECTED])
-def test_activating_a_drained_node_keeps_the_healthy_task(state):
+def test_reactivating_a_drained_node_stops_the_replacement_that_has_not_started(state):
     """The successor that cannot start is the one that ends."""
     world, number, old = settled()
     world.drained.add(number)
@@ -174,7 +174,7 @@ def test_the_failover_delay_of_a_service_overrides_the_clusters(own_s, zone, del
         (AttemptState.RUNNING, Health.UNHEALTHY),
     ],
 )
-def test_dead_and_unstarted_tasks_leave_a_node_without_an_engine(state, health):
+def test_unhealthy_and_starting_tasks_move_once_the_engine_is_down_past_its_grace(state, health):
     """They move once the engine has been away for longer than its restart takes."""
     world, number, task = settled()
     report(world, task, state, health)
@@ -185,7 +185,7 @@ def test_dead_and_unstarted_tasks_leave_a_node_without_an_engine(state, health):
 
 @pytest.mark.parametrize("has_data", [False, True])
 @pytest.mark.parametrize("health", [Health.HEALTHY, Health.UNHEALTHY])
-def test_only_a_dead_task_without_data_leaves_a_full_disk(health, has_data):
+def test_only_an_unhealthy_task_without_volumes_moves_off_a_node_with_a_full_disk(health, has_data):
     """Its node cannot restart it."""
     mounts = (Mount(MountKind.VOLUME, "data", "/data"),) * has_data
     world, number, task = settled(a_service(container=replace(a_container(), mounts=mounts)))
@@ -250,7 +250,7 @@ def test_rolling_back_a_start_first_update_keeps_the_running_old_task():
     assert [task for task in world.all_tasks() if not task.stop] == [old]
 
 
-def test_a_link_loss_during_an_update_keeps_the_healthy_task_of_two():
+def test_after_a_node_outage_mid_update_the_old_healthy_task_stays_not_the_new_one():
     """The old task and its starting successor are cut off together, and both run."""
     update = UpdatePolicy(order=UpdateOrder.START_FIRST)
     world, number, old = settled(a_service(update=update))

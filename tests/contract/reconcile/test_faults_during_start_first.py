@@ -125,7 +125,7 @@ class Scenario:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_every_replica_keeps_a_healthy_container(seed):
+def test_random_faults_during_updates_never_stop_a_replicas_last_healthy_task(seed):
     """No plan takes the last one away, and the newest release runs once the faults are over."""
     scenario = Scenario(seed)
     world, rng = scenario.world, scenario.rng

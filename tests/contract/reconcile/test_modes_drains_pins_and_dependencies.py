@@ -82,7 +82,7 @@ def test_a_global_service_has_one_task_on_every_node() -> None:
     assert 2 not in world.tasks
 
 
-def test_a_global_services_task_does_not_leave_its_node() -> None:
+def test_a_global_task_on_a_down_node_is_forgotten_and_recreated_when_it_returns() -> None:
     """Of a node that is down it is forgotten, and made again when the node is back."""
     world = World.of(a_record(a_service(mode=GLOBAL)), nodes=2)
     world.settle()
@@ -114,7 +114,7 @@ def test_global_tasks_neither_start_nor_stop_on_a_node_of_unknown_state(
     assert world.plan().actions == ()
 
 
-def test_a_global_service_keeps_to_its_constraints() -> None:
+def test_a_global_service_runs_only_on_nodes_that_meet_its_constraints() -> None:
     """Nodes that do not suit get no task, and lose the one that they have."""
     only_n1 = Placement((PlacementConstraint("node.hostname", ConstraintOp.EQUAL, "n1"),))
     world = World.of(a_record(a_service(mode=GLOBAL)), nodes=3)
@@ -182,7 +182,7 @@ def test_a_jobs_failure_reason_is_stored() -> None:
     }
 
 
-def test_a_job_is_not_completed_because_its_node_is_lost() -> None:
+def test_on_a_lost_node_unfinished_job_tasks_move_and_completed_ones_are_recorded() -> None:
     """What was not reported to have ended runs again elsewhere; what was is concluded."""
     world = World.of(a_record(a_job(2)), nodes=2)
     world.carry_out(world.plan())
@@ -196,7 +196,7 @@ def test_a_job_is_not_completed_because_its_node_is_lost() -> None:
     assert any(isinstance(change, StoreVerdict) for change in plan.verdicts)
 
 
-def test_a_new_revision_of_a_job_runs_it_again() -> None:
+def test_a_changed_job_runs_again_but_a_scaled_one_runs_only_the_new_slots() -> None:
     """Other work is a new run; the number of completions alone is none."""
     world = World.of(a_record(a_job(1)))
     world.revisions[a_key(), a_record().revision] = a_record(a_job(1))
@@ -321,7 +321,9 @@ def test_tasks_move_start_first_when_their_node_loses_a_required_label() -> None
 
 
 @pytest.mark.parametrize(("budget", "at_once"), [(0, 0), (1, 1), (2, 2), (None, 4)])
-def test_a_budget_bounds_what_a_drain_moves_at_once(budget: int | None, at_once: int) -> None:
+def test_unavailable_max_limits_how_many_tasks_a_drain_moves_at_once(
+    budget: int | None, at_once: int
+) -> None:
     """No more slots are on the move or away at once; in the end the node is empty, but for 0."""
     extensions = ServiceExtensions(unavailable_max=budget)
     world = World.of(a_record(a_service(replicas=4, dray=extensions)), nodes=2)
@@ -350,7 +352,7 @@ def test_a_drain_without_capacity_elsewhere_stops_no_task() -> None:
     assert homes(world) == {1: [1, 2]}
 
 
-def test_tasks_of_a_removed_node_are_replaced_and_its_assignment_goes() -> None:
+def test_tasks_of_a_removed_node_are_replaced_and_its_assignment_is_deleted() -> None:
     """Nothing of a node that its operator removed is awaited."""
     world = World.of(a_record(a_service(replicas=3)), nodes=3)
     world.settle()
@@ -384,7 +386,7 @@ def test_a_singleton_is_replaced_only_after_its_lease_expires(condition: NodeCon
 
 
 @pytest.mark.parametrize("reason", ["drain", "isolated", "revision"])
-def test_a_singleton_never_has_a_second_task(reason: str) -> None:
+def test_a_singleton_has_no_second_task_during_a_drain_isolation_or_update(reason: str) -> None:
     """Whatever moves it, its last task has ended before the next one is made."""
     spec = a_service(dray=ServiceExtensions(singleton=True), update=START_FIRST)
     world = World.of(a_record(spec), nodes=2)
@@ -410,7 +412,7 @@ def test_a_singleton_never_has_a_second_task(reason: str) -> None:
 
 
 @pytest.mark.parametrize(("kind", "source"), [(MountKind.VOLUME, "data"), (MountKind.BIND, "/srv")])
-def test_data_pins_a_service_to_one_node(kind: MountKind, source: str) -> None:
+def test_a_volume_or_bind_mount_pins_all_replicas_to_one_node(kind: MountKind, source: str) -> None:
     """The first task decides, in the commit that assigns it; all others follow it."""
     world = World.of(a_record(with_mount(kind, source, replicas=3)))
     plan = world.plan()
@@ -468,7 +470,7 @@ def test_per_slot_data_pins_only_its_own_replica(
 
 
 @pytest.mark.parametrize("source", ["/srv/{{.Node.Hostname}}", "/srv/{{.Task.ID}}"])
-def test_per_node_and_per_task_data_pins_no_service(source: str) -> None:
+def test_bind_mounts_templated_by_hostname_or_task_id_pin_no_service(source: str) -> None:
     """Wherever a task goes it begins with what is there, as the file says."""
     world = World.of(a_record(with_mount(MountKind.BIND, source, replicas=3)))
     world.settle()
@@ -479,7 +481,7 @@ def test_per_node_and_per_task_data_pins_no_service(source: str) -> None:
     assert home not in homes(world)
 
 
-def test_data_of_an_older_release_stays_though_its_path_looks_like_a_template() -> None:
+def test_a_template_like_path_without_placeholders_enabled_is_pinned_literally() -> None:
     """Nothing was filled in when it was stored: the folder has that very name."""
     source = "/srv/{{.Task.Slot}}"
     spec = with_mount(MountKind.BIND, source, replicas=3)
@@ -562,7 +564,7 @@ def test_a_pinned_service_stays_on_a_drained_node() -> None:
     ],
     ids=["started", "healthy"],
 )
-def test_a_service_begins_after_what_it_depends_on(
+def test_a_service_starts_only_once_its_depends_on_condition_is_met(
     condition: DependencyCondition,
     almost: tuple[AttemptState, dict[str, object]],
     enough: tuple[AttemptState, dict[str, object]],
@@ -586,7 +588,9 @@ def test_a_service_begins_after_what_it_depends_on(
 
 
 @pytest.mark.parametrize("result", [Health.HEALTHY, Health.UNHEALTHY])
-def test_a_first_start_waits_for_the_check_of_every_replica(result: Health) -> None:
+def test_a_dependent_waits_until_every_dependency_replica_has_a_health_result(
+    result: Health,
+) -> None:
     """A replica that fails its check holds nothing up while another one is healthy."""
     web = replace(a_service("web"), depends_on=(Dependency("db", DependencyCondition.HEALTHY),))
     world = World.of(a_record(web), a_record(a_service("db").scaled(2)))

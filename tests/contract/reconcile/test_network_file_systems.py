@@ -60,7 +60,7 @@ def test_replicas_run_on_any_node_with_the_same_mount() -> None:
     assert exports(world) == {"/srv/shop": "nfs4 files:/srv/shop"}
 
 
-def test_a_task_follows_its_data_when_its_node_dies() -> None:
+def test_a_task_on_a_dead_node_moves_only_to_a_node_with_the_same_nfs_mount() -> None:
     """Also when nobody has ever heard from that node in this term; without a mount it waits."""
     world = a_world(mounting(), mounts={2: FILES, 3: FILES})
     world.settle()
@@ -102,7 +102,7 @@ def test_the_recorded_export_changes_only_when_no_node_mounts_it_any_more() -> N
     assert exports(world) == {"/srv/shop": "nfs4 others:/srv/shop"}
 
 
-def test_a_local_submount_counts_as_node_data() -> None:
+def test_a_local_mount_below_an_nfs_mount_pins_replicas_to_one_node() -> None:
     """A local disk below a network file system holds data of its node."""
     mounts = (*FILES, NetworkMount("/srv/shop"))
     world = a_world(mounting(replicas=2), mounts={1: mounts, 2: mounts, 3: mounts})

@@ -31,7 +31,9 @@ def run(world: World, once: str, rounds: int = 12) -> list[str]:
 
 
 @pytest.mark.parametrize("keys", [{}, {"restart": "no"}], ids=["bare", "no"])
-def test_a_migration_runs_once_and_then_the_service(keys: dict[str, object]) -> None:
+def test_a_service_completed_successfully_dependency_runs_once_before_its_dependent(
+    keys: dict[str, object],
+) -> None:
     """The usual pattern of Compose files: no deploy.mode, only the condition."""
     waits = {"migrate": {"condition": "service_completed_successfully"}}
     world = compose_world(migrate=keys, web={"depends_on": waits})
@@ -129,7 +131,7 @@ def has_other_rule(before: str, after: str) -> set[tuple[str, int, int]]:
     return running_in(world)
 
 
-def test_an_exited_service_follows_a_new_restart_policy() -> None:
+def test_an_exited_service_is_replaced_only_if_its_new_restart_policy_is_always() -> None:
     """It starts again if the new rule has it run always, and stays ended otherwise."""
     assert has_other_rule("no", "always") == {("setup", 1, 2)}
     assert has_other_rule("no", "on-failure") == {("setup", 1, 1)}

@@ -56,7 +56,7 @@ def test_an_empty_cluster_gives_an_empty_plan() -> None:
     assert ids.given == []
 
 
-def test_slots_are_created_and_then_left_alone() -> None:
+def test_each_replica_gets_a_task_and_the_next_plan_is_empty() -> None:
     """Every replica gets a task with an id from the factory, and the next plan is empty."""
     world = World.of(a_record(a_service(replicas=3)))
     plan = world.plan()
@@ -82,7 +82,7 @@ def test_the_same_arguments_give_the_same_plan() -> None:
 @pytest.mark.parametrize(
     "condition", [each for each in NodeCondition if each is not NodeCondition.DOWN]
 )
-def test_a_node_of_unknown_condition_keeps_its_tasks(condition: NodeCondition) -> None:
+def test_a_node_that_is_not_down_or_isolated_keeps_its_tasks(condition: NodeCondition) -> None:
     """A node of which nothing is concluded keeps its tasks, even those that should end."""
     held = {1: [a_task(1), a_task(2, a_slot(2), stop=True)], 2: [a_task(3, a_slot(3))]}
     snapshot = a_snapshot([a_record(a_service(replicas=3))], held)
@@ -109,7 +109,7 @@ def test_scaling_down_ends_the_highest_slots() -> None:
     assert world.plan().actions == ()
 
 
-def test_a_removed_service_ends_everywhere() -> None:
+def test_all_tasks_of_a_removed_service_are_removed_even_on_a_down_node() -> None:
     """Without a service none of its tasks stays, on any node, whatever is known of them."""
     world = World.of(a_record(a_service(replicas=5)), a_record(a_service("db", replicas=2)))
     world.settle()
@@ -158,7 +158,7 @@ def test_a_stopping_task_on_a_dead_node_is_forgotten() -> None:
     assert world.live() == {a_slot(): 1}
 
 
-def test_with_stop_first_the_next_task_waits_for_the_reported_end() -> None:
+def test_stop_first_creates_the_new_task_only_after_the_old_one_has_exited() -> None:
     """A slot has nothing new while its last task may still run."""
     world = World.of(a_record(revision=2))
     world.tasks[1] = [a_task(1)]
@@ -177,7 +177,7 @@ def test_with_stop_first_the_next_task_waits_for_the_reported_end() -> None:
     assert [task.service_revision for task in world.all_tasks()] == [2]
 
 
-def test_with_start_first_the_last_task_stays_until_the_next_one_runs() -> None:
+def test_start_first_stops_the_old_task_only_after_the_new_one_runs() -> None:
     """The old task ends only when the new one was reported to run and to be healthy."""
     world = World.of(a_record(a_service(update=START_FIRST), revision=2))
     world.tasks[1] = [a_task(9000)]  # its id is above every new one: ids do not order revisions
@@ -204,7 +204,7 @@ def test_a_database_is_updated_stop_first_despite_start_first() -> None:
     assert move.order is UpdateOrder.STOP_FIRST
 
 
-def test_tasks_that_never_start_do_not_pile_up() -> None:
+def test_repeated_start_first_updates_that_never_start_leave_two_tasks_per_slot() -> None:
     """Revision after revision that does not come up leaves two tasks of a slot at the most."""
     spec = a_service(update=START_FIRST)
     world = World.of(a_record(spec))
@@ -232,7 +232,7 @@ def test_of_two_tasks_of_a_slot_the_newer_one_stays() -> None:
     assert [task.task_id for task in world.all_tasks()] == [task_id(3)]
 
 
-def test_of_two_tasks_of_a_slot_the_one_that_need_not_move_stays() -> None:
+def test_of_duplicate_tasks_the_current_revision_on_a_ready_node_stays() -> None:
     """A task on a node that is down, or of an older revision, does not displace a good one."""
     world = World.of(a_record(revision=2))
     world.tasks[1] = [a_task(9, revision=2)]
@@ -256,7 +256,7 @@ def test_start_first_keeps_the_old_task_when_the_new_ones_node_goes_down() -> No
     assert [task.service_revision for task in world.all_tasks()] == [2]
 
 
-def test_a_task_that_ended_by_itself_does_not_displace_one_that_may_run() -> None:
+def test_of_duplicate_tasks_the_failed_one_is_removed_even_if_newer() -> None:
     """Of two tasks of a slot the one that has ended goes, even if it is the newer one."""
     world = World.of(a_record())
     world.tasks[1] = [a_task(1)]
@@ -292,7 +292,7 @@ def test_a_new_revision_replaces_every_task(moves: Moves, order: UpdateOrder) ->
     assert {task.service_revision for task in world.all_tasks()} == {2}
 
 
-def test_a_full_cluster_can_take_a_new_revision() -> None:
+def test_a_stop_first_update_completes_on_a_cluster_without_free_capacity() -> None:
     """With STOP_FIRST a task's own room is enough for its successor."""
     spec = a_service(replicas=6, reservations=reserving(cpus=2))
     world = World.of(a_record(spec))
@@ -303,7 +303,7 @@ def test_a_full_cluster_can_take_a_new_revision() -> None:
     assert world.live() == dict.fromkeys(world.wanted(), 1)
 
 
-def test_unplaced_slots_stay_in_the_plan() -> None:
+def test_an_unplaced_slot_is_placed_once_a_node_is_added() -> None:
     """Unplaced slots stay in the plan until there is room."""
     spec = a_service(replicas=7, reservations=reserving(cpus=2))
     world = World.of(a_record(spec))
@@ -330,7 +330,7 @@ def test_a_plan_lists_stops_before_starts_in_slot_order() -> None:
     ]
 
 
-def test_the_leader_leaves_a_failed_container_to_its_node() -> None:
+def test_a_task_whose_container_exited_is_neither_moved_nor_forgotten() -> None:
     """The leader neither moves nor forgets a task because its container failed."""
     world = World.of(a_record())
     world.tasks[1] = [a_task(1)]

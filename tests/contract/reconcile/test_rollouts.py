@@ -76,7 +76,7 @@ def test_a_rollout_replaces_one_task_at_a_time(order: UpdateOrder) -> None:
     assert rollout.state is RolloutState.COMPLETED
 
 
-def test_a_change_outside_the_task_spec_replaces_no_task() -> None:
+def test_a_revision_that_only_changes_replicas_replaces_no_task() -> None:
     """A revision that runs the same replaces nothing."""
     world = World.of(a_record(a_service(replicas=2)))
     world.settle()
@@ -190,7 +190,7 @@ def test_scaling_does_not_resume_a_failed_rollout() -> None:
     assert [task.service_revision for task in back.all_tasks()] == [1] * 5
 
 
-def test_scaling_a_recovered_service_clears_its_failure() -> None:
+def test_scaling_a_paused_update_whose_tasks_recovered_clears_the_rollout() -> None:
     """The new tasks run well after all, so the service is as it was asked for."""
     world = a_rollout(1, UpdatePolicy())
     fail_new(world)
@@ -202,7 +202,7 @@ def test_scaling_a_recovered_service_clears_its_failure() -> None:
     assert not world.stored
 
 
-def test_a_policy_change_keeps_an_update_under_monitoring() -> None:
+def test_a_failure_after_an_update_policy_change_still_rolls_back() -> None:
     """The same work goes on to be watched, and is being rolled back when it fails."""
     policy = UpdatePolicy(failure_action=FailureAction.ROLLBACK, monitor_s=60.0)
     world = a_rollout(1, policy)
@@ -241,7 +241,7 @@ def test_a_rollback_returns_to_the_node_with_the_volume() -> None:
     assert [task.service_revision for task in world.tasks[home]] == [1]
 
 
-def test_an_update_that_adds_data_moves_no_task_before_its_turn() -> None:
+def test_a_failed_update_that_adds_a_volume_leaves_the_remaining_old_tasks() -> None:
     """The volume is on one node; the tasks that wait have none, and stay."""
     world = a_rollout(3, UpdatePolicy())
     newest = world.services[a_key()]
@@ -296,7 +296,7 @@ def test_a_service_that_becomes_a_job_ignores_an_earlier_rollback() -> None:
     assert not any(isinstance(each, RolloutVerdict) for each in world.stored.values())
 
 
-def test_a_failed_rollback_keeps_its_restored_tasks() -> None:
+def test_a_failed_rollback_pauses_and_keeps_the_tasks_it_has_restored() -> None:
     """It stops at once; no slot gets the broken revision again."""
     policy = UpdatePolicy(failure_action=FailureAction.ROLLBACK, failure_ratio_max=0.4)
     world = a_rollout(4, replace(policy, parallelism=2))
@@ -345,7 +345,7 @@ def test_a_rollout_continues_past_tolerated_failures() -> None:
         assert updated(world) == [1, 2, 3]
 
 
-def test_a_rollout_that_continues_past_failures_settles() -> None:
+def test_a_start_first_rollout_that_continues_past_failures_stops_writing_verdicts() -> None:
     """Old tasks stand by for new ones that fail, and nothing is written any more."""
     policy = UpdatePolicy(order=UpdateOrder.START_FIRST, failure_action=FailureAction.CONTINUE)
     world = a_rollout(2, policy)
@@ -355,7 +355,7 @@ def test_a_rollout_that_continues_past_failures_settles() -> None:
     assert {task.service_revision for task in world.all_tasks()} == {1, 2}
 
 
-def test_a_lost_node_does_not_bring_the_new_revision_early() -> None:
+def test_a_task_moved_off_a_down_node_before_its_batch_keeps_the_old_revision() -> None:
     """What moves before its turn keeps its revision."""
     world = a_rollout(3, UpdatePolicy())
     world.carry_out(world.plan())

@@ -27,7 +27,7 @@ from tests.support.builders import CLUSTER_ID, a_key, a_record, a_service, an_id
 MINUTE_S = 60.0
 
 
-def test_only_a_tick_starts_a_run() -> None:
+def test_a_run_starts_at_the_scheduled_time_and_not_on_apply_or_update() -> None:
     """Neither the first sight of a job, nor another revision or schedule of it runs anything."""
     world = world_of(a_job())
     go_on(world)
@@ -67,7 +67,7 @@ def test_a_missed_tick_runs_only_if_the_job_was_applied_before_it() -> None:
         assert runs(world) == expected
 
 
-def test_a_scheduled_run_gets_its_tick_in_a_variable() -> None:
+def test_a_scheduled_run_has_its_due_time_in_the_dray_tick_variable() -> None:
     """Not one of a run by hand; who repeats a tick says which."""
     record = a_job()
 
@@ -93,7 +93,7 @@ def test_a_job_without_replicas_does_not_run() -> None:
         assert len(runs(world)) == count
 
 
-def test_a_run_ends_with_the_revision_that_it_began_with() -> None:
+def test_a_running_run_keeps_its_image_after_an_update_and_the_next_gets_the_new() -> None:
     """A deploy meanwhile replaces nothing; the next run has the new image."""
     world = world_of(a_job())
     world.now_unix_s += MINUTE_S
@@ -178,7 +178,7 @@ def test_a_leader_whose_clock_is_behind_runs_no_tick_again() -> None:
     assert runs(world) == []
 
 
-def test_a_machine_that_boots_with_an_old_time_runs_nothing_again() -> None:
+def test_a_leader_that_boots_with_an_old_clock_repeats_no_tick_unless_it_stays_old() -> None:
     """Its clock is set soon. One that stays so is right, and the last leader's was ahead."""
 
     class Led(World):
@@ -194,7 +194,7 @@ def test_a_machine_that_boots_with_an_old_time_runs_nothing_again() -> None:
         assert runs(world) == expected
 
 
-def test_a_failure_is_kept_and_old_runs_are_forgotten() -> None:
+def test_run_history_keeps_exit_codes_and_drops_the_oldest_runs() -> None:
     """Its exit code stays; of each job the last runs are known."""
     world = world_of(a_job())
     for number in range(RUN_HISTORY_MAX + 3):
@@ -206,7 +206,7 @@ def test_a_failure_is_kept_and_old_runs_are_forgotten() -> None:
     assert [each.exit_code for each in found][-3:] == [0, 3, 3]
 
 
-def test_a_removed_job_leaves_nothing() -> None:
+def test_removing_a_job_removes_its_running_run_and_its_history() -> None:
     """Its run is ended, and what was known of it goes."""
     world = world_of(a_job())
     world.now_unix_s += MINUTE_S
@@ -217,7 +217,7 @@ def test_a_removed_job_leaves_nothing() -> None:
     assert (world.services, world.all_tasks(), world.stored) == ({}, [], {})
 
 
-def test_a_service_that_becomes_a_job_ends_its_tasks() -> None:
+def test_a_service_that_becomes_a_manual_job_stops_its_tasks_and_starts_no_run() -> None:
     """Then it runs when it is time, or when somebody asks."""
     world = World.of(a_record(a_service("dump")))
     world.settle()

@@ -45,7 +45,7 @@ def _corrected_after_a_run(schedule: str, error_s: float) -> World:
 
 
 @pytest.mark.parametrize("error_s", [600.0, 70 * 86_400.0], ids=["minutes", "months"])
-def test_a_job_runs_at_its_next_tick_after_the_correction(error_s: float) -> None:
+def test_a_job_runs_at_its_next_tick_after_a_fast_clock_is_set_back(error_s: float) -> None:
     """It does not wait until the clock reaches the last tick that ran."""
     world = _corrected_after_a_run("* * * * *", error_s)
     world.now_unix_s = 1_081.0
@@ -58,7 +58,7 @@ def test_a_job_runs_at_its_next_tick_after_the_correction(error_s: float) -> Non
     assert [run.number for run in job.runs] == [2, 1], "the last run is listed first"
 
 
-def test_a_tick_that_ran_a_little_early_is_not_repeated() -> None:
+def test_a_daily_tick_is_not_repeated_after_the_clock_is_set_back_15_minutes() -> None:
     """A daily job runs once that day."""
     world = _corrected_after_a_run("30 0 * * *", 900.0)
     world.now_unix_s = 1_801.0

@@ -164,7 +164,9 @@ def _down_and_up(world: World) -> None:
 
 
 @pytest.mark.parametrize("operation", [_drain, _stop_and_start, _down_and_up])
-def test_routine_operations_stay_with_the_current_copy(operation: Callable[[World], None]) -> None:
+def test_drain_stop_start_and_down_up_keep_the_service_on_the_current_copy(
+    operation: Callable[[World], None],
+) -> None:
     """The node with the old copy is empty and would be chosen otherwise."""
     world, _ = failed_over(service())
     current = nodes_of(world)
@@ -249,7 +251,7 @@ def test_a_replica_does_not_start_on_the_stale_directory_of_another() -> None:
     assert first not in nodes_of(world)
 
 
-def test_a_manual_recovery_does_not_cover_the_next_node_loss() -> None:
+def test_after_a_manual_recovery_the_service_waits_again_at_the_next_node_loss() -> None:
     """The next loss is waited for again."""
     world = running(service(loss=VolumeLoss.WAIT))
     with pytest.raises(FailedPrecondition, match="is not lost"):

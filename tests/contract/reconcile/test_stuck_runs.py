@@ -39,7 +39,7 @@ def correct(world, overlap=Overlap.SKIP):
 
 @pytest.mark.parametrize("overlap", [Overlap.SKIP, Overlap.WAIT])
 @pytest.mark.parametrize("cause", STUCK)
-def test_the_next_tick_replaces_a_stuck_run(cause, overlap):
+def test_the_next_tick_replaces_a_stuck_run_if_the_job_has_changed(cause, overlap):
     """Until that tick the old run keeps retrying, so no run is lost."""
     world = world_of(a_job(overlap))
     advance(world, 1_020.0, **STUCK[cause])
@@ -53,7 +53,7 @@ def test_the_next_tick_replaces_a_stuck_run(cause, overlap):
 
 
 @pytest.mark.parametrize("is_placed", [False, True])
-def test_a_run_without_a_node_is_replaced(is_placed):
+def test_a_changed_jobs_next_tick_replaces_a_run_that_has_no_node(is_placed):
     """It never found a node, or lost the only one."""
     world = world_of(a_job(), nodes=1)
     world.drained = set() if is_placed else {1}
@@ -65,7 +65,7 @@ def test_a_run_without_a_node_is_replaced(is_placed):
     assert runs(world) == ["dump-run-2"]
 
 
-def test_a_skipped_tick_names_the_stuck_run():
+def test_an_unchanged_job_with_a_stuck_run_skips_the_tick_and_stores_the_reason():
     """An unchanged job would only get stuck again."""
     world = world_of(a_job())
     advance(world, 1_020.0, **STUCK["missing image"])
@@ -76,7 +76,7 @@ def test_a_skipped_tick_names_the_stuck_run():
 
 
 @pytest.mark.parametrize("how", ["first attempt", "retry", "unknown", "unreachable"])
-def test_a_run_that_may_be_working_stays(how):
+def test_a_running_retrying_or_unobserved_run_is_not_replaced_by_the_next_tick(how):
     """An earlier failure or an outdated report is no reason to end it."""
     world = world_of(a_job(), nodes=1)
     running = {"state": AttemptState.RUNNING, "started_unix_s": 1_020.0}

@@ -87,7 +87,9 @@ async def test_wait_returns_none_if_the_container_is_removed(rig: Rig) -> None:
         assert waiting.result() is None
 
 
-async def test_a_missing_container_fails_only_to_start(rig: Rig) -> None:
+async def test_for_a_missing_container_start_is_refused_and_other_calls_do_nothing(
+    rig: Rig,
+) -> None:
     """A container that is gone: none to look at, refused to start, nothing to stop or remove."""
     async with rig.runtime() as runtime:
         gone = "0" * 64
@@ -211,7 +213,7 @@ async def test_a_new_adapter_lists_containers_by_cluster_and_task_labels(rig: Ri
         assert await again.list_running_health(ClusterId(id_text(b"x" * 16))) == {}
 
 
-async def test_a_taken_name_is_refused_and_can_be_tried_again(rig: Rig) -> None:
+async def test_a_taken_container_name_is_refused_as_retryable_until_it_is_free(rig: Rig) -> None:
     """Two containers never have one name; once the first is gone the name is free."""
     async with rig.runtime() as runtime:
         request = rig.request()
@@ -285,7 +287,7 @@ async def test_a_missing_network_is_refused_at_start(rig: Rig) -> None:
         assert refused.kind is RefusalKind.NETWORK_MISSING
 
 
-async def test_a_taken_port_is_refused_and_can_be_tried_again(rig: Rig) -> None:
+async def test_a_taken_host_port_is_refused_as_retryable_until_it_is_free(rig: Rig) -> None:
     """A port of the node serves one container; it is free again when that one is gone."""
     async with rig.runtime() as runtime:
         network = ContainerNetwork(
@@ -310,7 +312,7 @@ async def test_port_bindings_on_the_host_network_are_refused(rig: Rig) -> None:
         assert await runtime.list_containers(rig.cluster_id) == ()
 
 
-async def test_twenty_containers_start_and_end_at_once(rig: Rig) -> None:
+async def test_twenty_concurrent_containers_all_return_their_exit_code(rig: Rig) -> None:
     """More calls and waits than the adapter sends at once make no trouble."""
     async with rig.runtime() as runtime:
         async with asyncio.timeout(50), asyncio.TaskGroup() as group:

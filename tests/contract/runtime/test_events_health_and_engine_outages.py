@@ -71,7 +71,7 @@ async def test_concurrent_listeners_get_the_same_events(rig: Rig) -> None:
         (rigs.PRINTS, Health.UNHEALTHY, "exit code 3: line 1 line 2 line 3 line 4 line 5"),
     ],
 )
-async def test_health_comes_from_the_check(
+async def test_a_health_check_result_emits_an_event_and_shows_in_inspect(
     rig: Rig, check: Program, health: Health, failure: str
 ) -> None:
     """Health follows the check; an event says that it changed, a look how the check failed."""
@@ -107,7 +107,9 @@ async def test_usage_is_reported_only_for_running_containers(rig: Rig) -> None:
         assert used[0].pids >= 1
 
 
-async def test_an_engine_that_is_away_raises_unavailable(rig: Rig) -> None:
+async def test_calls_raise_unavailable_during_an_engine_outage_and_work_afterwards(
+    rig: Rig,
+) -> None:
     """Every call says that the engine is away, and works again when it is back."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request())
@@ -140,7 +142,7 @@ async def _first_line(runtime: Runtime, container_id: str) -> None:
             return
 
 
-async def test_events_and_waits_outlast_the_engines_absence(rig: Rig) -> None:
+async def test_event_streams_and_waits_continue_after_an_engine_outage(rig: Rig) -> None:
     """Containers run on; a listener gets RECONNECTED, and a wait gets its container."""
     async with rig.runtime() as runtime, runtime.events() as events:
         container_id = await running(runtime, rig.request())

@@ -10,7 +10,9 @@ from dray.views import ImageInfo, ImageLookup
 from tests.contract.runtime.rig import Rig, created
 
 
-async def test_an_image_is_pinned_and_its_copy_runs(rig: Rig) -> None:
+async def test_a_tag_resolves_to_a_digest_and_its_exported_copy_runs_without_a_registry(
+    rig: Rig,
+) -> None:
     """Resolving pulls nothing, and the copy needs neither the original nor its registry."""
     async with rig.runtime() as runtime:
         tagged = await rig.offer_image()
@@ -47,7 +49,7 @@ async def test_an_image_is_pinned_and_its_copy_runs(rig: Rig) -> None:
         await created(runtime, rig.request(image=copy))
 
 
-async def test_a_tenants_pull_sets_no_shared_tag(rig: Rig) -> None:
+async def test_an_image_pulled_by_a_tenant_is_visible_only_to_its_project(rig: Rig) -> None:
     """Only its project has the image afterwards, and needs no registry for it again."""
     async with rig.runtime() as runtime:
         shop, bank = ProjectImages(runtime, "shop"), ProjectImages(runtime, "bank")

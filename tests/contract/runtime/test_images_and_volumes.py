@@ -48,7 +48,9 @@ async def test_policy_never_refuses_absent_images(rig: Rig) -> None:
         assert refused.kind is RefusalKind.IMAGE_NOT_FOUND
 
 
-async def test_an_image_without_a_health_check_differs_from_a_missing_one(rig: Rig) -> None:
+async def test_read_image_healthcheck_is_none_without_one_and_raises_for_a_missing_image(
+    rig: Rig,
+) -> None:
     """The health check is read by the image's id."""
     async with rig.runtime() as runtime:
         pulled = await runtime.pull(ImageOptions(rigs.IMAGE, pull_policy=PullPolicy.NEVER))
@@ -77,7 +79,7 @@ async def test_an_image_that_no_registry_has_is_refused(rig: Rig) -> None:
         assert (refused.kind, refused.retryable) == (RefusalKind.IMAGE_NOT_FOUND, False)
 
 
-async def test_another_platform_is_refused(rig: Rig) -> None:
+async def test_pulling_a_local_image_for_another_platform_is_refused(rig: Rig) -> None:
     """An image that is not made for the platform does not count as here."""
     async with rig.runtime() as runtime:
         wrong = ImageOptions(rigs.IMAGE, "linux/s390x", PullPolicy.NEVER)
@@ -102,7 +104,9 @@ async def test_concurrent_pulls_return_one_digest_and_report_consistent_progress
         assert all(each.bytes_done <= each.bytes_total for each in heard)
 
 
-async def test_a_cancelled_pull_does_not_end_that_of_others(rig: Rig) -> None:
+async def test_cancelling_one_pull_does_not_cancel_a_concurrent_pull_of_the_same_image(
+    rig: Rig,
+) -> None:
     """Who gives up leaves the others their image."""
     async with rig.runtime() as runtime:
         image = ImageOptions(await rig.offer_image())
@@ -133,7 +137,7 @@ MEMORY = (("device", "tmpfs"), ("o", "size=1m"), ("type", "tmpfs"))
 LARGER = (("device", "tmpfs"), ("o", "size=2m"), ("type", "tmpfs"))
 
 
-async def test_a_volume_without_data_is_recreated_with_new_options(rig: Rig) -> None:
+async def test_a_tmpfs_volume_is_recreated_with_new_options_unless_it_is_mounted(rig: Rig) -> None:
     """Otherwise a node that has one would go on with another share than the rest."""
     async with rig.runtime() as runtime:
         name = rig.name()
@@ -172,7 +176,7 @@ async def test_new_options_are_refused_for_a_data_volume_unless_it_is_unmanaged(
         assert (found.name, found.options) == (ours, ())
 
 
-async def test_no_container_starts_on_a_volume_that_is_not_there(rig: Rig) -> None:
+async def test_create_with_a_missing_volume_is_refused_and_creates_no_volume(rig: Rig) -> None:
     """Docker would make an empty volume in silence; here its absence is a refusal."""
     async with rig.runtime() as runtime:
         name = rig.name()
@@ -212,7 +216,7 @@ async def test_volumes_are_found_by_their_label(rig: Rig) -> None:
         assert all(volume.created_unix_s > 0 for volume in found)
 
 
-async def test_a_volume_is_removed_when_no_container_mounts_it(rig: Rig) -> None:
+async def test_remove_volume_is_refused_while_a_container_mounts_it(rig: Rig) -> None:
     """One in use is kept, whether its container runs or not; one that is gone is no trouble."""
     async with rig.runtime() as runtime:
         name = rig.name()
@@ -229,7 +233,7 @@ async def test_a_volume_is_removed_when_no_container_mounts_it(rig: Rig) -> None
         assert not await runtime.volume_exists(name)
 
 
-async def test_storage_is_listed_with_its_users(rig: Rig) -> None:
+async def test_list_storage_names_containers_and_only_unused_items_can_be_removed(rig: Rig) -> None:
     """Also what is not dray's; what is used stays, and the rest goes by its name."""
     async with rig.runtime() as runtime:
         name, spare = rig.name(), await rig.offer_image()

@@ -38,7 +38,7 @@ async def _lines(runtime: Runtime, container_id: str, query: LogQuery) -> list[L
         return [line async for line in lines]
 
 
-async def test_logs_come_in_order_with_growing_times(rig: Rig) -> None:
+async def test_log_lines_come_in_order_with_increasing_timestamps(rig: Rig) -> None:
     """Every line comes once, without its newline, in order."""
     async with rig.runtime() as runtime:
         container_id = (await ended(runtime, rig.request(rigs.PRINTS))).container_id
@@ -86,7 +86,7 @@ async def test_logs_distinguish_stdout_from_stderr(rig: Rig) -> None:
         assert {(line.stream, line.data) for line in lines} == {(OUT, b"to out"), (ERR, b"to err")}
 
 
-async def test_follow_ends_with_the_container(rig: Rig) -> None:
+async def test_followed_logs_end_when_the_container_exits(rig: Rig) -> None:
     """Followed logs wait for more, and end when the container does."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request(rigs.LINGERS))
@@ -97,7 +97,7 @@ async def test_follow_ends_with_the_container(rig: Rig) -> None:
         assert found.exit_code == 0
 
 
-async def test_follow_can_be_left_at_any_time(rig: Rig) -> None:
+async def test_closing_followed_logs_leaves_the_container_running(rig: Rig) -> None:
     """Leaving the context ends the stream while the container runs on."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request(rigs.OBEYS))
@@ -169,7 +169,7 @@ async def test_exec_of_a_missing_command_exits_126_or_127(rig: Rig) -> None:
         assert found[OUT] + found[ERR]
 
 
-async def test_exec_status_needs_no_reader(rig: Rig) -> None:
+async def test_exec_returns_its_exit_code_even_if_the_output_is_not_read(rig: Rig) -> None:
     """The exit status is known to one who does not read the output."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request())
@@ -254,7 +254,9 @@ async def test_archives_of_a_missing_container_or_path_are_not_found(rig: Rig) -
                 await runtime.write_archive(container_id, path, _chunks(data))
 
 
-async def test_a_directory_and_a_file_never_replace_each_other(rig: Rig) -> None:
+async def test_write_archive_refuses_to_overwrite_a_directory_with_a_file_or_vice_versa(
+    rig: Rig,
+) -> None:
     """The engine would remove the directory with all its files."""
 
     def directory(name: str) -> bytes:
@@ -331,7 +333,9 @@ async def test_an_image_is_loaded_from_an_archive(rig: Rig) -> None:
         assert not pulled.was_downloaded
 
 
-async def test_a_tenants_archive_replaces_no_image(rig: Rig) -> None:
+async def test_a_tenants_loaded_image_does_not_replace_the_nodes_image_of_that_name(
+    rig: Rig,
+) -> None:
     """Its archive and its request both name an image that the node has."""
     lookup = ImageLookup("dray-test/bank:dray-0123456789ab")
     async with rig.runtime() as runtime:
@@ -356,7 +360,7 @@ async def test_an_archive_without_the_image_is_refused(rig: Rig) -> None:
                 await runtime.load_image("dray-test/meant:1", "sha256:0", _chunks(sent))
 
 
-async def test_an_empty_archive_checks_whether_the_engine_has_an_image(rig: Rig) -> None:
+async def test_loading_an_empty_archive_succeeds_only_if_the_image_is_present(rig: Rig) -> None:
     """A name that tells the content is enough: another engine's id may be of another kind."""
     reference, other_id = "dray-test/asked:dray-0123456789ab", "sha256:0"
     async with rig.runtime() as runtime:
@@ -367,7 +371,7 @@ async def test_an_empty_archive_checks_whether_the_engine_has_an_image(rig: Rig)
         await runtime.load_image(reference, other_id, _chunks(b""))
 
 
-async def test_files_of_a_volume_are_copied_without_its_service(rig: Rig) -> None:
+async def test_open_volume_reads_and_writes_files_without_a_running_container(rig: Rig) -> None:
     """Nothing runs for it, and nothing is left that would keep the volume from being removed."""
     async with rig.runtime() as runtime:
         name = rig.name()

@@ -46,7 +46,7 @@ async def count_held(store, image: ImageIdentity) -> int:
     return int(raised.value.context["held_layers"])
 
 
-async def test_a_partial_archive_gives_a_complete_image(rig: Rig) -> None:
+async def test_an_archive_without_layers_the_node_has_loads_as_a_complete_image(rig: Rig) -> None:
     """It can be passed on after the image that had its base is gone, and needs no second upload."""
     base, old, new = build_layers(rig)
     first, second = identify((base, old)), identify((base, new))
@@ -67,7 +67,7 @@ async def test_a_partial_archive_gives_a_complete_image(rig: Rig) -> None:
         assert (await runtime.inspect_image(ImageLookup(alias.reference))).image_id
 
 
-async def test_a_tenant_reuses_only_its_own_layers(rig: Rig) -> None:
+async def test_a_tenants_archive_that_omits_another_projects_layer_is_refused(rig: Rig) -> None:
     """The engine itself would accept each of these archives, since it has the layer."""
     base, old, new = build_layers(rig)
     first = identify((base, old))
@@ -87,7 +87,7 @@ async def test_a_tenant_reuses_only_its_own_layers(rig: Rig) -> None:
         await receive_image(bank, second, stream(pack(partial)))
 
 
-async def test_an_incomplete_export_is_not_loaded(rig: Rig) -> None:
+async def test_load_and_import_refuse_an_archive_with_a_missing_layer(rig: Rig) -> None:
     """Senders of earlier releases do not check it."""
     layers = build_layers(rig)
     reference, data = identify(layers).reference, pack(build_image_files(layers, omitted=1))

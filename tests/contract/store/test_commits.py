@@ -29,7 +29,7 @@ CREATED = CompareField.CREATE_REVISION
 CHANGED = CompareField.MOD_REVISION
 
 
-async def test_all_operations_have_one_revision(rig: Rig) -> None:
+async def test_all_operations_of_a_transaction_get_the_same_revision(rig: Rig) -> None:
     """Writes and deletes of a transaction happen at once."""
     async with rig.store() as store:
         before = await commit(store, rig.put("old"))
@@ -62,7 +62,9 @@ async def test_create_if_absent_succeeds_once(rig: Rig) -> None:
         assert (item.key, item.value, item.mod_revision) == (rig.key("a"), b"1", first.revision)
 
 
-async def test_create_revision_fences_and_mod_revision_does_not(rig: Rig) -> None:
+async def test_a_rewrite_fails_a_mod_revision_compare_but_not_a_create_revision_one(
+    rig: Rig,
+) -> None:
     """The fence holds while its key is rewritten, and breaks when it is recreated."""
     async with rig.store() as store:
         token = await commit(store, rig.put("leader"))
@@ -105,7 +107,7 @@ async def test_a_transaction_without_operations_only_evaluates_compares(rig: Rig
         assert isinstance(await store.commit(fails), Conflict)
 
 
-async def test_compares_see_what_was_before_the_operations(rig: Rig) -> None:
+async def test_a_transaction_can_compare_and_write_the_same_key(rig: Rig) -> None:
     """A transaction may compare and write the same key."""
     async with rig.store() as store:
         revision = await commit(store, rig.put("a", b"1"))

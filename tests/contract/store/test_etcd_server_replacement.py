@@ -25,7 +25,7 @@ def test_voting_members_are_listed_with_the_local_one_first():
     assert voting_member_addresses(members, first) == (first, HostPort("10.0.0.1", 7404))
 
 
-async def test_a_client_follows_replaced_servers(etcd3: EtcdCluster):
+async def test_a_watch_continues_after_set_addresses_switches_to_other_servers(etcd3: EtcdCluster):
     """A watch that was open at a server which has gone tells of all changes."""
     first, *others = [parse_host_port(each) for each in etcd3.endpoints]
     store = EtcdStore([first], None)
@@ -42,7 +42,7 @@ async def test_a_client_follows_replaced_servers(etcd3: EtcdCluster):
         await store.close()
 
 
-async def test_a_client_on_another_thread_follows_replaced_servers(etcd3: EtcdCluster):
+async def test_set_addresses_works_on_a_client_that_runs_on_another_thread(etcd3: EtcdCluster):
     """Its connections are opened there: the one that keeps a leader's lease has a thread."""
     first, *others = [parse_host_port(each) for each in etcd3.endpoints]
     loop = asyncio.new_event_loop()

@@ -98,7 +98,9 @@ steps = st.lists(commits | st.builds(Revoke, st.integers(1, LEASES)), min_size=1
 @pytest.mark.timeout(300)  # finding the smallest example takes its time
 @settings(max_examples=60)
 @given(history=steps)
-async def test_memory_and_etcd_agree(real_etcd: EtcdCluster, history: list[Step]) -> None:
+async def test_the_memory_store_and_etcd_give_the_same_results_for_random_calls(
+    real_etcd: EtcdCluster, history: list[Step]
+) -> None:
     """The same calls get the same answers, listings and watches."""
     assert await _story(EtcdRig(real_etcd), history) == await _story(MemoryRig(), history)
 

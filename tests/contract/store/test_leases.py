@@ -22,7 +22,7 @@ async def test_ttl_is_at_least_what_was_asked(rig: Rig) -> None:
             await store.revoke_lease(lease)
 
 
-async def test_item_names_its_lease(rig: Rig) -> None:
+async def test_an_item_has_its_lease_id_until_it_is_rewritten_without_the_lease(rig: Rig) -> None:
     """Who holds a key can be seen; a rewrite without the lease takes it off."""
     async with rig.store() as store:
         lease = await store.grant_lease(LONG_S)
@@ -65,7 +65,7 @@ async def test_a_missing_lease_can_be_revoked_but_not_renewed(rig: Rig) -> None:
             await store.renew_lease(lease)
 
 
-async def test_lease_without_keys_ends_without_a_revision(rig: Rig) -> None:
+async def test_revoking_a_lease_without_keys_creates_no_revision(rig: Rig) -> None:
     """Also when it had keys that were deleted before."""
     async with rig.store() as store:
         lease = await store.grant_lease(LONG_S)
@@ -94,7 +94,7 @@ async def test_an_unrenewed_lease_expires(rig: Rig) -> None:
             await store.renew_lease(lease)
 
 
-async def test_renewed_lease_stays(rig: Rig) -> None:
+async def test_a_renewed_lease_keeps_its_keys_past_its_ttl(rig: Rig) -> None:
     """Renewals keep it well past its time to live; its keys are not touched by them."""
     async with rig.store() as store:
         lease = await store.grant_lease(TTL_S)
@@ -106,7 +106,7 @@ async def test_renewed_lease_stays(rig: Rig) -> None:
         await store.revoke_lease(lease)
 
 
-async def test_any_client_may_renew(rig: Rig) -> None:
+async def test_a_lease_outlives_its_client_and_another_client_can_renew_it(rig: Rig) -> None:
     """A lease belongs to who knows its id, not to a connection: closing one does not end it."""
     async with rig.store() as other:
         async with rig.store() as store:

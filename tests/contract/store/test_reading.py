@@ -66,7 +66,7 @@ async def test_an_empty_prefix_lists_all_keys(rig: Rig) -> None:
         assert rig.key("a") in {item.key for item in listing.items}
 
 
-async def test_long_list_is_whole_and_of_one_revision(rig: Rig) -> None:
+async def test_a_paged_list_during_writes_is_complete_and_from_one_revision(rig: Rig) -> None:
     """Pages belong together: a transaction over first and last key is seen whole or not at all.
 
     While a writer goes on; three pages in etcd.
@@ -93,7 +93,7 @@ async def test_long_list_is_whole_and_of_one_revision(rig: Rig) -> None:
         assert seen
 
 
-async def test_list_during_compactions_is_whole_or_says_compacted(rig: Rig) -> None:
+async def test_a_list_during_compactions_is_consistent_or_raises_compacted(rig: Rig) -> None:
     """A compaction between two pages never mixes revisions."""
     names = [f"{number:06}" for number in range(MANY)]
     outcomes = []

@@ -55,7 +55,7 @@ async def test_a_watch_from_a_past_revision_replays_history_before_new_changes(r
             assert (await following(watch)).revision == following_one
 
 
-async def test_list_then_watch_loses_and_doubles_nothing(rig: Rig) -> None:
+async def test_list_then_watch_during_writes_reproduces_the_stored_state(rig: Rig) -> None:
     """Folding a watch over the listing that it started from gives what is stored, at any moment."""
     async with rig.store() as store, rig.store() as writer:
 
@@ -145,7 +145,7 @@ async def test_a_timed_out_watch_read_loses_no_changes(rig: Rig) -> None:
             assert got == writing.result()
 
 
-async def test_watches_are_independent(rig: Rig) -> None:
+async def test_concurrent_watches_each_see_only_their_own_prefix(rig: Rig) -> None:
     """Each sees its own prefix from its own revision, whoever reads when."""
     async with rig.store() as store:
         start = (await store.list(rig.prefix)).revision
@@ -162,7 +162,7 @@ async def test_watches_are_independent(rig: Rig) -> None:
             assert (await following(other)).revision == second
 
 
-async def test_compacted_history_is_refused(rig: Rig) -> None:
+async def test_a_watch_from_a_compacted_revision_raises_compacted(rig: Rig) -> None:
     """A watch that needs forgotten changes says so, however often it is asked."""
     async with rig.store() as store:
         revisions = [await commit(store, rig.put("a", str(n).encode())) for n in range(5)]
@@ -205,7 +205,7 @@ async def test_open_watch_outlives_compaction(rig: Rig) -> None:
                 await store.compact(revision)
 
 
-async def test_compaction_of_the_future_is_refused(rig: Rig) -> None:
+async def test_compacting_a_future_revision_is_refused(rig: Rig) -> None:
     """What has not happened cannot be forgotten; nothing is changed."""
     async with rig.store() as store:
         revision = await commit(store, rig.put("a"))

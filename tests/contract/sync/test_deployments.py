@@ -48,7 +48,9 @@ async def test_polling_deploys_a_commit_while_another_remote_hangs(remote, hangi
         assert (await rig.client.list_syncs("stuck")).syncs[0].state is SyncState.PENDING
 
 
-async def test_bad_commits_change_nothing(remote, tmp_path, monkeypatch):
+async def test_commits_that_are_invalid_or_read_host_files_fail_and_deploy_nothing(
+    remote, tmp_path, monkeypatch
+):
     """Nor can they read the manager's files or variables, or run a command."""
     outside, marker = tmp_path / "outside", tmp_path / "ran"
     await asyncio.to_thread(outside.write_text, "A=private")
@@ -79,7 +81,7 @@ async def test_bad_commits_change_nothing(remote, tmp_path, monkeypatch):
     assert not await asyncio.to_thread(marker.exists)
 
 
-async def test_only_a_fast_forward_removes_services(remote):
+async def test_remove_orphans_removes_services_only_on_a_fast_forward_or_forced_run(remote):
     """And only with `remove_orphans`; what stays is drift until a forced run."""
     async with sync_rig(remote) as rig:
         await rig.add(compose(1, "a", "b", "c"))
@@ -117,7 +119,7 @@ async def test_a_rolled_back_commit_is_not_retried(remote, how):
         assert rig.images == {"web": "app:2"}
 
 
-async def test_an_unfinished_or_failed_rollout_is_not_synced(remote):
+async def test_sync_state_is_progressing_failed_or_unknown_instead_of_synced(remote):
     """Nor is anything without a leader."""
     async with sync_rig(remote) as rig:
         await rig.add(compose(1))
@@ -197,7 +199,7 @@ async def test_a_failed_pull_suggests_the_registry_auth_flag(remote, monkeypatch
         assert "--registry-auth" in (await rig.add(compose(1))).problems[0]
 
 
-async def test_manual_changes_are_drift(remote):
+async def test_manual_changes_are_reported_as_drift_but_restarts_and_autoscaling_are_not(remote):
     """Autoscaling and restarts are not."""
     scaled = {"x-dray": {"autoscale": {"min": 1, "max": 5, "cpu_percent": 60}}}
     deploy = {"resources": {"reservations": {"cpus": "0.1"}}}
@@ -241,14 +243,14 @@ async def test_sops_files_are_decrypted(remote, tmp_path, monkeypatch):
         assert await contents.read_content("shop", ContentKind.SECRET, "pw") == b"plain"
 
 
-async def test_an_encrypted_env_file_is_named_by_its_path_in_the_repository(remote):
+async def test_an_encrypted_env_file_without_a_key_is_reported_by_its_repository_path(remote):
     """It is read before the Compose files, so its errors take another route."""
     async with sync_rig(remote) as rig:
         sync = await rig.add(compose(1) | {".env": encrypt("A=b", "dotenv")})
         assert ": .env is encrypted with SOPS" in sync.problems[0]
 
 
-async def test_writes_are_idempotent_and_conditional(remote):
+async def test_set_sync_is_idempotent_and_refuses_to_replace_an_existing_sync_or_project(remote):
     """An existing project or sync is replaced only on request; a damaged one can be removed."""
     async with sync_rig(remote) as rig:
         spec, write = SyncSpec(str(remote.directory)), Write(an_id(1))

@@ -25,7 +25,9 @@ def test_symlinks_lfs_pointers_and_large_files_are_omitted(remote, tmp_path):
     assert tree.omitted.keys() == unusable.keys()
 
 
-def test_size_and_time_are_limited(remote, tmp_path, hanging_url):
+def test_a_fetch_fails_on_an_oversized_pack_low_disk_space_or_a_timeout(
+    remote, tmp_path, hanging_url
+):
     """Each with its own error."""
     remote.commit({"noise": random.Random(1).randbytes(100_000).hex()})
     with pytest.raises(ResourceExhausted):
@@ -36,7 +38,9 @@ def test_size_and_time_are_limited(remote, tmp_path, hanging_url):
         fetch(tmp_path, hanging_url, timeout_s=0.2)
 
 
-def test_https_uses_only_the_syncs_credentials(remote, tmp_path, https, monkeypatch):
+def test_an_https_fetch_verifies_tls_follows_no_redirect_and_masks_the_password(
+    remote, tmp_path, https, monkeypatch
+):
     """It verifies the server, follows no redirect, and hides a password that the server echoes."""
     url, credentials = https
     commit = remote.commit({"a": "b"})
@@ -52,7 +56,7 @@ def test_https_uses_only_the_syncs_credentials(remote, tmp_path, https, monkeypa
         fetch(tmp_path, url, replace(credentials, password="mistyped"))
 
 
-def test_missing_git_is_named(remote, tmp_path, monkeypatch):
+def test_a_fetch_without_git_installed_suggests_apt_install_git(remote, tmp_path, monkeypatch):
     """With the command that installs it."""
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(FailedPrecondition, match="apt install git"):
@@ -72,7 +76,7 @@ def test_missing_git_is_named(remote, tmp_path, monkeypatch):
     ],
     ids=repr,
 )
-def test_invalid_syncs_are_refused(changes):
+def test_check_sync_rejects_invalid_urls_and_settings_without_echoing_passwords(changes):
     """The error never repeats a password."""
     with pytest.raises(InvalidRequest) as caught:
         check_sync(replace(SyncSpec("https://git.test/shop"), **changes), SyncCredentials())

@@ -24,7 +24,9 @@ pytestmark = pytest.mark.usefixtures("loader_in_thread")
 TEAM = User("team", Role.DEPLOYER, ("shop*",))
 
 
-async def test_a_sync_has_the_rights_that_its_user_has_now(remote, https):
+async def test_a_sync_fails_when_its_user_exceeds_quota_loses_the_project_or_is_removed(
+    remote, https
+):
     """Its quota, role and projects; a new user of the same name does not revive it."""
     async with sync_rig(remote) as rig:
         await rig.client.set_user(replace(TEAM, quota=Quota(replicas=2)))
@@ -42,7 +44,7 @@ async def test_a_sync_has_the_rights_that_its_user_has_now(remote, https):
         assert rig.images == {"web": "app:1"}
 
 
-async def test_a_sync_changes_its_user_only_on_request(remote, https):
+async def test_replacing_another_users_sync_is_refused_unless_the_user_is_given(remote, https):
     """Otherwise a tenant's repository would get the rights of the admin who replaces its sync."""
     async with sync_rig(remote) as rig:
         await rig.client.set_user(replace(TEAM, role=Role.TENANT))
@@ -56,7 +58,7 @@ async def test_a_sync_changes_its_user_only_on_request(remote, https):
             assert (await rig.client.list_syncs("shop")).syncs[0].user == (user or "root")
 
 
-async def test_an_admins_sync_gets_nothing_of_other_projects(remote):
+async def test_an_admins_sync_cannot_use_other_projects_secrets_or_the_docker_socket(remote):
     """Nor the new value of a secret that the admin once gave to the project by hand."""
     bank = ProjectSpec("bank", (a_service(),), secrets=(SecretSpec("pw", "bank_pw", content=b"x"),))
     top = {"name": "bank", "secrets": {"pw": {"external": True, "name": "bank_pw"}}}
@@ -71,7 +73,7 @@ async def test_an_admins_sync_gets_nothing_of_other_projects(remote):
         assert "all rights of root" in (await rig.push(compose(1, volumes=[mount]))).problems[0]
 
 
-async def test_a_tenant_has_only_its_own_syncs(remote, https):
+async def test_a_tenant_cannot_sync_other_projects_local_paths_or_private_addresses(remote, https):
     """And no local repository, other user, or private server that is not listed."""
     url, credentials = https
     async with sync_rig(remote) as rig, rig.add_user(replace(TEAM, role=Role.TENANT)) as tenant:
@@ -120,7 +122,7 @@ async def test_losing_leadership_or_the_user_aborts_a_sync_write(remote, https, 
         assert rig.images == {"web": "app:1"}
 
 
-async def test_credentials_are_sealed_and_survive_key_rotation(remote, https, tmp_path):
+async def test_credentials_are_stored_encrypted_and_survive_key_rotation(remote, https, tmp_path):
     """No stored value and no response has them."""
     async with sync_rig(remote) as rig, following(rig.made, tmp_path):
         assert PASSWORD not in repr(await rig.add(compose(1), *https))

@@ -116,7 +116,9 @@ def plan(snapshot, observed):
 
 
 @pytest.mark.parametrize("door", DOORS)
-async def test_each_stop_gate_condition_holds_for_each_client(door, remote, tmp_path):
+async def test_preconditions_for_stopping_old_tasks_apply_to_updates_from_every_client(
+    door, remote, tmp_path
+):
     """A wait has a reason, a stop has an event, and a repair passes."""
     async with sync_rig(remote, has_users=False) as rig:
         made = rig.made

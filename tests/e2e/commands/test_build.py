@@ -37,7 +37,9 @@ def words(cluster: Cluster, service: str) -> list[str]:
 
 
 @pytest.mark.timeout(300)
-def test_built_images_reach_the_nodes(cluster: Cluster, tmp_path: Path) -> None:
+def test_up_sends_built_images_to_the_nodes_and_an_identical_rebuild_changes_nothing(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """Each node gets an image once; what was built or changed beside the file is a new revision.
 
     A build that comes to the same is none, whichever store the engines keep images in.

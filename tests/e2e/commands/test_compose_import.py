@@ -52,7 +52,9 @@ UNDER_COMPOSE: Final = {
 
 
 @pytest.mark.timeout(400)
-def test_an_import_keeps_the_data_whichever_way_it_ends(lab_factory, tmp_path: Path) -> None:
+def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
+    lab_factory, tmp_path: Path
+) -> None:
     """The project is on the worker, and the commands run on the manager, which lacks its files."""
     lab = lab_factory(2)
     manager, host = lab.hosts

@@ -18,7 +18,7 @@ DEMO_LIMIT_S = 240.0  # on a busy machine; a quiet one needs less than 60
 
 
 @pytest.mark.timeout(DEMO_LIMIT_S + 30)
-def test_the_demo_runs_to_its_end() -> None:
+def test_the_demo_deploys_scales_and_removes_a_project_and_leaves_nothing() -> None:
     """A project comes up on a new machine, heals, scales, goes down, and leaves nothing."""
     done = subprocess.run(
         [sys.executable, "-m", "tests.tools.demo"],
@@ -36,7 +36,7 @@ def test_the_demo_runs_to_its_end() -> None:
     assert lines[-1].endswith("nothing left behind."), done.stdout
 
 
-def test_the_demo_refuses_bad_input() -> None:
+def test_the_demo_rejects_an_unknown_flag_with_a_usage_error() -> None:
     """A flag that it does not have is a usage error that shows those it has."""
     done = subprocess.run(
         [sys.executable, "-m", "tests.tools.demo", "--hosts", "3"],

@@ -28,7 +28,7 @@ WORDS: Final = {
 
 
 @pytest.mark.timeout(300)
-def test_failures_are_reported_with_their_log_tail(cluster: Cluster) -> None:
+def test_ps_events_and_explain_show_a_failed_tasks_last_log_lines(cluster: Cluster) -> None:
     """In the list of tasks, in the explanation and in the events."""
     cluster.up(COMPOSE, "--detach")
     for service, words in WORDS.items():

@@ -21,7 +21,9 @@ services:
 
 
 @pytest.mark.timeout(300)
-def test_a_project_is_deployed_inspected_and_removed(cluster: Cluster, tmp_path: Path) -> None:
+def test_up_ps_exec_cp_logs_and_down_work_on_simulated_macos(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """Each command exits with 0, or `exec` raises."""
     (tmp_path / "compose.yaml").write_text(COMPOSE)
     (tmp_path / "page.txt").write_text("hello")

@@ -26,7 +26,9 @@ services:
 
 
 @pytest.mark.timeout(300)
-def test_edits_reach_every_replica(cluster: Cluster, tmp_path: Path) -> None:
+def test_watch_syncs_edits_and_deletions_to_every_replica_including_new_ones(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """Also a replica that begins later; what a program reads at its start is there by then."""
     source, conf = tmp_path / "src", tmp_path / "conf"
     source.mkdir()

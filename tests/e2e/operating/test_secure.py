@@ -52,7 +52,9 @@ def running(host: Host) -> dict[str, str]:
 
 
 @pytest.mark.timeout(900)
-def test_an_older_cluster_gets_certificates(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_an_insecure_cluster_is_migrated_to_tls_certificates(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """One command on one machine: the others follow, two of them as managers."""
     lab = lab_factory(3)
     first, second, third = lab.hosts

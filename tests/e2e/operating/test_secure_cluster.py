@@ -53,7 +53,9 @@ print(got or "nothing")
 
 
 @pytest.mark.timeout(900)
-def test_three_machines_become_a_cluster(lab_factory: LabFactory) -> None:
+def test_init_and_join_form_a_three_node_tls_cluster_that_runs_a_project(
+    lab_factory: LabFactory,
+) -> None:
     """Three commands, a project on it, nothing that a stranger could read, and a way back."""
     lab = lab_factory(3)
     first, second, third = lab.hosts
@@ -90,7 +92,7 @@ def test_three_machines_become_a_cluster(lab_factory: LabFactory) -> None:
 
 
 @pytest.mark.timeout(900)
-def test_a_manager_that_is_lost_is_replaced(lab_factory: LabFactory) -> None:
+def test_a_lost_manager_is_removed_from_etcd_and_a_new_one_joins(lab_factory: LabFactory) -> None:
     """Writes go on without it, one command forgets it, and another machine takes its place."""
     lab = lab_factory(3)
     first, _, third = lab.hosts

@@ -267,7 +267,7 @@ def test_the_expectation_table_covers_every_event_and_kind_of_data():
 
 
 @pytest.mark.timeout(1200)
-def test_no_event_loses_data_unannounced(lab_factory, tmp_path: Path):
+def test_volume_data_matches_the_expectation_table_after_every_event(lab_factory, tmp_path: Path):
     """The kinds and interfaces run side by side, one event after the other."""
     lab = lab_factory(3)
     changes = f"""-c 'VOLUME {DATA}' -c 'CMD ["sleep", "1d"]'"""

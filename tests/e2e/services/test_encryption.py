@@ -31,7 +31,9 @@ def check_faults_send_no_plain_text(cluster, first, second):
 
 
 @pytest.mark.timeout(600)
-def test_encryption_changes_without_a_failed_request(lab_factory, tmp_path):
+def test_turning_encryption_on_rotating_keys_and_turning_it_off_fails_no_request(
+    lab_factory, tmp_path
+):
     """On, with a rotation and faults, and off again."""
     lab = lab_factory(2)
     first, second = lab.hosts

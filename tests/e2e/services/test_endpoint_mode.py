@@ -47,7 +47,9 @@ FOLLOWS_WITHIN_S: Final = 10.0  # far below a second on a machine that has nothi
 
 
 @pytest.mark.timeout(300)
-def test_names_follow_the_endpoint_mode(cluster: Cluster, tmp_path: Path) -> None:
+def test_dns_switches_between_vip_and_task_addresses_with_endpoint_mode(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """On every node, with the same tasks: one address of the service, or those of its tasks."""
     lab = cluster.lab
     with contextlib.ExitStack() as stack:

@@ -114,7 +114,7 @@ def test_published_ports_answer_on_ipv6(cluster):
 
 
 @pytest.mark.timeout(300)
-def test_containers_reach_their_networks_over_ipv6(cluster):
+def test_containers_reach_network_peers_and_the_internet_over_ipv6(cluster):
     """They find and reach those that share a network, and the outside unless it is internal."""
     first, second = cluster.lab.hosts
     with uplink_addresses(cluster.lab.hosts):

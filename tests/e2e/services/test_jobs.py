@@ -43,7 +43,9 @@ def runs_of(cluster: Cluster, service: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.timeout(300)
-def test_job_runs_return_their_output_and_keep_it(cluster: Cluster) -> None:
+def test_run_returns_output_and_exit_code_and_logs_keep_finished_runs_output(
+    cluster: Cluster,
+) -> None:
     """Their output comes to who runs them, and stays when their containers are gone."""
     cluster.up(COMPOSE)
     status, out, err = cluster.try_dray(
@@ -78,7 +80,9 @@ def test_job_runs_return_their_output_and_keep_it(cluster: Cluster) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("victim", ["client", "daemon"])
-def test_a_client_crash_is_not_taken_for_end_of_input(cluster: Cluster, victim: str) -> None:
+def test_a_client_or_daemon_crash_kills_the_run_instead_of_closing_its_stdin(
+    cluster: Cluster, victim: str
+) -> None:
     """The run would take half a dump for a whole one."""
     cluster.up(COMPOSE.partition("  migrate:")[0])
     reading, writing = os.pipe()
@@ -106,7 +110,7 @@ def test_a_client_crash_is_not_taken_for_end_of_input(cluster: Cluster, victim: 
 
 
 @pytest.mark.timeout(300)
-def test_a_signal_to_a_pipeline_is_no_end_of_input(cluster: Cluster) -> None:
+def test_sigterm_or_sigint_to_dray_run_does_not_send_eof_to_the_container(cluster: Cluster) -> None:
     """It also ends the program that writes the dump, as Ctrl-C and `timeout` do."""
     cluster.up(COMPOSE.partition("  migrate:")[0].replace("period: 0s", "period: 2s"))
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -25,7 +25,7 @@ services:
 
 
 @pytest.mark.timeout(300)
-def test_an_address_survives_an_update_and_a_move(cluster: Cluster) -> None:
+def test_a_members_address_is_kept_on_update_and_forwarded_after_a_move(cluster: Cluster) -> None:
     """The member keeps it on its node; after a move, the clients' nodes forward it."""
     hosts = cluster.lab.hosts
 

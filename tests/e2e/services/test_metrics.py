@@ -44,7 +44,9 @@ def scrape_web(cluster: Cluster, path: str) -> dict[str, float]:
 
 
 @pytest.mark.timeout(300)
-def test_a_container_scrapes_the_cluster_by_discovery(cluster: Cluster) -> None:
+def test_a_container_scrapes_node_and_service_metrics_through_discovery_endpoints(
+    cluster: Cluster,
+) -> None:
     """It gets another node's containers, the replicas and a labelled service."""
     cluster.up(COMPOSE, "--timeout", "60s")
     cluster.wait(lambda: bool(get(cluster, f"{ENDPOINT}/discovery/nodes")), "the endpoint answers")

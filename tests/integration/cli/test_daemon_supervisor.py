@@ -135,7 +135,9 @@ async def test_an_exited_daemon_is_restarted(machine: Machine) -> None:
         )
 
 
-async def test_other_commands_start_and_stop_daemons(machine: Machine) -> None:
+async def test_control_requests_restart_stop_and_start_a_supervised_daemon(
+    machine: Machine,
+) -> None:
     """Who stops one may delete its data: it has ended, and stays away until it is wanted again."""
     await machine.get_etcd()
     async with machine.run():
@@ -278,7 +280,7 @@ async def test_an_on_demand_daemon_starts_on_a_connection(tmp_path: Path) -> Non
     await asyncio.wait({following})
 
 
-async def test_a_daemon_without_its_program_says_so(tmp_path: Path) -> None:
+async def test_a_daemon_whose_program_is_missing_is_retried_and_reported(tmp_path: Path) -> None:
     """It is tried again and again: somebody may install it."""
     said: list[str] = []
     daemon = Daemon("etcd", ("no-such-etcd",), tmp_path, NO_RELEASE)
@@ -293,7 +295,7 @@ async def test_a_daemon_without_its_program_says_so(tmp_path: Path) -> None:
     await supervisor.stop_all(first=DAEMON_STOP_ORDER)
 
 
-async def test_a_crashed_trial_command_is_followed_by_the_regular_command(tmp_path: Path) -> None:
+async def test_after_a_trial_command_crashes_the_regular_command_is_started(tmp_path: Path) -> None:
     """After its crash the program's own command runs again."""
     said: list[str] = []
     program = Program("node", ("sleep", "600"))

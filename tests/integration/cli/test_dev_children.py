@@ -86,7 +86,9 @@ async def test_children_stop_in_reverse_start_order(tmp_path: Path) -> None:
     assert (await _lines(path))[2:] == ["end b", "end a"]
 
 
-async def test_a_child_that_never_gets_ready_says_why(tmp_path: Path) -> None:
+async def test_a_child_that_exits_before_it_is_ready_fails_with_its_log_tail(
+    tmp_path: Path,
+) -> None:
     """The end of its log is in the message."""
     command = (sys.executable, "-c", "import sys; sys.exit('no such port')")
     program = Program(
@@ -98,7 +100,9 @@ async def test_a_child_that_never_gets_ready_says_why(tmp_path: Path) -> None:
     await supervisor.stop_all()
 
 
-async def test_a_crash_looping_child_is_given_up(tmp_path: Path) -> None:
+async def test_a_child_that_exits_five_times_in_a_minute_fails_the_supervisor(
+    tmp_path: Path,
+) -> None:
     """Five ends in a minute are enough."""
 
     async def at_once() -> bool:

@@ -30,7 +30,9 @@ def create_server_context(layout: HostLayout) -> ssl.SSLContext:
     [(OK + b'{"etcdserver":"3.5.26"}', "3.5.26"), (OK + b'{"etcd', ""), (b"", "")],
     ids=["complete", "cut off", "none"],
 )
-async def test_the_version_is_read_or_unknown(tmp_path, monkeypatch, response, version) -> None:
+async def test_read_version_returns_the_version_or_empty_for_a_broken_response(
+    tmp_path, monkeypatch, response, version
+) -> None:
     """A member that is restarting is no error."""
 
     async def respond(reader, writer) -> None:

@@ -53,7 +53,9 @@ def run_steps(directory: Path, *scripts: str, upload: Path | None = None) -> lis
     return asyncio.run(run())
 
 
-def test_steps_get_their_input_and_report_their_status(known_hosts, tmp_path):
+def test_ssh_steps_get_uploads_report_failures_and_keep_secrets_out_of_arguments(
+    known_hosts, tmp_path
+):
     """Also if the user's configuration asks for a terminal and a command of its own."""
     (tmp_path / "upload").write_bytes(bytes(3_000_000))
     facts, size, failure = run_steps(
@@ -72,7 +74,7 @@ def test_steps_get_their_input_and_report_their_status(known_hosts, tmp_path):
     assert "SECRET" not in (tmp_path / "arguments").read_text()
 
 
-def test_host_keys_are_checked(known_hosts, tmp_path):
+def test_a_changed_or_unknown_host_key_is_refused_and_not_saved(known_hosts, tmp_path):
     """Neither a changed key nor an unknown one is accepted or saved."""
     name = known_hosts.read_text().split()[0]
     known_hosts.write_text(f"{name} {(tmp_path / 'sshd/client.pub').read_text()}")

@@ -114,7 +114,9 @@ def test_queries_beyond_the_batch_size_wait_for_the_next_batch(rig: Rig) -> None
 
 
 @pytest.mark.parametrize("size", [0, 1, 2, QUERY_BYTES_MAX, QUERY_BYTES_MAX + 1, 60_000])
-def test_odd_sized_datagrams_do_not_affect_their_neighbours(rig: Rig, size: int) -> None:
+def test_empty_tiny_and_oversized_datagrams_do_not_affect_others_in_the_batch(
+    rig: Rig, size: int
+) -> None:
     """What is no query is handed on, cut to the limit, and its neighbours are not touched."""
     rig.ready(KNOWN, b"q", b"ready")
     odd = bytes(itertools.islice(itertools.cycle(range(256)), size))

@@ -147,7 +147,7 @@ async def test_queries_over_ipv6_get_the_same_answers() -> None:
     assert (server.counts.received, server.counts.ready, server.counts.resolved) == (2, 1, 1)
 
 
-async def test_a_change_is_answered_at_once() -> None:
+async def test_the_next_answer_reflects_an_endpoint_change() -> None:
     """What a newer view says is in the very next answer, and so is what it says no more."""
     async with a_server() as rig:
         assert await rig.addresses("web") == ["10.192.0.1", "10.192.0.2", "10.192.0.3"]
@@ -195,7 +195,7 @@ async def test_queries_are_answered_between_background_work_items(
             assert received == [3]
 
 
-async def test_requested_answers_are_refreshed_after_a_change() -> None:
+async def test_a_cached_answer_is_prefetched_after_a_change_only_if_it_was_requested() -> None:
     """After a change the next answer is ready; one that nobody asked for is not made twice."""
     async with a_server() as rig:
         counts = rig.server.counts
@@ -213,7 +213,7 @@ async def test_requested_answers_are_refreshed_after_a_change() -> None:
         assert (counts.resolved, counts.ready) == (2, 1)
 
 
-async def test_too_many_changes_reload_the_whole_view() -> None:
+async def test_answers_are_correct_after_300_services_change_at_once() -> None:
     """A view with more changes than it can tell is taken over whole, what is gone included."""
     async with a_server() as rig:
         services = [ServiceKey("shop", f"s{number}") for number in range(300)]
@@ -316,7 +316,7 @@ async def test_a_local_name_wins_over_a_forwarded_one() -> None:
 
 
 @pytest.mark.parametrize("manner", [Manner.SILENT, Manner.FAILS, Manner.ONLY_LIES])
-async def test_names_resolve_while_one_upstream_works(manner: Manner) -> None:
+async def test_names_resolve_when_one_of_two_upstreams_is_silent_or_faulty(manner: Manner) -> None:
     """While one server answers, names resolve; a bad one costs the first question a moment."""
     async with (
         an_upstream(manner) as bad,
@@ -408,7 +408,7 @@ async def test_identical_upstream_queries_are_merged_and_a_flood_gets_servfail()
 
 
 @pytest.mark.parametrize("host", ["127.0.83.1", "::1"])
-def test_each_client_sticks_to_one_socket(host: str) -> None:
+def test_all_datagrams_of_one_client_address_arrive_on_the_same_udp_socket(host: str) -> None:
     """All that one client sends arrives at one socket, whatever its port; clients are spread."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     clients = [host] if ":" in host else [f"127.0.83.{number}" for number in range(20, 60)]

@@ -111,7 +111,7 @@ async def test_answers_follow_gossip_changes(conf: Path) -> None:
     assert service.addresses() == ()
 
 
-async def test_a_blocked_agent_does_not_delay_answers(conf: Path) -> None:
+async def test_queries_are_answered_while_the_daemons_event_loop_is_blocked(conf: Path) -> None:
     """While the agent's loop is blocked the server answers."""
     world = World()
     world.web(1)
@@ -211,7 +211,7 @@ def is_alive(process_id: int) -> bool:
         return False
 
 
-async def test_a_server_ends_with_its_parent() -> None:
+async def test_the_dns_server_process_exits_when_its_parent_is_killed() -> None:
     """A daemon that is killed leaves no server behind that takes its successor's queries."""
     root = str(Path(__file__).parents[3])
     parent = await asyncio.create_subprocess_exec(
@@ -243,7 +243,7 @@ async def test_a_busy_address_is_a_retryable_error(conf: Path) -> None:
     assert raised.value.retryable
 
 
-async def test_having_no_upstream_is_a_fault(conf: Path) -> None:
+async def test_a_resolv_conf_without_name_servers_is_a_fault_until_one_is_added(conf: Path) -> None:
     """No server to ask is a fault with its next step, until the machine's file names one."""
     service = a_service(Source(World()), conf=conf)
     async with running(service):

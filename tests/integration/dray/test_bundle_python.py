@@ -23,7 +23,7 @@ def sync():
 
 
 @pytest.mark.timeout(600)
-def test_every_imported_name_exists(tmp_path):
+def test_the_source_uses_no_module_or_name_that_the_bundled_python_lacks(tmp_path):
     """Only the mistakes that are added here are found."""
     runtime = build_runtime(Workspace(os.environ, print), find_local_platform()[1])
     bundle = shutil.copytree(runtime, tmp_path / "bundle")

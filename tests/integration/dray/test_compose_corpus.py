@@ -80,7 +80,7 @@ def test_files_that_the_official_loader_rejects_are_rejected_with_positions() ->
     assert len(refused) == 24
 
 
-def test_the_whole_corpus_is_fast() -> None:
+def test_loading_the_whole_corpus_stays_within_the_cpu_time_limit() -> None:
     """All files together load within the stated time."""
     files = _cases("accept") + _cases("reject")
     started = time.process_time()

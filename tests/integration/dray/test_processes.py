@@ -39,7 +39,7 @@ async def test_a_result_has_status_and_output(form, stdin) -> None:
 
 
 @pytest.mark.parametrize("form", RUNNERS)
-async def test_failures_are_os_errors(form) -> None:
+async def test_a_timeout_raises_timeout_error_and_a_missing_program_file_not_found(form) -> None:
     """A program that times out is killed."""
     with pytest.raises(TimeoutError):
         await RUNNERS[form](("sleep", "600"), timeout_s=0.05)
@@ -47,7 +47,7 @@ async def test_failures_are_os_errors(form) -> None:
         await RUNNERS[form](("/nonexistent",), timeout_s=30)
 
 
-def test_output_and_status_are_checked_on_request() -> None:
+def test_run_program_raises_on_too_much_output_and_on_failure_with_check() -> None:
     """Endless output does not last until the timeout."""
     with pytest.raises(OutputTooLarge):
         run_program(("yes",), timeout_s=600, output_bytes_max=10)

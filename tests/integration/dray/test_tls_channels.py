@@ -76,7 +76,7 @@ async def test_plain_text_works_on_loopback(host: str) -> None:
         assert await _echo(channel) == b"hello"
 
 
-async def test_of_several_addresses_the_one_that_answers_is_used() -> None:
+async def test_a_channel_skips_a_dead_first_address() -> None:
     """A channel with a dead address first reaches the one after it."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -106,7 +106,7 @@ async def test_a_taken_port_is_an_error() -> None:
             server(address, None)
 
 
-async def test_messages_have_the_stated_limit() -> None:
+async def test_a_message_over_the_size_limit_is_refused_and_the_channel_keeps_working() -> None:
     """A message near the limit passes; one above it is refused and the channel works on."""
     async with _serving(_local()) as address, client_channel(address, None) as channel:
         payload = bytes(MESSAGE_BYTES_MAX)
@@ -173,7 +173,7 @@ async def test_a_client_without_a_certificate_is_rejected(pki: _Pki) -> None:
             await channel.close()
 
 
-async def test_standard_tools_find_health_and_services() -> None:
+async def test_the_server_offers_grpc_health_checks_and_reflection() -> None:
     """A server says that it serves, and lists its services by reflection."""
     bound = _local()
     add_health_and_reflection(bound, [SERVICE])
@@ -208,7 +208,7 @@ async def _echo_process() -> AsyncIterator[tuple[int, HostPort]]:
         await process.wait()
 
 
-async def test_a_peer_that_hangs_is_noticed() -> None:
+async def test_a_call_to_a_stopped_process_fails_as_unavailable_within_seconds() -> None:
     """A stopped process, whose kernel still answers, ends open calls within seconds."""
     async with _echo_process() as (pid, address), client_channel(address, None) as channel:
         call = _hanging(channel)

@@ -87,7 +87,9 @@ def reaches(source: Host, target: Host) -> bool:
     return source.exec(command, check=False).returncode == 0
 
 
-def test_five_hosts_come_up_quickly_and_go_without_a_trace(lab_factory: LabFactory) -> None:
+def test_five_hosts_start_and_stop_within_their_time_limits_and_leak_nothing(
+    lab_factory: LabFactory,
+) -> None:
     """Five hosts with engines come up in seconds, and nothing of them is left when they go."""
     own_namespaces = namespaces_of(os.getpid())
     begin = time.monotonic()
@@ -236,7 +238,7 @@ def test_a_flapping_link_comes_back(lab: Lab) -> None:
     assert wait_for(lambda: reaches(lab.host(2), lab.host(1)), "host 1 is reached again")
 
 
-def test_power_loss_is_silent_and_the_disk_survives(lab: Lab) -> None:
+def test_a_powered_off_host_sends_no_reset_and_keeps_its_disk_after_boot(lab: Lab) -> None:
     """The peer of a host that loses power hears nothing, and the rebooted host has its disk."""
     lost, peer = lab.host(1), lab.host(2)
     container = lost.docker.containers.run(
@@ -275,7 +277,7 @@ def test_power_loss_is_silent_and_the_disk_survives(lab: Lab) -> None:
     again.remove(force=True)
 
 
-def test_a_paused_container_does_not_hinder_power_loss(lab: Lab) -> None:
+def test_a_host_with_a_paused_container_can_be_powered_off(lab: Lab) -> None:
     """A host with a frozen container can be powered off."""
     lost = lab.host(1)
     container = lost.docker.containers.run(
@@ -326,7 +328,7 @@ def test_containers_outlive_their_engine(host: Host) -> None:
     container.remove(force=True)
 
 
-def test_an_engine_that_does_not_start_says_why_and_leaves_nothing() -> None:
+def test_an_invalid_engine_setting_fails_lab_up_with_dockerds_error_and_no_leak() -> None:
     """A setting that dockerd refuses fails `up` with dockerd's own words, and the lab goes."""
     before = {lab.id for lab in Lab.live()}
     with pytest.raises(LabError, match="no-such-setting"):
@@ -334,7 +336,7 @@ def test_an_engine_that_does_not_start_says_why_and_leaves_nothing() -> None:
     assert {lab.id for lab in Lab.live()} <= before
 
 
-def test_a_lab_whose_owner_is_killed_is_swept_away() -> None:
+def test_the_next_lab_up_removes_a_lab_whose_owner_process_was_killed() -> None:
     """The next `up` removes a lab whose process was killed, and leaves other labs alone."""
     code = (
         "import sys; from tests.lab import Lab\n"
@@ -358,7 +360,7 @@ def test_a_lab_whose_owner_is_killed_is_swept_away() -> None:
             assert bystander.host(1).docker.ping()
 
 
-def test_programs_end_with_the_process_that_started_them(tmp_path: Path) -> None:
+def test_a_spawned_program_outlives_its_thread_and_dies_with_its_process(tmp_path: Path) -> None:
     """A program started by a thread outlives the thread, and is killed with its process."""
     code = (
         "import threading\n"
@@ -380,7 +382,7 @@ def test_programs_end_with_the_process_that_started_them(tmp_path: Path) -> None
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_command_keeps_a_lab_between_calls(tmp_path: Path) -> None:
+def test_lab_subcommands_operate_on_one_lab_that_persists_between_calls(tmp_path: Path) -> None:
     """`lab up`, `exec`, `cut`, `power-off`, `boot`, `status` and `down` work on one kept lab."""
 
     def lab_command(*words: str, code: int = 0) -> str:

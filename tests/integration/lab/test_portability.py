@@ -42,7 +42,7 @@ def test_every_hierarchy_of_a_hybrid_machine_is_mounted_with_its_own_controllers
     assert [hierarchy.has_cpuset for hierarchy in tree.hierarchies] == [False, False, False, True]
 
 
-def test_missing_and_read_only_hierarchies_are_named() -> None:
+def test_missing_or_read_only_cgroup_hierarchies_are_reported_with_a_hint() -> None:
     """A chroot without cgroups and an unprivileged container get a sentence that helps."""
     (missing,) = CgroupTree("id", []).problems()
     assert "mount -t cgroup2" in missing
@@ -52,7 +52,7 @@ def test_missing_and_read_only_hierarchies_are_named() -> None:
     assert "privileged" in refused
 
 
-def test_without_root_the_lab_says_so() -> None:
+def test_lab_up_without_root_fails_with_the_reason() -> None:
     """`lab up` by an ordinary user fails at once with the reason."""
     result = subprocess.run(
         [sys.executable, "-c", _AS_NOBODY], capture_output=True, text=True, check=False
@@ -69,7 +69,7 @@ sys.exit(main(["up", "1"]))
 """
 
 
-def test_a_one_way_cut_spares_address_resolution_and_a_full_one_does_not() -> None:
+def test_a_one_way_cut_lets_arp_pass_and_a_two_way_cut_does_not() -> None:
     """One way, ARP passes, or the open direction would close as well; both ways, nothing does."""
     one_way = cut_rules(Cuts().cut(1, Direction.OUT, [2]))
     assert 'iifname "p1" oifname "p2" ether type != arp drop' in one_way
@@ -90,7 +90,7 @@ def test_heal_removes_only_one_hosts_cuts_and_leaves_power_state() -> None:
     assert '"p4"' not in cut_rules(healed.power(4, on=True))
 
 
-def test_all_cuts_are_rules_that_nft_takes(tmp_path: Path) -> None:
+def test_the_rules_for_every_kind_of_cut_pass_nft_check(tmp_path: Path) -> None:
     """The rules of every kind of cut pass the check of nft, without being applied."""
     assert os.geteuid() == 0
     cuts = Cuts().cut(1, Direction.BOTH, None).cut(2, Direction.IN, [3, 4]).power(5, on=False)

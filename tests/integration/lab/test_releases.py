@@ -70,7 +70,7 @@ def test_a_release_root_is_built_once_and_a_partial_build_is_discarded(
     assert [entry.name for entry in path.iterdir()] == ["file"]
 
 
-def test_release_roots_can_be_built_concurrently(
+def test_building_a_release_root_does_not_delete_another_one_in_progress(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Packages carry old dates; what is unpacked is not taken for a root that nobody wants."""

@@ -18,7 +18,9 @@ def test_a_single_etcd_keeps_data_across_a_restart(etcd1: EtcdCluster) -> None:
     assert etcd1.etcdctl("get", "--print-value-only", "key").stdout == "value\n"
 
 
-def test_three_etcds_survive_the_death_of_their_leader_and_say_so(etcd3: EtcdCluster) -> None:
+def test_three_etcd_members_elect_a_new_leader_and_report_the_killed_one_unhealthy(
+    etcd3: EtcdCluster,
+) -> None:
     """Two of three members elect a new leader, serve, and tell who is missing."""
     first = etcd3.leader()
     assert first is not None
@@ -67,7 +69,9 @@ def test_a_snapshot_brings_old_content_and_an_old_revision_back(
     assert revision() < before
 
 
-def test_etcd_on_hosts_loses_a_host_and_gets_it_back(lab: Lab, tmp_path: Path) -> None:
+def test_etcd_on_three_hosts_serves_while_one_is_powered_off_and_it_rejoins(
+    lab: Lab, tmp_path: Path
+) -> None:
     """A cluster with a member on each host serves while one host is without power."""
     with EtcdCluster(3, tmp_path, hosts=lab.hosts) as cluster:
         cluster.etcdctl("put", "key", "value")
@@ -92,7 +96,9 @@ def test_an_image_goes_from_host_to_host_through_the_registry(lab: Lab, registry
         host.docker.images.remove(reference)
 
 
-def test_a_registry_with_credentials_refuses_others(lab: Lab, tmp_path: Path) -> None:
+def test_a_registry_with_credentials_refuses_anonymous_push_and_pull(
+    lab: Lab, tmp_path: Path
+) -> None:
     """Without the credentials neither push nor pull works, with them both do."""
     client = lab.host(1).docker
     with Registry(tmp_path, lab=lab, credentials=("ada", "secret"), port=5001) as private:

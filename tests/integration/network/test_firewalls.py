@@ -54,7 +54,9 @@ def test_containers_connect_despite_dockers_bridge_filter(cluster: Cluster) -> N
             iptables(node, *(f"-t raw -D {rule}" for rule in drops[node.host.index]))
 
 
-def test_the_admins_rules_close_published_ports_and_spare_the_cluster(cluster: Cluster) -> None:
+def test_a_docker_user_drop_rule_blocks_published_ports_but_not_container_traffic(
+    cluster: Cluster,
+) -> None:
     """Also for replicas on other nodes, and below the accepts that earlier releases wrote."""
     closed, opened, client = cluster.nodes
 

@@ -213,7 +213,7 @@ def test_forged_tunnel_packets_are_dropped(cluster: Cluster) -> None:
         process.communicate()
 
 
-def test_internal_networks_have_no_way_out(cluster: Cluster) -> None:
+def test_a_container_only_on_internal_networks_cannot_reach_outside_hosts(cluster: Cluster) -> None:
     """A container on internal networks alone cannot leave the cluster; all others can."""
     lab = cluster.lab
     server = lab.switch_popen(
@@ -233,7 +233,7 @@ def test_internal_networks_have_no_way_out(cluster: Cluster) -> None:
         server.communicate()
 
 
-def test_containers_are_kept_off_a_control_plane_without_tls(cluster: Cluster) -> None:
+def test_containers_cannot_reach_the_control_plane_ports_when_tls_is_off(cluster: Cluster) -> None:
     """They reach no node's ports of it, by the node's address or its gateway's; others they do."""
     asker = cluster.boxes["web.1"]
     tries: list[Try] = [

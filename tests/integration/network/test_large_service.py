@@ -16,7 +16,7 @@ def test_scaling_keeps_load_even_and_connections_open():
     check_scaling()
 
 
-def test_the_next_daemon_serves_a_large_service_before_gossip():
+def test_a_restarted_daemon_inherits_all_1200_endpoints_from_the_kernel_table():
     """It reads the lists from the kernel, with all of their endpoints."""
 
     def story(stack, listener):

@@ -157,7 +157,7 @@ def said(script: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-def test_an_interface_is_detached_until_it_joins_a_bridge() -> None:
+def test_only_an_existing_interface_without_a_bridge_counts_as_detached() -> None:
     """One that has got a bridge, has gone, or has another's name by now is not."""
     states = " ".join(said(LOOSE)).split()
     assert states == ["True", "False", "True", "False", "False", "False"]
@@ -168,7 +168,7 @@ def test_hairpin_mode_is_enabled_on_bridge_ports() -> None:
     assert said(HAIRPINS) == ["00", "11", "11"]
 
 
-def test_connectivity_is_probed_from_a_containers_viewpoint() -> None:
+def test_the_container_side_probe_tells_refused_from_silent_dns_and_cleans_up() -> None:
     """Names that nobody serves and those that get no answer are told apart; nothing is left."""
     assert said(INSIDE) == ["refused 1450 0", "silent 1450 0", "False dray0"]
 
@@ -178,6 +178,6 @@ def test_bpf_programs_of_earlier_daemons_are_detached() -> None:
     assert said(FORMER_BPF) == ["2 2 0", "1 1 0"]
 
 
-def test_firewalld_accepts_the_tunnel() -> None:
+def test_the_tunnel_is_added_to_firewalld_once_and_removed_again() -> None:
     """It is told so once, and only while it runs; and it forgets the tunnel again."""
     assert said(FIREWALLD) == ["1", "0"]

@@ -174,7 +174,7 @@ def test_connections_spread_over_ready_endpoints(cluster: Cluster) -> None:
     assert spread(cluster, vip(1)) == {"web.1", "web.2"}  # not ready, but known to run
 
 
-def test_a_service_without_endpoints_refuses(cluster: Cluster) -> None:
+def test_connections_to_a_vip_without_endpoints_are_refused(cluster: Cluster) -> None:
     """Its own address and those of nobody refuse at once; they do not hang."""
     cluster.services["web"] = service(1)
     cluster.tell()
@@ -183,7 +183,7 @@ def test_a_service_without_endpoints_refuses(cluster: Cluster) -> None:
     assert spread(cluster, "10.220.0.9", tries=2) == {"ConnectionRefusedError"}
 
 
-def test_connections_to_a_dead_endpoint_end(cluster: Cluster) -> None:
+def test_tcp_to_a_removed_endpoint_is_reset_and_udp_moves_to_another(cluster: Cluster) -> None:
     """Open connections break at the next write, and datagrams find another endpoint."""
     web_on_each_node(cluster)
     held, datagrams = program(client(cluster), HOLDER, vip(1), str(PORT)), None
@@ -232,7 +232,7 @@ def test_closed_connections_soon_leave_conntrack(cluster: Cluster) -> None:
         held.communicate()
 
 
-def test_a_closed_connections_port_can_be_reused(cluster: Cluster) -> None:
+def test_a_source_port_can_be_reused_between_direct_and_vip_connections(cluster: Cluster) -> None:
     """The later one is to the service's address, and its packets have to be translated."""
     cluster.services["web"] = service(1)
     far = cluster.start(cluster.nodes[1], "web", 1)
@@ -333,7 +333,9 @@ def program_on(node: Node, port: int) -> Iterator[None]:
         squatter.end()
 
 
-def test_a_port_held_by_another_program_is_left_alone(cluster: Cluster) -> None:
+def test_a_port_held_by_another_program_is_reported_and_published_once_free(
+    cluster: Cluster,
+) -> None:
     """That node says so and leaves the port alone; the others publish it, and it too later on."""
     first, second, _ = cluster.nodes
     with program_on(second, 8099):
@@ -350,7 +352,9 @@ def test_a_port_held_by_another_program_is_left_alone(cluster: Cluster) -> None:
     assert spread(cluster, second.config.address, 8099) == {"web.1", "web.2", "web.3"}
 
 
-def test_a_port_is_taken_over_from_a_program(cluster: Cluster) -> None:
+def test_with_takes_over_the_service_gets_a_port_that_a_program_still_holds(
+    cluster: Cluster,
+) -> None:
     """New connections come to the service while the program still listens, and after it."""
     node = cluster.nodes[1]
     with program_on(node, 8098):
@@ -378,7 +382,7 @@ def test_an_early_udp_flow_is_served_once_the_service_exists(cluster: Cluster) -
         sender.communicate()
 
 
-def test_host_ip_is_honoured(cluster: Cluster) -> None:
+def test_a_port_with_host_ip_answers_only_on_that_address(cluster: Cluster) -> None:
     """A port published on one address of the node answers there alone."""
     node = cluster.nodes[0]
     local = replace(published(8066), host_ip="127.0.0.1")

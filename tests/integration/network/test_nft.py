@@ -61,7 +61,9 @@ def test_a_transaction_that_fails_changes_nothing(inside: ThreadPoolExecutor) ->
     inside.submit(do).result()
 
 
-def test_external_table_changes_are_seen(inside: ThreadPoolExecutor) -> None:
+def test_a_client_sees_a_table_deleted_and_recreated_by_another_client(
+    inside: ThreadPoolExecutor,
+) -> None:
     """Somebody else deletes the table and makes it again: nobody goes by what it was."""
 
     def do() -> None:
@@ -102,7 +104,7 @@ def test_a_flushed_chain_is_detected_and_a_rebuild_restores_the_table(
     inside.submit(do).result()
 
 
-def test_connections_to_a_sleeping_container_are_held_and_reported(
+def test_new_connections_to_a_sleeping_container_are_dropped_and_reported_once(
     inside: ThreadPoolExecutor,
 ) -> None:
     """The first packet is told once; where nothing answers it is dropped as well."""
@@ -177,7 +179,9 @@ def test_a_packet_from_the_same_bridge_to_a_sleeping_container_is_reported(
     inside.submit(do).result()
 
 
-def test_own_nftables_changes_trigger_no_check(inside: ThreadPoolExecutor) -> None:
+def test_the_watcher_ignores_own_nftables_changes_but_sees_other_processes(
+    inside: ThreadPoolExecutor,
+) -> None:
     """What this process does to nftables is nothing to look at; what another one does is."""
 
     async def watch(kernel: NftClient) -> None:
@@ -202,7 +206,9 @@ def test_own_nftables_changes_trigger_no_check(inside: ThreadPoolExecutor) -> No
     inside.submit(do).result()
 
 
-def test_normal_container_churn_triggers_no_check(inside: ThreadPoolExecutor) -> None:
+def test_the_watcher_ignores_short_lived_veths_but_sees_other_link_changes(
+    inside: ThreadPoolExecutor,
+) -> None:
     """One whose interface stays outside the bridge does, and so does any other interface."""
 
     async def ip(*commands: str) -> None:
@@ -408,7 +414,9 @@ def list_with_handles():
         ),
     ],
 )
-def test_a_replaced_table_keeps_its_hooks(inside, change, keeps_hooks):
+def test_rebuild_table_restores_the_content_and_keeps_hooks_where_possible(
+    inside, change, keeps_hooks
+):
     """Deleting a hook drops packets, so it is the last resort; the content is always restored."""
 
     def do():

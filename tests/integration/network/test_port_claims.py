@@ -35,7 +35,9 @@ def test_a_taken_port_is_refused(claims: PortClaims, taken: PortClaim) -> None:
     assert claims.claim_port(PortClaim("tcp", "127.0.0.2", taken.port_number), "shop/web") == ""
 
 
-def test_only_another_programs_port_is_busy(claims: PortClaims, taken: PortClaim) -> None:
+def test_list_not_busy_omits_only_ports_held_by_other_programs(
+    claims: PortClaims, taken: PortClaim
+) -> None:
     """Not a free one, nor one that overlaps with a claim of dray. Probing claims nothing."""
     own = PortClaim("tcp", HOST, free_port())
     assert claims.claim_port(own, "shop/old") == ""
@@ -51,7 +53,7 @@ def test_only_another_programs_port_is_busy(claims: PortClaims, taken: PortClaim
     ("protocol", "kind"), [("tcp", socket.SOCK_STREAM), ("udp", socket.SOCK_DGRAM)],
     ids=["tcp", "udp"],
 )  # fmt: skip
-def test_a_claimed_port_is_taken_for_all_others(
+def test_a_claimed_port_is_refused_to_other_services_and_programs_until_released(
     claims: PortClaims, protocol: str, kind: socket.SocketKind
 ) -> None:
     """Other programs and other services cannot have it until it is given back."""

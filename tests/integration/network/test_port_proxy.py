@@ -47,7 +47,7 @@ def read_to_end(connection):
     return b"".join(iter(lambda: connection.recv(65_536), b""))
 
 
-def test_a_stream_is_half_closed_and_outlives_its_listener(proxy):
+def test_a_proxied_tcp_stream_supports_half_close_and_outlives_its_listener(proxy):
     """The reply comes after the client's end of file."""
     data = random.Random(1).randbytes(8 * 2**20)
     with publish(proxy, "tcp") as (server, client), ThreadPoolExecutor() as pool:
@@ -74,7 +74,7 @@ def test_a_reset_is_passed_on(proxy):
             client.recv(1)
 
 
-def test_datagrams_are_answered_while_a_new_daemon_starts(proxy, tmp_path):
+def test_udp_proxying_continues_when_a_new_daemon_syncs_with_no_services(proxy, tmp_path):
     """That daemon knows no services yet."""
     with publish(proxy, "udp") as (server, client):
         PortProxyClient(tmp_path).sync({}, keeps_others=True)

@@ -115,7 +115,7 @@ def test_with_affinity_a_range_and_a_single_port_pick_the_same_backend():
     run_on_host(scenario)
 
 
-def test_the_host_keeps_its_own_traffic_inside_a_range():
+def test_the_hosts_own_sockets_inside_a_published_range_keep_their_traffic():
     """That of earlier and later servers, on the loopback address, and replies to its clients."""
 
     def scenario(host):
@@ -151,7 +151,7 @@ def test_a_range_held_by_another_program_or_service_is_refused():
     run_on_host(scenario)
 
 
-def test_a_held_connection_reaches_the_successor_once_it_listens():
+def test_a_connection_to_a_held_address_succeeds_once_the_new_task_listens():
     """Afterwards a closed port refuses again."""
 
     def scenario(host):

@@ -221,7 +221,9 @@ FAULTS: dict[str, tuple[Callable[[Node], object], ...]] = {
 
 
 @pytest.mark.parametrize("faults", FAULTS)
-def test_the_network_repairs_itself(cluster: Cluster, faults: str) -> None:
+def test_connectivity_is_restored_automatically_after_each_injected_fault(
+    cluster: Cluster, faults: str
+) -> None:
     """Whatever somebody does to the nodes, one fault each, all is whole again within seconds."""
     for node, fault in zip(cluster.nodes, FAULTS[faults], strict=True):
         fault(node)
@@ -302,7 +304,9 @@ def test_a_node_is_reachable_after_its_address_changes(cluster: Cluster) -> None
         assert f"{before} " not in peers
 
 
-def test_a_stale_tunnel_routes_and_table_are_diagnosed_and_repaired(cluster: Cluster) -> None:
+def test_a_wrong_tunnel_stale_routes_and_an_empty_table_are_diagnosed_and_repaired(
+    cluster: Cluster,
+) -> None:
     """A tunnel of another form, stale routes and half a table; the doctor names them before."""
     node = cluster.nodes[0]
     node.stop(kill=True)

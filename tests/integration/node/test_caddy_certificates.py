@@ -38,7 +38,9 @@ async def fetch_serial(port, host):
 
 
 @pytest.mark.parametrize("further", [0, 40])  # Caddy indexes more than 30 policies by name
-async def test_other_names_in_a_certificate_are_not_served(caddy_program, tmp_path, further):
+async def test_a_certificate_is_served_only_for_its_routes_host_not_its_other_names(
+    caddy_program, tmp_path, further
+):
     """Not for another project's name, one below its wildcard, or one without a certificate yet."""
     shop = sign_certificate(1, "shop.test", "*.shop.test", "bank.test", "a.bank.test", "new.test")
     pairs = {

@@ -25,7 +25,7 @@ from tests.support.servers.caddy import SERVICE, Replica, run_proxy, send_reques
 BY_HTTPS: Final = "X-Forwarded-Proto: https"
 
 
-async def test_services_get_the_client_that_a_trusted_proxy_saw(
+async def test_forwarded_headers_are_honoured_only_from_a_trusted_proxy(
     caddy_program: str, tmp_path: Path
 ) -> None:
     """What the client itself wrote into the headers never arrives, through a balancer or not."""

@@ -57,7 +57,9 @@ async def run_configurator(tmp_path, monkeypatch, ports):
 
 
 @pytest.mark.parametrize("is_running", [True, False], ids=["running proxy", "new proxy"])
-async def test_rejected_routes_are_left_out(caddy_program, tmp_path, monkeypatch, is_running):
+async def test_routes_that_caddy_rejects_are_reported_and_the_others_are_served(
+    caddy_program, tmp_path, monkeypatch, is_running
+):
     """A new proxy, which would exit over its start-up file, gets one that it can start with."""
     ports, directory = {"http": free_port(), "https": free_port()}, tmp_path / "ingress"
     shop = build_route("shop", scheme=IngressScheme.HTTPS, certificate="tls")

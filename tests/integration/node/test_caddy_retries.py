@@ -23,7 +23,7 @@ ADDRESSES: Final = ("127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5")
     ("is_pooled", "body", "shared_from", "crashes_max"),
     [(False, b"", 100, 1), (True, b"x", 100, 1), (True, b"", 100, 2), (True, b"", 1, 2)],
 )
-async def test_a_request_that_crashes_a_replica_spares_the_others(
+async def test_a_request_that_crashes_a_replica_is_not_retried_on_all_the_others(
     caddy_program: str,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -47,7 +47,9 @@ async def test_a_request_that_crashes_a_replica_spares_the_others(
         assert response.status == 502
 
 
-async def test_a_slow_request_runs_once(caddy_program: str, tmp_path: Path) -> None:
+async def test_a_request_past_the_route_timeout_gets_504_and_is_not_retried(
+    caddy_program: str, tmp_path: Path
+) -> None:
     """After the route's timeout the client gets 504."""
     port = free_port()
     async with (
@@ -75,7 +77,9 @@ async def test_a_get_survives_a_replica_that_closes_its_idle_connection(
 
 
 @pytest.mark.parametrize("vip", [UNUSED_VIP, ""])
-async def test_requests_wait_for_a_replica(caddy_program: str, tmp_path: Path, vip: str) -> None:
+async def test_requests_wait_until_a_service_without_containers_gets_one(
+    caddy_program: str, tmp_path: Path, vip: str
+) -> None:
     """The service has no container at first. Retried requests keep the route's options."""
     port = free_port()
     config = one_route(port, vip=vip, path="/api", strip_path=True, headers=(("X-Shop", "1"),))

@@ -24,7 +24,7 @@ def build_target(host, port, **options):
     return IngressTarget(SERVICE, "127.0.0.99", route, 1)
 
 
-async def test_stopped_and_dead_routes_show_their_page_unchanged(
+async def test_stopped_and_unreachable_routes_serve_their_unavailable_page_verbatim(
     caddy_program, tmp_path, monkeypatch
 ):
     """Only the dead ones count as failures, and they recover without a reload."""

@@ -131,7 +131,7 @@ def test_a_write_through_mmap_is_copied(data: Path) -> None:
     assert (data.with_name("copy") / "db").read_bytes()[:3] == b"new"
 
 
-def test_a_write_during_the_final_pass_is_noticed(data: Path) -> None:
+def test_a_write_during_the_final_pass_raises_concurrent_change_error(data: Path) -> None:
     """A writer that was not paused cannot cause a false success."""
     (data / "db").write_text("old")
     mirror = make_mirror(data)
@@ -261,7 +261,9 @@ def test_a_pause_that_is_too_long_fails_the_capture(writer: Writer, data: Path) 
 
 
 @pytest.mark.parametrize("fault", ["daemon killed", "daemon stopped", "thawed", "both killed"])
-def test_no_fault_leaves_a_writer_frozen(writer: Writer, tmp_path: Path, fault: str) -> None:
+def test_a_paused_writer_is_thawed_even_if_the_daemon_or_guard_dies(
+    writer: Writer, tmp_path: Path, fault: str
+) -> None:
     """The test is the daemon: a killed one closes the pipe, a stopped one does nothing."""
     timeout_s = "0.5" if fault == "daemon stopped" else "30"
     command = [sys.executable, "-I", "-S", guard.__file__, tmp_path / "record", timeout_s]

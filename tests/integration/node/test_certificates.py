@@ -210,7 +210,7 @@ async def accept_relay(node: Node, channel: grpc.aio.Channel) -> grpc.aio.Stream
     return call
 
 
-async def test_the_relays_of_a_removed_node_end() -> None:
+async def test_removing_a_node_closes_its_open_relays() -> None:
     """Even if the node keeps them open."""
     async with secure() as made:
         tls = await made.join(node_id(1), "n1")

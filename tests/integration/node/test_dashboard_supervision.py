@@ -53,7 +53,9 @@ def find_server():
 
 
 @pytest.mark.timeout(180)
-async def test_the_server_returns_after_idling_a_crash_and_a_restart(tmp_path, monkeypatch):
+async def test_the_dashboard_restarts_after_an_idle_exit_a_crash_and_a_daemon_restart(
+    tmp_path, monkeypatch
+):
     """The last of these without a leader, from the stored settings."""
     monkeypatch.setattr(web_server, "RETRY_INTERVAL_S", 0.0)
     with monkeypatch.context() as patch:

@@ -90,7 +90,9 @@ def settings(tmp_path, monkeypatch):
         (8.0, "damaged contacts", False),
     ],
 )
-async def test_only_a_held_lease_is_renewed(settings, remaining_s, obstacle, is_renewed):
+async def test_a_lease_is_renewed_before_startup_only_if_valid_and_still_held(
+    settings, remaining_s, obstacle, is_renewed
+):
     """The leader is found behind a follower; whatever fails, the deadline stays as it was."""
     directory = early_renewal.get_directory(settings)
     guard, until_s = Guard(directory), boottime_s() + remaining_s

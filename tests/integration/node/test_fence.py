@@ -155,7 +155,9 @@ async def test_writers_stop_before_the_lease_is_revoked(nodes: FencedNodes) -> N
     assert await holder.find_expiring([nodes.volume]) == nodes.volume
 
 
-async def test_the_process_runs_only_while_there_are_leases(nodes: FencedNodes) -> None:
+async def test_the_fence_process_starts_with_the_first_lease_and_exits_without_any(
+    nodes: FencedNodes,
+) -> None:
     """It reports a busy port, writes only changes, is replaced on an upgrade, and then exits."""
     fence, state_file = nodes.fence("witness"), nodes.directory / "witness" / STATE_FILE_NAME
     assert await fence.assign(LeaseAssignment(1, 4)) == ()

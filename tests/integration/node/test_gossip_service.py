@@ -86,7 +86,7 @@ def web(*slots: int) -> ServiceFacts:
     return ServiceFacts(ServiceRevision(3), "10.224.0.7", endpoints=endpoints)
 
 
-async def test_services_are_seen_everywhere_and_withdrawn() -> None:
+async def test_a_published_service_and_its_withdrawal_reach_the_other_node() -> None:
     """What one node publishes of a service the others wait for and read; so is its end."""
     async with daemons("a", "b") as (a, b):
         before = b.discovery.view().sequence
@@ -239,7 +239,7 @@ async def test_peers_mark_a_removed_node_as_left_while_it_still_runs() -> None:
         await until(lambda: {a.holds("c"), b.holds("c")} == {MemberState.LEFT})
 
 
-async def test_an_address_that_is_taken_is_an_error() -> None:
+async def test_a_taken_gossip_port_raises_cannot_bind() -> None:
     """The supervisor learns that the port is taken, and may try again."""
     async with daemons("a") as (a,):
         second = Daemon("b", port=a.port)

@@ -101,7 +101,9 @@ async def test_facts_and_deaths_spread_over_udp() -> None:
 
 
 @pytest.mark.parametrize(("backlog_max_s", "kept"), [(LIMIT_S, 100), (0.0, DATAGRAMS_PER_READ_MAX)])
-async def test_only_an_old_backlog_is_discarded(monkeypatch, backlog_max_s, kept) -> None:
+async def test_queued_datagrams_are_discarded_only_when_older_than_the_backlog_limit(
+    monkeypatch, backlog_max_s, kept
+) -> None:
     """The node responds to what arrives afterwards."""
     monkeypatch.setattr("dray.node.gossip.io.driver.BACKLOG_MAX_S", backlog_max_s)
     async with contextlib.AsyncExitStack() as stack:

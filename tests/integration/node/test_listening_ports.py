@@ -19,7 +19,7 @@ sys.stdin.read()
 """
 
 
-def test_listening_ports_are_read_without_the_table_of_connections(monkeypatch):
+def test_listening_ports_are_read_without_parsing_proc_net_tcp(monkeypatch):
     """They are those of the process' namespace, in both families, and fill several datagrams."""
     monkeypatch.delattr(container_sockets, "_read_tcp_tables")
     command = ["unshare", "--net", sys.executable, "-c", LISTENER]

@@ -43,7 +43,9 @@ def build_environment(rig):
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-async def test_the_second_node_gets_the_bundle_from_the_first(monkeypatch, tmp_path, is_damaged):
+async def test_a_node_gets_the_bundle_from_a_peer_or_from_the_leader_if_that_is_damaged(
+    monkeypatch, tmp_path, is_damaged
+):
     """Or from the leader, if the first one's file has changed."""
     store = BundleStore(tmp_path / "leader")
     await store.store(UpgradeBundle(sha256=SHA256, size_bytes=len(DATA)), stream(DATA))

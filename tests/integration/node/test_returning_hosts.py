@@ -55,7 +55,7 @@ async def test_a_cloned_host_is_refused_while_the_original_node_responds() -> No
             assert cluster.streams.observations.incarnation_of(node_id(1)) == 1
 
 
-async def test_a_node_removed_after_a_recovery_is_notified() -> None:
+async def test_after_a_restore_a_removed_node_is_refused_as_removed_not_as_unregistered() -> None:
     """It stops its containers then; one that a restored backup only lacks keeps them."""
     async with leading() as (cluster, stub):
         await Node(stub, 1).hello()

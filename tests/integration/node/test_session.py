@@ -232,7 +232,9 @@ async def test_image_pull_progress_reaches_the_leader(tmp_path: Path, engine: Fa
         await until(lambda: not pulls())
 
 
-async def test_the_leader_has_a_node_fetch_an_image(tmp_path: Path, engine: FakeEngine) -> None:
+async def test_a_fetch_image_relay_pulls_the_image_and_reports_progress_or_not_found(
+    tmp_path: Path, engine: FakeEngine
+) -> None:
     """It hears how far that is, and why it is in vain."""
     engine.registry["web:2"] = engine.platform
     async with (
@@ -256,7 +258,9 @@ async def test_the_leader_has_a_node_fetch_an_image(tmp_path: Path, engine: Fake
         assert caught.value.context == {"image": "web:3"}
 
 
-async def test_the_leader_knows_when_anonymous_volumes_were_used(tmp_path, engine) -> None:
+async def test_a_node_reports_each_slots_anonymous_volumes_with_their_last_use_time(
+    tmp_path, engine
+) -> None:
     """The node reports them with their slot, as soon as its container runs."""
     engine.image_volumes["web:1"] = ("/data",)
     async with (

@@ -147,7 +147,7 @@ async def test_a_follower_redirects_and_takes_evidence_about_the_leader() -> Non
         assert (evidence.reporter, evidence.target, of) == (node_id(1), node_id(3), Epoch(1, 7))
 
 
-async def test_a_node_whose_leader_is_silent_waits_for_the_next_one() -> None:
+async def test_a_node_that_reports_a_silent_leader_is_welcomed_once_a_new_term_begins() -> None:
     """It is not sent back to the dead one: who is elected meanwhile welcomes it."""
     async with serving() as (cluster, stub):
         seen = state_pb2.WitnessEvidence(
@@ -352,7 +352,7 @@ async def test_an_interrupted_relay_raises_an_incomplete_output_error(how: str) 
                     await anext(output)
 
 
-async def test_a_relay_needs_a_node_and_a_leader() -> None:
+async def test_opening_a_relay_fails_without_a_connected_node_or_a_leader() -> None:
     """Without either it is refused at once."""
     async with leading() as (cluster, _):
         with pytest.raises(Unavailable, match="is not connected to the leader"):

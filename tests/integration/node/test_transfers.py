@@ -50,7 +50,7 @@ async def test_data_travels_directly_and_encrypted(monkeypatch):
         assert DATA[1000:1032] not in rig.path.carried
 
 
-async def test_a_transfer_resumes_after_a_break(monkeypatch):
+async def test_a_transfer_resumes_from_its_offset_after_each_dropped_connection(monkeypatch):
     """No connection carries a fifth of the data, so starting again would never finish."""
     async with cluster(monkeypatch) as rig:
         rig.path.cut_after_bytes = len(DATA) // 6
@@ -86,7 +86,9 @@ async def test_damaged_data_is_sent_again(monkeypatch):
         assert (rig.stored == [DATA], rig.relayed["bytes"], rig.path.connections) == (True, 0, 2)
 
 
-async def test_a_blocked_path_is_relayed_and_not_tried_each_time(monkeypatch):
+async def test_a_blocked_direct_path_falls_back_to_the_leader_and_is_retried_after_60_s(
+    monkeypatch,
+):
     """The reason is kept for `dray status`, until a transfer is direct again."""
     async with cluster(monkeypatch) as rig:
         rig.path.cut_after_bytes = 0
@@ -102,7 +104,7 @@ async def test_a_blocked_path_is_relayed_and_not_tried_each_time(monkeypatch):
         assert (rig.relayed["bytes"], list_reasons(rig)) == (2 * len(DATA), [])
 
 
-async def test_a_path_that_carries_only_handshakes_is_given_up(monkeypatch):
+async def test_a_direct_transfer_without_progress_fails_and_the_next_one_is_relayed(monkeypatch):
     """The retry is relayed."""
     async with cluster(monkeypatch) as rig:
         rig.path.cut_after_bytes = 10_000
@@ -112,7 +114,7 @@ async def test_a_path_that_carries_only_handshakes_is_given_up(monkeypatch):
         assert (rig.stored == [DATA], rig.relayed["bytes"]) == (True, len(DATA))
 
 
-async def test_an_older_node_is_relayed(monkeypatch):
+async def test_a_transfer_to_a_node_of_an_older_release_goes_through_the_leader(monkeypatch):
     """It gets no route, which it would not expect."""
     async with cluster(monkeypatch) as rig:
         rig.infos[node_id(2)].sends_directly = False
@@ -152,7 +154,7 @@ async def test_a_source_or_target_error_fails_the_transfer_and_stores_nothing(
 
 
 @pytest.mark.parametrize("is_direct", [True, False])
-async def test_sockets_are_connected_in_both_directions(monkeypatch, is_direct):
+async def test_splice_carries_data_and_eof_both_ways_directly_or_relayed(monkeypatch, is_direct):
     """Each side sees the end of the other's stream."""
     near = asyncio.Queue()
 
@@ -220,7 +222,9 @@ async def granted():
 @pytest.mark.parametrize(
     "change", [{"secret": b"x" * 32}, {"subject": "b"}, {"source_node_id": node_id(3)}]
 )
-async def test_another_grant_is_refused(monkeypatch, change):
+async def test_a_grant_with_the_right_id_but_another_secret_subject_or_source_is_refused(
+    monkeypatch, change
+):
     """The grant's id is sent in plain text, so it must not suffice."""
     async with granted() as (transport, grant), transport.listen(grant):
         monkeypatch.setattr(transports, "derive_grant_id", lambda _: derive_grant_id(grant))

@@ -149,7 +149,9 @@ def test_content_and_metadata_survive_backup_restore_and_move(
     assert describe(cluster.second) == original
 
 
-def test_tar_reads_a_backup_and_makes_one(cluster: NodesWithVolume, tmp_path: Path) -> None:
+def test_gnu_tar_extracts_a_backup_and_its_archive_can_be_restored(
+    cluster: NodesWithVolume, tmp_path: Path
+) -> None:
     """The data never depends on dray. Sockets and linked FIFOs are beyond tar."""
     fill(cluster.first)
     (cluster.first / "socket").unlink()
@@ -223,7 +225,9 @@ def test_archive_paths_and_links_that_escape_the_volume_are_refused(
     assert describe(cluster.second) == outside
 
 
-def test_a_full_disk_leaves_the_old_data(cluster: NodesWithVolume, tmp_path: Path) -> None:
+def test_a_restore_that_fills_the_disk_fails_and_keeps_the_old_data(
+    cluster: NodesWithVolume, tmp_path: Path
+) -> None:
     """And the space is free again."""
     backup = _tar(tmp_path / "backup", ("large", tarfile.REGTYPE, ""), size_bytes=3_000_000)
     with mounted(cluster.first.parent, "-t", "tmpfs", "-o", "size=1m"):
@@ -232,7 +236,9 @@ def test_a_full_disk_leaves_the_old_data(cluster: NodesWithVolume, tmp_path: Pat
         _assert_refused(cluster, backup, "cannot write /large: No space left")
 
 
-def test_an_interruption_leaves_the_old_data(cluster: NodesWithVolume, tmp_path: Path) -> None:
+def test_an_interrupted_restore_or_move_keeps_the_old_data_and_leaves_no_volume(
+    cluster: NodesWithVolume, tmp_path: Path
+) -> None:
     """Even after the last byte. What a crash has left goes, and a move leaves no empty volume."""
 
     async def interrupted(archive):
@@ -267,7 +273,9 @@ def test_a_container_starting_during_a_restore_fails_it_and_old_data_is_kept(
     assert (old.parent == cluster.first) == (checks_before == 1)
 
 
-def test_a_swap_in_steps_is_undone_after_a_crash(cluster: NodesWithVolume) -> None:
+def test_a_crash_midway_through_a_swap_by_renames_restores_the_old_directory(
+    cluster: NodesWithVolume,
+) -> None:
     """On a file system that cannot exchange two directories."""
     staging._swap_by_renames(str(cluster.first), str(cluster.second))
     assert (os.listdir(cluster.first), os.listdir(cluster.second)) == ([], ["old"])
@@ -275,7 +283,9 @@ def test_a_swap_in_steps_is_undone_after_a_crash(cluster: NodesWithVolume) -> No
     assert os.listdir(resolve_volume_directory("data", str(cluster.second))) == ["old"]
 
 
-def test_a_move_is_refused_if_the_target_cannot_store_something(cluster: NodesWithVolume) -> None:
+def test_a_move_to_a_file_system_without_xattrs_fails_and_names_the_file(
+    cluster: NodesWithVolume,
+) -> None:
     """The error names the file and the cause."""
     os.setxattr(cluster.first / "old", "user.note", b"kept")
     with mounted(cluster.second.parent, "-t", "ramfs"):

@@ -7,7 +7,7 @@ from dray.node.features.volumes.backups.save import find_expected_bytes, measure
 from tests.support.servers.restic import create_repository, open_repository, run
 
 
-def test_a_backup_without_a_size_tag_is_measured_like_its_volume(tmp_path):
+def test_expected_size_without_a_size_tag_matches_the_measured_directory(tmp_path):
     """Earlier releases made such backups. Links add nothing, and neither do holes."""
     data = tmp_path / "data"
     (data / "deep").mkdir(parents=True)

@@ -82,7 +82,9 @@ def list_ids(repository, tags=TAGS):
     return [snapshot.snapshot_id for snapshot in run(repository.list_snapshots(tags))]
 
 
-async def test_round_trip_keeps_owners_and_never_blocks_the_loop(tmp_path, repository, volume):
+async def test_backup_and_restore_keep_content_owner_and_mode_and_report_progress(
+    tmp_path, repository, volume
+):
     """The snapshot's only entry is the directory itself."""
     await asyncio.to_thread(os.chown, volume, 70, 71)
     await asyncio.to_thread(volume.chmod, 0o2750)
@@ -102,7 +104,7 @@ async def test_round_trip_keeps_owners_and_never_blocks_the_loop(tmp_path, repos
     await asyncio.to_thread(subprocess.check_call, ("diff", "-r", volume, restored))
 
 
-def test_forget_and_prune_free_space_and_an_empty_directory_works(
+def test_forget_and_prune_free_space_and_an_empty_directory_can_be_restored(
     tmp_path, repository, target, volume
 ):
     """Unknown ids are ignored."""
@@ -236,7 +238,7 @@ def test_a_process_that_reuses_a_lock_holders_id_gets_no_signal(
     assert unrelated.returncode == 0
 
 
-def test_cancellation_removes_the_lock(tmp_path, target, endless_volume, sshd):
+def test_a_cancelled_sftp_backup_leaves_no_lock_or_snapshot(tmp_path, target, endless_volume, sshd):
     """That needs ssh to outlive the signal."""
     repository = open_repository(tmp_path, f"{sshd[0]}{target}", **sshd[1])
 
@@ -254,7 +256,9 @@ def test_cancellation_removes_the_lock(tmp_path, target, endless_volume, sshd):
     assert not [*target.glob("locks/*"), *target.glob("snapshots/*")]
 
 
-def test_restic_is_isolated_and_dies_with_its_parent(tmp_path, target, endless_volume):
+def test_restic_gets_no_password_in_argv_or_daemon_variables_and_dies_with_parent(
+    tmp_path, target, endless_volume
+):
     """It sees neither the password in its arguments nor the daemon's variables."""
     code = (
         "import sys, pathlib; from tests.support.servers.restic import *\n"
@@ -282,7 +286,7 @@ def test_restic_is_isolated_and_dies_with_its_parent(tmp_path, target, endless_v
 
 
 @pytest.mark.parametrize("kind", ["directory", "sftp", "tunnel"])
-def test_a_full_target_still_restores(tmp_path, volume, kind):
+def test_a_full_or_read_only_target_can_still_be_restored_from(tmp_path, volume, kind):
     """Also after it has become read-only."""
     with mount_tmpfs(tmp_path / "small", "1m") as small, run_sshd(tmp_path / "sshd") as sshd:
         target = create_repository(small / "my target")
@@ -333,7 +337,9 @@ def _fill(volume):
     return volume
 
 
-def test_sftp_checks_both_keys_and_the_directory(tmp_path, target, volume, sshd):
+def test_sftp_errors_tell_bad_host_key_login_missing_repository_and_outage_apart(
+    tmp_path, target, volume, sshd
+):
     """Each problem has its own error."""
     server, credentials = sshd
 
@@ -361,7 +367,7 @@ def test_a_cut_transfer_leaves_no_snapshot(tmp_path, monkeypatch, target, volume
     assert not list(target.glob("snapshots/*"))
 
 
-def test_a_silent_server_is_unreachable(tmp_path, monkeypatch):
+def test_a_server_that_never_responds_fails_as_unreachable(tmp_path, monkeypatch):
     """It accepts connections and never responds."""
     monkeypatch.setattr(process, "POLL_INTERVAL_S", 0.1)
     monkeypatch.setattr(process, "CONNECT_TIMEOUT_S", 0.5)
@@ -379,7 +385,7 @@ def test_a_stalled_restic_is_killed_with_its_children(tmp_path, monkeypatch, rep
     fail(back_up(repository, volume), "stalled")
 
 
-def test_restic_must_be_recent(tmp_path, monkeypatch, repository):
+def test_a_too_old_or_missing_restic_fails_as_not_installed(tmp_path, monkeypatch, repository):
     """The error says what is wrong with it."""
     wrap_restic(tmp_path, monkeypatch, "echo restic 0.12.1 compiled with go1.18")
     assert "0.12 is too old" in fail(repository.prune(), "not-installed").message

@@ -105,7 +105,7 @@ async def test_tasks_survive_a_killed_engine(rig: Rig, host: Host) -> None:
         assert (after.attempt, after.container_id) == (1, report.container_id)
 
 
-async def test_a_port_that_is_taken_is_waited_for(rig: Rig) -> None:
+async def test_a_task_with_a_taken_host_port_starts_once_the_port_is_free(rig: Rig) -> None:
     """The second task says what it lacks, and starts when the first has ended."""
     port = PublishedPort(80, 18_080, mode=PublishMode.HOST)
     entry = an_entry(image=IMAGE, command=OBEYS, ports=(port,))

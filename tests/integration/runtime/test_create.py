@@ -279,7 +279,7 @@ async def test_an_empty_command_clears_the_images_command(rig: DockerRig) -> Non
         assert "no command" in refused.message.lower()
 
 
-async def test_a_limit_that_the_kernel_lacks_is_reported(rig: DockerRig) -> None:
+async def test_a_limit_that_the_engine_drops_is_listed_in_dropped_settings(rig: DockerRig) -> None:
     """The engine drops it and only warns, as of weights of block I/O here; others are kept."""
     limits = ResourceLimits(cpu_shares=512, cpu_millis=10_000_000, blkio=BlkioLimits(weight=300))
     async with rig.runtime() as runtime:

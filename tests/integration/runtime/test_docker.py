@@ -310,7 +310,9 @@ async def test_a_start_times_out_waiting_for_a_concurrency_slot(rig: DockerRig) 
         await runtime.close()
 
 
-async def test_close_does_not_wait_for_a_frozen_engine_for_ever(rig: DockerRig) -> None:
+async def test_close_returns_promptly_and_fails_pending_calls_on_a_frozen_engine(
+    rig: DockerRig,
+) -> None:
     """Closing ends at once, and so do the calls."""
     runtime = DockerRuntime(rig.host.docker_socket, answer_timeout_s=1.0)
     await runtime.info()

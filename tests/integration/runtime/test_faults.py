@@ -236,7 +236,7 @@ def silent_registry(machine: tuple[Host, Registry]) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("silent_registry")
-async def test_every_fault_has_a_state_and_a_reason_and_leaves_nothing(
+async def test_each_task_failure_reports_its_state_and_reason_and_leaks_no_engine_objects(
     machine: tuple[Host, Registry], rig: Rig
 ) -> None:
     """A user reads why; once the tasks are unlisted, the engine is as it was before."""

@@ -118,7 +118,9 @@ async def test_failover_and_failback_stay_incremental(tmp_path: Path) -> None:
         assert await c.list_directory("volumes", "snapshots", "staging") == []
 
 
-async def test_a_revert_keeps_data_that_equals_a_later_snapshot(tmp_path: Path) -> None:
+async def test_a_revert_keeps_the_replaced_data_even_if_it_equals_a_later_snapshot(
+    tmp_path: Path,
+) -> None:
     """The next rounds remove that snapshot."""
     async with open_node(tmp_path) as node:
         await node.create()
@@ -264,7 +266,7 @@ async def test_a_pool_is_attached_to_only_one_loop_device(tmp_path: Path) -> Non
     assert await run("losetup", "--associated", tmp_path / "pool/pool.img") == ""
 
 
-async def test_a_node_without_a_pool_keeps_plain_volumes(
+async def test_without_btrfs_tools_volumes_stay_plain_and_no_pool_is_created(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its volumes stay plain, and commands create nothing."""

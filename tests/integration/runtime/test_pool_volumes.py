@@ -191,7 +191,7 @@ async def remove_quickly(path: str) -> None:
     await (await asyncio.create_subprocess_exec("rm", "-rf", path)).wait()
 
 
-async def test_an_interrupted_change_keeps_data_and_can_be_retried(
+async def test_a_conversion_or_clone_interrupted_at_any_step_keeps_data_and_can_be_retried(
     rig: DockerRig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a crash at any step the volume has its data, and the command can be repeated."""
@@ -289,7 +289,7 @@ def test_the_pool_remounts_with_its_data_after_a_power_cut(engine_host) -> None:
     host.exec(["test", "-e", file])
 
 
-async def test_a_volume_is_unreadable_while_its_pool_lacks_it(
+async def test_list_unreadable_names_a_pooled_volume_whose_subvolume_is_missing(
     rig: DockerRig, tmp_path: Path
 ) -> None:
     """The engine still lists it; a plain volume is never affected."""

@@ -77,7 +77,9 @@ def private_image(rig: DockerRig, double: tuple[str, Path], tmp_path: Path) -> I
         yield reference
 
 
-async def test_an_identity_token_logs_in(rig: DockerRig, private_image: str) -> None:
+async def test_a_pull_with_an_identity_token_succeeds_and_a_wrong_one_is_denied(
+    rig: DockerRig, private_image: str
+) -> None:
     """What `az acr login` leaves: a token to exchange, beside a name without a password."""
     image = ImageOptions(private_image)
     async with rig.runtime() as runtime:

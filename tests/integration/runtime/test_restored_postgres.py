@@ -115,7 +115,7 @@ def assert_isolated(host: Host, restored: Path, live_id: str) -> None:
 
 
 @pytest.mark.timeout(300)  # where Debian's packages have to be unpacked first
-async def test_sound_data_passes_and_damaged_data_fails(
+async def test_backup_verification_passes_valid_postgres_data_and_fails_damaged_data(
     rig: DockerRig, host: Host, tmp_path: Path
 ) -> None:
     """The live database and its volumes stay as they are."""

@@ -43,7 +43,7 @@ def _proxy(pebble):
         yield proxy
 
 
-async def test_a_failure_is_reported_everywhere_and_retried_on_request(
+async def test_a_failed_order_shows_in_events_and_status_and_ingress_renew_retries_it(
     proxy, port, tmp_path, capsys
 ):
     """DNS is repaired after three failed orders, 16 minutes before the next."""
@@ -79,7 +79,7 @@ async def test_a_failure_is_reported_everywhere_and_retried_on_request(
 
 
 @pytest.mark.parametrize("query", ["?staging", "?another"])
-async def test_another_ca_replaces_a_valid_certificate_only_on_request(
+async def test_after_switching_ca_a_valid_certificate_is_replaced_only_on_renew(
     proxy, port, tmp_path, query
 ):
     """New names come from it at once. Back at the first CA, staging certificates are replaced."""

@@ -173,7 +173,7 @@ async def test_a_leader_that_stops_hands_over_at_once(
 
 
 @pytest.mark.timeout(120)
-async def test_a_restored_store_stops_no_task_and_is_logged(
+async def test_an_etcd_restored_to_an_old_snapshot_stops_no_task_and_logs_init_restored(
     etcd: EtcdCluster, tmp_path: Path, start: Callable[[int, int], Schedulers]
 ) -> None:
     """Etcd goes back to a backup from before a scale-up: no task ends, nobody leads, the log says.

@@ -80,7 +80,7 @@ class Relays:
         yield REPLY % 7
 
 
-async def test_a_projects_own_prometheus_is_queried_in_its_container() -> None:
+async def test_a_prometheus_url_with_a_service_name_is_queried_through_its_container() -> None:
     """By its name and port; one without replicas is told."""
     relays, services = Relays(), {"prometheus": TASK, "new": None}
     answers = [

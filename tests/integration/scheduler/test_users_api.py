@@ -137,7 +137,7 @@ def test_a_client_fails_over_when_the_leader_is_killed(schedulers: Schedulers) -
         client.remove_project("two")
 
 
-async def test_a_wrong_address_says_what_to_check() -> None:
+async def test_an_unreachable_scheduler_address_raises_with_a_dray_host_hint() -> None:
     """Nobody listens: the client says where, and which setting to look at, in bounded time."""
     port = free_port()
     limits = ClientLimits(call_s=5.0, attempt_s=1.0, unreachable_s=1.0)

@@ -84,7 +84,7 @@ def _read(machine: StoreMachine, key: str) -> Item | None:
 
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("secret", [PASSPHRASE, {7: b"k" * 32}], ids=["passphrase", "key"])
-def test_a_backup_brings_the_cluster_back(
+def test_a_restore_brings_back_the_backups_data_and_increments_the_generation(
     manager: StoreMachine, tmp_path: Path, secret: BackupSecret
 ) -> None:
     """Keys and data are those of the backup, the generation is the next, and old data are kept."""

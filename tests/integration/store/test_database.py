@@ -43,7 +43,7 @@ def as_voter(machine: StoreMachine) -> dict[str, object]:
 
 
 @pytest.mark.timeout(180)
-def test_a_promoted_member_is_recorded_as_a_voter(tmp_path: Path) -> None:
+def test_repair_member_list_records_a_promoted_learner_as_a_voter(tmp_path: Path) -> None:
     """The repair runs before etcd starts. It refuses a running etcd and an incomplete log."""
     (tmp_path / "etcd").symlink_to(releases.root_of("trixie") / "usr/bin/etcd")
     with machines(tmp_path, 2) as (first, second):

@@ -48,7 +48,9 @@ def client(etcd: EtcdCluster, password: str = "secret") -> EtcdStore:
     return EtcdStore([address], None, login=EtcdCredentials("dray", password))
 
 
-async def test_a_user_reads_writes_watches_and_holds_leases(etcd: EtcdCluster) -> None:
+async def test_an_etcd_user_can_read_write_watch_and_lease_only_under_its_prefix(
+    etcd: EtcdCluster,
+) -> None:
     """Everything that a scheduler does works below its prefix, and nothing else does."""
     store = client(etcd)
     try:
@@ -88,7 +90,9 @@ async def test_an_expired_login_is_renewed(etcd: EtcdCluster) -> None:
         await forgotten.close()
 
 
-async def test_a_wrong_password_is_refused_with_what_to_check(etcd: EtcdCluster) -> None:
+async def test_a_wrong_password_error_names_the_user_and_setting_but_not_the_password(
+    etcd: EtcdCluster,
+) -> None:
     """Nobody tries again forever; the message names the user and never the password."""
     store = client(etcd, "wrong-password")
     try:

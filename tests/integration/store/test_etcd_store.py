@@ -153,7 +153,9 @@ async def check_nothing_lost(
     writer.check_told_the_truth(items[:-1])
 
 
-async def test_watch_outlives_the_only_server(etcd1: EtcdCluster) -> None:
+async def test_a_watch_loses_no_changes_when_the_only_etcd_server_restarts(
+    etcd1: EtcdCluster,
+) -> None:
     """Killed and started again twice while a writer goes on: nothing is lost, nothing doubled.
 
     And of every write the truth was told: committed is there, refused is not.
@@ -170,7 +172,9 @@ async def test_watch_outlives_the_only_server(etcd1: EtcdCluster) -> None:
 
 
 @pytest.mark.parametrize("victim", ["follower", "leader"])
-async def test_watch_outlives_the_server_it_is_on(etcd3: EtcdCluster, victim: str) -> None:
+async def test_a_watch_loses_no_changes_when_its_etcd_server_is_killed(
+    etcd3: EtcdCluster, victim: str
+) -> None:
     """Of three servers the one that serves watch and writer is killed, then brought back."""
     leader = await away(etcd3.leader)
     assert leader is not None
@@ -185,7 +189,7 @@ async def test_watch_outlives_the_server_it_is_on(etcd3: EtcdCluster, victim: st
     await check_nothing_lost(etcd3, kill, first=first)
 
 
-async def test_watch_outlives_all_servers(etcd3: EtcdCluster) -> None:
+async def test_a_watch_loses_no_changes_when_all_etcd_servers_restart(etcd3: EtcdCluster) -> None:
     """All three are killed at once and come back."""
 
     async def kill_all(_writer: Writer) -> AsyncIterator[None]:
@@ -269,7 +273,7 @@ async def _next(watch: AsyncIterator[RevisionChanges]) -> RevisionChanges:
     return await anext(watch)
 
 
-async def test_lease_outlives_the_server_it_was_granted_by(etcd3: EtcdCluster) -> None:
+async def test_lease_renewals_fail_over_when_the_granting_server_hangs(etcd3: EtcdCluster) -> None:
     """Renewals move on to the next server before the lease ends."""
     leader = await away(etcd3.leader)
     assert leader is not None
@@ -289,7 +293,7 @@ async def test_lease_outlives_the_server_it_was_granted_by(etcd3: EtcdCluster) -
         await away(etcd3.resume, first)
 
 
-async def test_write_to_a_silent_server_is_ambiguous(etcd1: EtcdCluster) -> None:
+async def test_a_write_to_a_hung_server_raises_ambiguous_write(etcd1: EtcdCluster) -> None:
     """Sent and not answered: said so in time, and not sent a second time."""
     key = f"{new_prefix()}key"
     clock = asyncio.get_running_loop().time
@@ -343,7 +347,9 @@ async def test_an_idempotent_write_is_retried_across_an_etcd_election(
             assert answer.current_items == (item,)
 
 
-async def test_write_without_a_connection_is_not_ambiguous(etcd1: EtcdCluster) -> None:
+async def test_a_write_without_a_connection_raises_unavailable_and_writes_nothing(
+    etcd1: EtcdCluster,
+) -> None:
     """No server to send it to: `Unavailable`, nothing was written, and later calls work again."""
     key = f"{new_prefix()}key"
     clock = asyncio.get_running_loop().time
@@ -384,7 +390,9 @@ async def test_a_total_etcd_outage_is_reported_quickly(etcd3: EtcdCluster) -> No
         await store.close()
 
 
-async def test_server_without_quorum_is_noticed(etcd3: EtcdCluster) -> None:
+async def test_without_quorum_reads_fail_in_time_and_the_status_reports_no_leader(
+    etcd3: EtcdCluster,
+) -> None:
     """Two of three hang: reads fail in time, the status says who, and all goes on afterwards."""
     leader = await away(etcd3.leader)
     assert leader is not None
@@ -460,7 +468,7 @@ async def test_a_watch_detects_a_restore_even_after_revisions_catch_up(
                     await _next(watch)
 
 
-async def test_a_paused_reader_is_notified_of_compaction(etcd1: EtcdCluster) -> None:
+async def test_a_watch_that_resumes_after_a_compaction_raises_compacted(etcd1: EtcdCluster) -> None:
     """A reader that gave up its stream and comes back too late is told, not fed a gap."""
     prefix = new_prefix()
     async with client(etcd1) as store:
@@ -482,7 +490,9 @@ def small_etcd(tmp_path: Path) -> Iterator[EtcdCluster]:
         yield cluster
 
 
-async def test_a_full_store_refuses_writes_with_a_remedy(small_etcd: EtcdCluster) -> None:
+async def test_a_full_etcd_refuses_writes_with_a_defrag_hint_but_serves_reads(
+    small_etcd: EtcdCluster,
+) -> None:
     """Writes and lease grants are refused as such, with the way out; reads and watches go on."""
     prefix = new_prefix()
     async with client(small_etcd) as store:
@@ -532,7 +542,9 @@ async def _fill(store: EtcdStore, prefix: str, *, keys: int = 20) -> None:
         await put(store, f"{prefix}{number % keys}", b"v" * 1_000_000)
 
 
-async def test_many_calls_at_once_share_a_failover(etcd3: EtcdCluster) -> None:
+async def test_a_hundred_concurrent_reads_fail_over_from_a_killed_server(
+    etcd3: EtcdCluster,
+) -> None:
     """100 readers on a server that is killed all get their answer from another one."""
     prefix = new_prefix()
     async with client(etcd3, 1) as store:

@@ -46,7 +46,7 @@ class EtcdService:
 
 
 @pytest.mark.timeout(180)
-def test_an_etcd_that_is_too_old_leaves_no_learner(
+def test_a_join_with_a_too_old_etcd_fails_and_leaves_no_learner(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The version check refuses it. Past that check, it exits and its learner is removed."""

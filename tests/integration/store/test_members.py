@@ -112,7 +112,9 @@ async def test_the_status_lists_the_current_members(
         await store.close()
 
 
-def test_an_interrupted_join_resumes(three: list[StoreMachine]) -> None:
+def test_adding_the_same_learner_again_is_idempotent_and_blocks_other_joins(
+    three: list[StoreMachine],
+) -> None:
     """A repeated call finds its entry; meanwhile no other machine can join, and is told why."""
     first, second, third = three
     found(first)

@@ -23,7 +23,7 @@ def holds(file: Path, text: str) -> bool:
 
 
 @pytest.mark.timeout(180)
-def test_a_killed_server_recovers_alone_without_losing_writes(tmp_path: Path) -> None:
+def test_quorum_recovery_on_a_killed_member_keeps_all_acknowledged_writes(tmp_path: Path) -> None:
     """Nothing is lost that it had answered for, though it has not noted the end of its log."""
     with machines(tmp_path, 3) as (first, second, third):
         found(first)

@@ -20,7 +20,7 @@ def state(cluster: GossipCluster, observer: str, name: str) -> MemberState | Non
 
 
 @pytest.mark.parametrize("number", range(8))
-def test_a_removed_node_does_not_come_back(number: int) -> None:
+def test_a_removed_node_that_keeps_gossiping_never_becomes_a_member_again(number: int) -> None:
     """It speaks on, starts again, and even lets a new node join by it: nobody holds it present."""
     cluster = GossipCluster(number)
     world = cluster.world

@@ -11,7 +11,7 @@ FAILOVER_CONDITIONS = {NodeCondition.DOWN, NodeCondition.ISOLATED}
 
 
 @pytest.mark.parametrize("rtt_s", [0.08, 0.3, 0.7])
-def test_a_slow_link_kills_no_node_and_hides_no_death(rtt_s: float) -> None:
+def test_a_slow_link_causes_no_false_death_and_a_power_cut_is_still_detected(rtt_s: float) -> None:
     """Once the round trips are measured, nobody is even suspected."""
     sites = Sites(1, (2, 2, 2), rtt_s)
     suspicions = sites.count("suspicions")  # while the round trips were unknown
@@ -22,7 +22,9 @@ def test_a_slow_link_kills_no_node_and_hides_no_death(rtt_s: float) -> None:
 
 @pytest.mark.parametrize("sizes", [(1, 1), (1, 2), (3, 2, 2)])
 @pytest.mark.parametrize("silence_s", [3.0, 12.0])
-def test_a_silent_path_through_nat_kills_no_node(sizes: tuple[int, ...], silence_s: float) -> None:
+def test_a_brief_outage_of_a_zone_behind_nat_causes_no_death_or_failover(
+    sizes: tuple[int, ...], silence_s: float
+) -> None:
     """Neither side declares the other dead, and the leader replaces nothing."""
     sites = Sites(2, sizes, behind_nat="bc")
     sites.cut_off("b")

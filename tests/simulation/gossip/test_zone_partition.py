@@ -32,7 +32,7 @@ def list_lost_with_zone(sites: Sites) -> list[str]:
 @pytest.mark.parametrize(
     ("sizes", "behind_nat"), [((1, 2), ""), ((6, 2, 2), ""), ((2, 7), ""), ((3, 3), "b")]
 )
-def test_a_partitioned_zone_returns_without_harming_any_node(
+def test_a_partitioned_zone_goes_down_and_recovers_with_only_two_zone_events(
     sizes: tuple[int, ...], behind_nat: str
 ) -> None:
     """Whatever its share of the cluster. Its nodes keep seeing each other."""
@@ -64,7 +64,7 @@ def test_a_short_partition_with_staggered_recovery_causes_no_failover() -> None:
     assert not {change.after for change in changes} & FAILOVER_CONDITIONS
 
 
-def test_a_node_that_does_not_return_with_its_zone_is_down_alone() -> None:
+def test_a_node_still_dead_after_its_zone_recovers_gets_its_own_down_event() -> None:
     """A new leader has recognized the outage meanwhile."""
     sites = Sites(3, (3, 2))
     sites.cut_off("b")

@@ -35,7 +35,7 @@ def play(story):
     return run_story(1, run, AppliedWorld).checker.violations, results[0]
 
 
-def test_the_scenarios_have_every_kind_and_every_step():
+def test_the_scenarios_cover_every_operation_kind_and_step():
     """A new one must be enumerated too."""
     assert {scenario.kind for scenario in SCENARIOS.values()} == set(Kind) == set(STEPS)
     assert {step for scenario in SCENARIOS.values() for step in scenario.steps} == set(Step)

@@ -38,13 +38,13 @@ class WorldWithDefaults(World):
 
 
 @pytest.mark.parametrize("number", range(4))
-def test_no_seed_has_a_violation(number):
+def test_random_faults_with_default_volume_protection_violate_no_invariant(number):
     """One writer, a bounded loss, no destroyed writes; afterwards everything is repaired."""
     story = faults.play_overlapping_faults if number else faults.play_single_faults
     assert run_story(number, story, WorldWithDefaults).checker.violations == []
 
 
-def test_groups_are_converted_one_at_a_time():
+def test_enabling_replication_converts_one_volume_at_a_time():
     """One command must not pause the whole cluster."""
     moments = set()
 

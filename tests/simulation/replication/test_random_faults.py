@@ -26,7 +26,7 @@ STANDING_ROUND = "replicated without the leader"
 
 
 @pytest.mark.parametrize("number", [*range(SEEDS), 37, 68, 93, 1662, 2787])
-def test_no_seed_has_a_violation(number: int) -> None:
+def test_random_faults_violate_no_replication_invariant(number: int) -> None:
     """One writer, a bounded loss, no destroyed writes; afterwards everything is repaired."""
     print(
         "replay: python -m benchmarks.storage.replication_seeds "
@@ -35,7 +35,7 @@ def test_no_seed_has_a_violation(number: int) -> None:
     assert faults.run_seed(number).checker.violations == []
 
 
-def test_the_same_seed_is_the_same_run() -> None:
+def test_the_same_seed_produces_the_same_history() -> None:
     """Otherwise a failing seed could not be replayed."""
     assert faults.run_seed(3).format_history() == faults.run_seed(3).format_history()
 
@@ -398,7 +398,7 @@ async def remove_holder(world: World) -> None:
     ],
 )
 def test_scripted_scenarios_have_no_violation(story) -> None:
-    """These are too rare among the seeds, or are the baseline of `test_broken_rules_are_caught`."""
+    """These are too rare among the seeds, or are the baseline of the test of the checker."""
     assert run_story(1, story).checker.violations == []
 
 
@@ -439,7 +439,9 @@ def test_scripted_scenarios_have_no_violation(story) -> None:
         ),
     ],
 )
-def test_broken_rules_are_caught(monkeypatch, story, owner, name, broken, kind) -> None:
+def test_the_checker_reports_a_violation_when_a_safety_mechanism_is_disabled(
+    monkeypatch, story, owner, name, broken, kind
+) -> None:
     """Each broken rule is reported as a violation of its kind."""
     monkeypatch.setattr(owner, name, broken)
     monkeypatch.setattr("tests.simulation.replication.world.SETTLE_TIMEOUT_S", 60.0)

@@ -94,7 +94,7 @@ def lose_both(world: SchedulerWorld) -> None:
 
 @pytest.mark.parametrize("befall", [lose_leader, lose_node, lose_both])
 @pytest.mark.parametrize("number", range(4))
-def test_a_canary_completes_despite_losses_mid_step(
+def test_a_canary_completes_despite_losing_the_leader_or_a_node_mid_step(
     number: int, befall: Callable[[SchedulerWorld], None]
 ) -> None:
     """A loss is no failure of the new revision: it gets to the end."""

@@ -22,7 +22,9 @@ def is_found(says: str, first: int) -> bool:
     return any(says in text for seed in seeds for text in broken_in(seed)[0])
 
 
-def test_acting_on_unknown_node_state_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_checker_detects_treating_an_unreachable_node_as_down(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A node whose stream is lost, and that a peer still hears, is considered down."""
 
     def is_down(situation: PlanningContext, node_id: NodeId) -> bool:
@@ -43,7 +45,9 @@ def test_missing_failover_from_a_down_node_is_detected(monkeypatch: pytest.Monke
     assert is_found("has had no task since", 19)
 
 
-def test_a_missing_fence_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_checker_detects_an_unfenced_commit_by_a_deposed_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A leader that was stopped between plan and commit commits all the same."""
 
     def unfenced(snapshot: Snapshot, leader: Compare) -> tuple[Compare, ...]:

@@ -93,7 +93,7 @@ def test_losing_the_leader_and_a_node_fails_over_within_twelve_seconds(number: i
 
 
 @pytest.mark.parametrize("number", SEEDS)
-def test_a_restart_of_a_daemon_moves_nothing(number: int) -> None:
+def test_a_node_daemon_restart_keeps_the_same_tasks_running(number: int) -> None:
     """Its containers go on, nobody takes their place, and the node is ready again."""
 
     async def main(loop: VirtualLoop) -> None:

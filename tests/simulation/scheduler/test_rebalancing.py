@@ -10,6 +10,6 @@ SEEDS = range(12)
 
 
 @pytest.mark.parametrize("seed_number", SEEDS)
-def test_a_returned_node_gets_its_share_of_tasks(seed_number: int) -> None:
+def test_rebalancing_gives_a_recovered_node_its_share_of_tasks(seed_number: int) -> None:
     """Within a minute, within the budgets, and no slot is without a task; then nothing is left."""
     assert evened_world(seed_number).broken == []

@@ -193,7 +193,7 @@ def test_a_new_scheduler_does_not_lead_while_an_isolated_leader_grants_leases():
 
 
 @pytest.mark.parametrize("fault", [None, CommitFault.LOST, CommitFault.UNANSWERED])
-def test_a_second_manager_brings_the_short_lease_back_without_an_election(fault):
+def test_adding_a_second_manager_restores_the_short_leader_lease_without_election(fault):
     """Failover is then as fast as ever, even if the move back had to be retried."""
 
     async def scenario(world):

@@ -279,7 +279,7 @@ def test_renaming_a_resource_replaces_its_tasks(path: str) -> None:
     assert "shop_data" in cluster.volumes()
 
 
-def test_a_backup_policy_replaces_no_task():
+def test_adding_a_backup_policy_replaces_no_task():
     """It is stored with the project."""
     cluster = Cluster()
     cluster.apply(PROJECT)

@@ -21,7 +21,7 @@ def test_runs_round_trip_through_json() -> None:
         assert Turn.from_json(json.loads(text)) == each
 
 
-def test_a_later_session_keeps_only_runs_of_the_same_commit() -> None:
+def test_merging_drops_runs_of_older_commits_only_for_remeasured_systems() -> None:
     """Turns of other code go, but only for what was measured again."""
     before = [turn("dray", 1.0), turn("dray", 2.0, "old"), turn("swarm", 6.0, "old")]
     assert merged(before, [turn("dray", 3.0)]) == [
@@ -31,7 +31,7 @@ def test_a_later_session_keeps_only_runs_of_the_same_commit() -> None:
     ]
 
 
-def test_the_table_has_the_medians_of_what_was_measured() -> None:
+def test_the_table_shows_medians_never_and_blanks_for_unmeasured_systems() -> None:
     """A way that was not measured has an empty place; what never came is never."""
     found = summarised([turn("dray", 0.5), turn("dray", 0.7), turn("swarm", NEVER)])
     assert found["crash"]["dray"] == {"turns": 2, "reachable_s": {"median": 0.6, "worst": 0.7}}

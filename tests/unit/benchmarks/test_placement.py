@@ -79,7 +79,7 @@ def test_every_policy_places_all_pods_that_fit(trace: tuple[Path, Path], name: s
     assert filled.gpu_allocation_percent() == pytest.approx(62.5)
 
 
-def test_fgd_counts_idle_gpus_that_nobody_can_use() -> None:
+def test_fgd_fragmentation_counts_idle_gpu_capacity_that_no_task_fits() -> None:
     """As in the paper: all that is idle when CPU is short, else what is on too small devices."""
     kind = Kind((6000, 0), 1, 465)
     policy = FgdPolicy(Workload((kind,), (0,)))
@@ -88,7 +88,7 @@ def test_fgd_counts_idle_gpus_that_nobody_can_use() -> None:
     assert found.tolist() == [2700.0, 200.0]
 
 
-def test_smallest_fleet_is_exact() -> None:
+def test_smallest_fleet_and_lower_bound_give_two_nodes_for_four_half_node_tasks() -> None:
     """Four halves need two nodes, and the bound says so."""
     workload = Workload((Kind((4000, 1)),), (0, 0, 0, 0))
     assert lower_bound((8000, 100), workload) == 2
@@ -153,7 +153,7 @@ def test_drays_score_needs_the_fewest_nodes_on_a_mixed_workload() -> None:
     assert sizes["dray"] == min(sizes.values())
 
 
-def test_replicas_are_kept_apart() -> None:
+def test_the_dray_policy_puts_three_replicas_on_three_different_nodes() -> None:
     """No node gets two of the three replicas of a service, at the price of a node or so."""
     node, apart = replicated_mix(3, 150, 3)
     policy = POLICIES["dray"](apart, 1)
@@ -193,7 +193,7 @@ def test_command_writes_json_and_table(
     assert '"gpu"' in printed.out
 
 
-def test_nothing_to_measure_is_an_error() -> None:
+def test_the_command_without_inputs_exits_2() -> None:
     """Without input there is a refusal, not an empty report."""
     assert main([]) == 2
     assert markdown_table({}) == "| policy |\n| --- |\n"
@@ -211,7 +211,9 @@ def test_the_gpu_allocation_upper_bound_matches_known_workloads() -> None:
     assert most_allocated_percent(fleet, Workload((whole,), (0, 0))) == 100
 
 
-def test_the_engine_places_a_trace_in_rounds(trace: tuple[Path, Path]) -> None:
+def test_measure_rounds_places_all_gpu_pods_one_per_round_and_all_at_once(
+    trace: tuple[Path, Path],
+) -> None:
     """All pods find room, one a round and all in one."""
     (found,) = measure_rounds(*trace).values()
     assert [each["gpu"] for each in found.values()] == [100.0, 100.0]

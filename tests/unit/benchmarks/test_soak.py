@@ -673,7 +673,7 @@ def test_each_injected_violation_is_reported_under_its_own_rule(name: str) -> No
 
 
 @pytest.mark.parametrize("name", EXCUSED)
-def test_excused_behaviour_is_no_violation(name: str) -> None:
+def test_behaviour_explained_by_a_fault_or_user_request_is_no_violation(name: str) -> None:
     """What a fault or a user's request explains is no violation."""
     assert check([*sound_history(), *EXCUSED[name]]) == []
 
@@ -692,7 +692,7 @@ def test_excused_behaviour_is_no_violation(name: str) -> None:
         ([21, 22, 23, 24], [], True, {"data-not-reverted"}),
     ],
 )
-def test_a_revert_sets_aside_exactly_the_writes_since_its_snapshot(
+def test_the_check_requires_a_data_revert_to_set_aside_exactly_the_later_writes(
     present, set_aside, is_reverted, rules
 ) -> None:
     """Earlier and later writes stay; those between go, and are in the volume that is kept."""
@@ -702,7 +702,7 @@ def test_a_revert_sets_aside_exactly_the_writes_since_its_snapshot(
     assert {violation.rule for violation in check([*before, *records, last])} == rules
 
 
-def test_keys_are_read_from_the_log_of_redis(tmp_path: Path) -> None:
+def test_read_ledger_parses_the_redis_aof_and_skips_a_truncated_command(tmp_path: Path) -> None:
     """A command that the stop has cut off does not count."""
     command = b"*3\r\n$4\r\nSADD\r\n$6\r\nledger\r\n$2\r\n%d\r\n"
     (tmp_path / "appendonlydir").mkdir()
@@ -718,13 +718,15 @@ def test_keys_are_read_from_the_log_of_redis(tmp_path: Path) -> None:
         *((kind, "no-recovery") for kind in (Read, Started, Progress)),
     ],
 )
-def test_incomplete_history_fails(missing: type, rule: str) -> None:
+def test_a_history_without_writes_operations_or_reads_fails_the_check(
+    missing: type, rule: str
+) -> None:
     """A run without writes, operations or observations does not pass."""
     records = [record for record in sound_history() if not isinstance(record, missing)]
     assert rule in {violation.rule for violation in check(records)}
 
 
-def test_overload_is_noted_but_excuses_nothing() -> None:
+def test_a_violation_during_overload_is_flagged_and_still_fails_the_run() -> None:
     """Repeats are counted, and a violation on an overloaded machine still fails the run."""
     again = dataclasses.replace(ERROR_PAGE, start=202, end=203)
     verdict = summarize([*sound_history(), Load(199, 9.0), ERROR_PAGE, again])
@@ -756,7 +758,7 @@ def test_the_fault_plan_is_reproducible_and_includes_every_chosen_kind() -> None
     assert {step.kind for step in first_steps(1, {Kind.BLIP})} == {Kind.BLIP}
 
 
-def test_odd_seeds_start_with_the_other_set_of_operations() -> None:
+def test_odd_and_even_seeds_start_with_disjoint_project_operations() -> None:
     """Ten minutes are too short for all operations on the project."""
 
     def first_kinds(seed):
@@ -790,7 +792,9 @@ def test_an_exit_recorded_before_a_later_container_start_is_no_violation():
         ([], [], [Operation(Kind.BLIP, 190, 195, "host1")], []),
     ],
 )
-def test_a_prediction_is_judged_unless_another_fault_interferes(affected, down, more, verdicts):
+def test_outage_predictions_are_rated_true_or_missed_unless_another_fault_overlaps(
+    affected, down, more, verdicts
+):
     """The database's host is off for a minute."""
     said = Prediction(199, 200, "host5", True, affected, down)
     cut = Operation(Kind.POWER_CUT, 200, 260, "host5")

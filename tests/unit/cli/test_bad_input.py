@@ -68,7 +68,7 @@ COMMANDS: Final = (
 
 
 @pytest.mark.parametrize("text", [each[1] for each in COMPOSE], ids=[each[0] for each in COMPOSE])
-def test_an_invalid_file_is_refused_offline_with_its_line(
+def test_up_refuses_an_invalid_compose_file_with_its_line_before_connecting(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], text: str, check_text
 ) -> None:
     """It is refused before anybody is asked, with file, line and what is wrong."""

@@ -100,7 +100,7 @@ def test_a_target_without_a_project_takes_it_from_the_flag(
     assert parse_target(text, _given(project), _context()) == meant
 
 
-def test_services_of_several_projects_at_once_are_refused() -> None:
+def test_service_arguments_from_two_projects_are_a_usage_error() -> None:
     """Each may be named in full; several projects at once are a mistake."""
     found = parse_services(["shop/web", "db"], _given("shop"), _context())
     assert found == ("shop", ["web", "db"])
@@ -109,7 +109,7 @@ def test_services_of_several_projects_at_once_are_refused() -> None:
         parse_services(["shop/web", "other/db"], _given(), _context())
 
 
-def test_a_project_is_named_by_the_environment_or_a_file(tmp_path: Path) -> None:
+def test_the_project_name_comes_from_compose_project_name_or_the_file(tmp_path: Path) -> None:
     """As with Compose: the variable, then the file's own name."""
     assert parse_target("web", _given(), _context(COMPOSE_PROJECT_NAME="shop")) == ServiceTarget(
         "shop", "web"
@@ -122,7 +122,7 @@ def test_a_project_is_named_by_the_environment_or_a_file(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("text", ["", "shop/", "/web"])
-def test_malformed_names_are_refused(text: str) -> None:
+def test_an_empty_project_or_service_in_a_target_is_a_usage_error(text: str) -> None:
     """The message shows the form."""
     with pytest.raises(UsageError, match="does not name a service"):
         parse_target(text, _given("shop"), _context())
@@ -204,7 +204,7 @@ def test_container_ids_include_exited_containers_only_on_request() -> None:
     assert container_ids(tasks, with_ended=True) == ["c1", "c2"]
 
 
-def test_container_ids_are_listed_only_for_a_selected_project(
+def test_ps_quiet_without_a_project_is_a_usage_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """They go to commands that end containers: where none is meant, nothing is listed."""
@@ -228,7 +228,7 @@ def _line(text: bytes, *, is_partial: bool = False, number: int = 1) -> LogLine:
     )
 
 
-def test_log_lines_show_their_source_and_timestamp() -> None:
+def test_log_lines_get_a_prefix_or_timestamp_and_partial_lines_are_joined() -> None:
     """Parts of one line follow one another; bytes that are no text do not stop it."""
     printer = LogLineFormatter(has_prefix=True, has_time=False, is_color=False)
     assert printer.format_line(_line(b"one")) == "web.1        | one\n"
@@ -406,7 +406,7 @@ def test_an_explanation_lists_every_problem_once() -> None:
     assert lines == ["shop/web: 1 starting of 1", problem]
 
 
-def test_an_explanation_states_the_pending_reason_once() -> None:
+def test_explain_prints_a_pending_slots_reason_and_suggestion_only_once() -> None:
     """The problem of the service is that of its slots: what is in the way, and what would help."""
     change = "n1 comes closest: it has 1 of 2 CPUs free; deploy.replicas: 1 would fit"
     summary = "web was refused by the only node: CPU (1)"
@@ -466,7 +466,7 @@ def test_nouns_are_pluralized_by_count() -> None:
     assert [pluralize(number, "task") for number in (0, 1, 2)] == ["0 tasks", "1 task", "2 tasks"]
 
 
-def test_a_slot_suffix_is_accepted_only_where_slots_apply() -> None:
+def test_a_dot_number_suffix_is_part_of_the_service_name_where_slots_do_not_apply() -> None:
     """`scale web.2=0` is not about all of `web`; a service may be called so."""
     given = argparse.Namespace(project_name="shop", files=None)
     context = Context(CliSettings.load({}, {}), io.StringIO(), io.StringIO())

@@ -114,7 +114,7 @@ def test_bash_completion_gets_names_from_dray(
         ("", ""),
     ],
 )
-def test_completion_candidates_come_from_each_commands_parser(line: str, kind: str) -> None:
+def test_the_kind_of_name_to_complete_depends_on_the_command_line(line: str, kind: str) -> None:
     """Each command's parser says it, so that new commands are completed as well."""
     assert kind_of_next_argument(line.split()) == kind
 

@@ -63,7 +63,7 @@ def test_the_nearest_default_compose_file_and_its_override_are_found(
     assert _request(files=files).files == found
 
 
-def test_no_file_is_a_usage_error() -> None:
+def test_finding_no_compose_file_is_a_usage_error_that_suggests_dash_f() -> None:
     """Where nothing is found, the folder and the flag are named."""
     with pytest.raises(UsageError, match=r"no compose\.yaml in /a/b or above it") as caught:
         _request()
@@ -81,7 +81,7 @@ def test_file_flags_override_the_variable_and_default_files() -> None:
     assert other.files == ("/a/b/x", "/a/b/y")
 
 
-def test_an_env_file_may_name_the_compose_files() -> None:
+def test_compose_file_in_dot_env_selects_the_files_unless_dash_f_is_given() -> None:
     """What `.env` says of Compose counts like the environment, which wins."""
     env = "COMPOSE_FILE=one.yaml:two.yaml\nTAG=1\n"
     found = _request(env=env, files=("/a/b/compose.yaml",), TAG="2")
@@ -92,7 +92,7 @@ def test_an_env_file_may_name_the_compose_files() -> None:
         _request(env="A B=1")
 
 
-def test_env_files_may_be_named_by_a_variable() -> None:
+def test_compose_env_files_selects_the_env_files_unless_the_flag_is_given() -> None:
     """As for `docker compose`; the flag wins."""
     files = ("/a/b/compose.yaml",)
     variable = {"COMPOSE_ENV_FILES": ".env, prod.env"}
@@ -192,7 +192,9 @@ def test_a_missing_file_is_refused(capsys: Capture, tmp_path: Path) -> None:
     assert f"there is no file {tmp_path / 'none.yaml'}" in capsys.readouterr().err
 
 
-def test_quiet_refuses_what_up_refuses(tmp_path: Path, capsys: Capture) -> None:
+def test_config_quiet_fails_on_an_unsupported_key_like_up_but_plain_config_does_not(
+    tmp_path: Path, capsys: Capture
+) -> None:
     """Without it such a file is shown all the same."""
     file = tmp_path / "compose.yaml"
     file.write_text(_GOOD + "    credential_spec: {config: mine}\nconfigs: {mine: {content: a}}\n")
@@ -206,7 +208,9 @@ def test_quiet_refuses_what_up_refuses(tmp_path: Path, capsys: Capture) -> None:
     assert main(["up", "--dry-run", "-f", str(file)], {}) == ExitCode.REFUSED
 
 
-def test_quiet_prints_only_blocking_problems(tmp_path: Path, capsys: Capture) -> None:
+def test_an_ignored_key_is_printed_by_check_but_not_by_quiet_with_allow_ignored(
+    tmp_path: Path, capsys: Capture
+) -> None:
     """A key without effect is for `--check`."""
     file = tmp_path / "compose.yaml"
     file.write_text(_GOOD + "    cpu_count: 2\n")

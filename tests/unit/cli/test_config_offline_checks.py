@@ -32,7 +32,7 @@ def test_exceeded_limits_are_refused_with_file_and_line(
     assert cause in error
 
 
-def test_a_mount_that_other_nodes_cannot_have_is_only_a_warning(
+def test_a_missing_bind_mount_source_is_only_a_warning(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """It is right on a cluster of this machine."""

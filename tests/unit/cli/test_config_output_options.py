@@ -99,7 +99,7 @@ def test_check_reports_every_unsupported_setting(path: str, capsys: Capture) -> 
 
 
 @pytest.mark.parametrize("flags", [[], ["--check"]], ids=["shown", "checked"])
-def test_errors_of_all_stages_are_reported_together(
+def test_key_size_reference_and_restart_errors_are_reported_together_by_line(
     flags: list[str], tmp_path: Path, capsys: Capture
 ) -> None:
     """A key, a size, a reference and a restart policy are refused in one go, by place.

@@ -63,7 +63,7 @@ def _home(tmp_path: Path) -> dict[str, str]:
         ({"context": ""}, {}, "", "127.0.0.1"),
     ],
 )
-def test_naming_another_cluster_bypasses_the_current_context(
+def test_dray_context_selects_a_context_and_dray_host_bypasses_it(
     home: dict[str, str], flags: dict[str, str], variables: dict[str, str], name: str, host: str
 ) -> None:
     """Who names another cluster is without the context: its certificate is for its cluster."""
@@ -74,7 +74,7 @@ def test_naming_another_cluster_bypasses_the_current_context(
     assert settings.problem is None
 
 
-def test_a_context_overrides_the_file_and_yields_to_explicit_certificates(
+def test_a_context_overrides_cli_toml_but_not_tls_variables(
     home: dict[str, str],
 ) -> None:
     """The three files of a certificate are never mixed."""
@@ -227,7 +227,9 @@ def test_background_certificate_renewal_is_rate_limited(
     assert [words[-3:] for words in begun] == [["context", "renew", "one"]] * 2
 
 
-def test_a_long_command_reconnects_with_the_renewed_certificate(home: dict[str, str]) -> None:
+def test_reload_context_reads_the_renewed_certificate_and_puts_the_given_host_first(
+    home: dict[str, str],
+) -> None:
     """And goes on at the scheduler that is its turn."""
     context = Context(CliSettings.load({}, home), io.StringIO(), io.StringIO())
     assert context.settings.context is not None
@@ -247,7 +249,9 @@ def test_a_long_command_reconnects_with_the_renewed_certificate(home: dict[str, 
     )
 
 
-def test_reading_a_context_imports_little(home: dict[str, str]) -> None:
+def test_loading_a_context_imports_no_cryptography_ssl_asyncio_grpc_or_json(
+    home: dict[str, str],
+) -> None:
     """It is done at each start of the command."""
     code = (
         "import sys; from dray.cli.base.settings import CliSettings\n"
@@ -258,7 +262,7 @@ def test_reading_a_context_imports_little(home: dict[str, str]) -> None:
     assert (done.stdout, done.stderr) == ("[]\n", "")
 
 
-def test_a_context_learns_the_other_managers(home):
+def test_add_scheduler_addresses_merges_valid_addresses_and_keeps_the_first_host(home):
     """Its first host stays first, one that is away stays, and a malformed address is ignored."""
     contexts = ContextStore(config_directory(home))
     contexts.add_scheduler_addresses("one", ["192.0.2.3:7400", "192.0.2.1:7400"])

@@ -58,7 +58,9 @@ def _copy_in(source: Path | str, target: Path, tar_format: int = tarfile.PAX_FOR
 
 @pytest.mark.parametrize("tar_format", [tarfile.PAX_FORMAT, tarfile.GNU_FORMAT])
 @pytest.mark.parametrize("name", ["plain", "März", "x" * 255, "ü" * 120], ids=len)
-def test_a_file_goes_into_a_directory_of_any_name(tmp_path: Path, name: str, tar_format) -> None:
+def test_a_file_is_copied_into_a_directory_with_a_long_or_non_ascii_name(
+    tmp_path: Path, name: str, tar_format
+) -> None:
     """Also through a symbolic link; such names put extension headers before the entry."""
     (tmp_path / name).mkdir()
     (tmp_path / "link").symlink_to(name)
@@ -76,7 +78,9 @@ def test_a_directory_does_not_replace_a_file_in_the_container(tmp_path: Path) ->
             _copy_in(source, tmp_path / "März")
 
 
-def test_a_link_in_the_container_is_not_replaced(tmp_path: Path) -> None:
+def test_copying_onto_a_symlink_writes_its_target_and_refuses_a_dangling_one(
+    tmp_path: Path,
+) -> None:
     """Its target is. A dangling one may name a directory of a container that mounts the volume."""
     for name in ("file", "target"):
         (tmp_path / name).touch()

@@ -15,7 +15,7 @@ HOSTS = parse_host_ports("192.0.2.1:7400,[2001:db8::1]:7400,dray.test:443")
 KEY = DeployCredential(Token.new(generate_private_key().public_key()), HOSTS)
 
 
-def test_the_key_yields_to_explicit_settings(tmp_path):
+def test_dray_host_overrides_the_keys_addresses_and_the_context_flag_the_whole_key(tmp_path):
     """`DRAY_HOST` replaces only its addresses, and `--context` all of it."""
     environment = {"HOME": str(tmp_path), "DRAY_DEPLOY_KEY": f" {KEY.text}\r\n"}
     assert CliSettings.load({}, environment).hosts == HOSTS

@@ -21,7 +21,7 @@ from dray.views import UpgradePhase
         ("its hook: exit code 30", "attempt 6 failed, exit code 3: its hook: exit code 30"),
     ],
 )
-def test_an_exit_code_is_stated_once(reason, expected):
+def test_a_failed_attempts_line_does_not_repeat_the_exit_code_in_its_reason(reason, expected):
     """The node's reason may contain it already."""
     attempt = SimpleNamespace(attempt=6, state=AttemptState.FAILED, exit_code=3, reason=reason)
     assert _format_attempt(attempt) == expected
@@ -29,7 +29,7 @@ def test_an_exit_code_is_stated_once(reason, expected):
 
 @pytest.mark.parametrize("is_rollback", [False, True])
 @pytest.mark.parametrize("phase", [UpgradePhase.STOPPED, UpgradePhase.DONE])
-def test_a_failed_upgrade_names_its_remedy(phase, is_rollback):
+def test_a_failed_upgrades_description_suggests_the_upgrade_or_rollback_command(phase, is_rollback):
     """Whoever reads `dray status` has not seen the output of the upgrade."""
     upgrade = SimpleNamespace(
         title="it", is_running=False, phase=phase, failure="n1: full", is_rollback=is_rollback
@@ -38,7 +38,7 @@ def test_a_failed_upgrade_names_its_remedy(phase, is_rollback):
     assert f"`dray cluster upgrade {argument}`" in describe_upgrade(upgrade)
 
 
-def test_a_background_failure_is_one_line(caplog):
+def test_event_loop_errors_are_logged_without_traceback_and_known_noise_is_dropped(caplog):
     """Broken connections are reported by the calls that they break."""
     _report_loop_error(None, {"message": "Fatal write error", "exception": BrokenPipeError()})
     _report_loop_error(None, {"message": "in PollerCompletionQueue", "exception": RuntimeError()})

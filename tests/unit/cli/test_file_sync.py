@@ -36,7 +36,7 @@ SOURCE = WatchRule("web", "/shop/src", "sync", "/app/src", IGNORED)
         ("/shop/src/keep.log", True),
     ],
 )
-def test_patterns_are_those_of_dockerignore(path: str, *, is_taken: bool) -> None:
+def test_watch_ignore_patterns_follow_dockerignore_rules(path: str, *, is_taken: bool) -> None:
     """Relative to what is watched; the last pattern that matches decides."""
     assert SOURCE.applies_to(path) is is_taken
 

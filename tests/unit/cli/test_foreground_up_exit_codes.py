@@ -114,14 +114,16 @@ def test_a_dependency_that_exits_before_it_is_healthy_fails(flags):
 @pytest.mark.parametrize(
     "flag", ["-d", "--wait", "--watch", "--timeout=1", "--attach-dependencies"]
 )
-def test_contradicting_flags_are_refused(flag, capsys):
+def test_attach_with_detach_wait_watch_or_timeout_is_a_usage_error(flag, capsys):
     """Before any file is read."""
     assert main(["up", "--attach", "web", flag], {}) == ExitCode.USAGE
     assert flag.partition("=")[0] in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("restart", "condition"), [("", "NONE"), ("always", "ANY")])
-def test_exit_code_from_changes_only_the_named_services_spec(restart, condition):
+def test_exit_code_from_adds_dependencies_and_policies_only_to_the_named_service(
+    restart, condition
+):
     """They wait for running services, but never in a cycle, and keep a written restart policy."""
     report = replace(a_service("report"), depends_on=(Dependency("tests"),))
     project = ProjectSpec(

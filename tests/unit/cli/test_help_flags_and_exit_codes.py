@@ -76,7 +76,7 @@ def test_every_command_prints_its_help_and_exits_0(capsys: Capture, verb: str) -
     assert shown.startswith(f"usage: dray {verb}".rstrip())
 
 
-def test_help_fits_on_a_screen(capsys: Capture) -> None:
+def test_the_default_help_lists_30_commands_within_45_lines_and_80_columns(capsys: Capture) -> None:
     """Thirty commands, each on one line."""
     main([], {})
     lines = capsys.readouterr().out.splitlines()
@@ -93,7 +93,7 @@ def test_a_command_group_without_a_subcommand_is_a_usage_error(capsys: Capture) 
         assert main(["cluster", *rest], {}) == ExitCode.USAGE
 
 
-def test_the_help_command_and_the_version_flag_work(capsys: Capture) -> None:
+def test_help_and_version_flags_print_the_same_as_their_commands(capsys: Capture) -> None:
     """`dray help`, `dray help up` and `dray --version` are what a newcomer tries."""
     for arguments, same in (
         (["help"], ["--help"]),
@@ -110,7 +110,7 @@ def test_the_help_command_and_the_version_flag_work(capsys: Capture) -> None:
         assert shown[0].out
 
 
-def test_no_verb_shows_the_help(capsys: Capture) -> None:
+def test_dray_without_a_command_prints_help_and_exits_2(capsys: Capture) -> None:
     """`dray` alone shows what there is, and is no success."""
     assert main([], {}) == ExitCode.USAGE
     assert "commands:" in capsys.readouterr().out
@@ -154,7 +154,7 @@ def test_a_wrong_command_line_is_a_usage_error(
     assert captured.out == ""
 
 
-def test_an_invalid_choice_is_refused(capsys: Capture) -> None:
+def test_an_unknown_format_value_is_a_usage_error(capsys: Capture) -> None:
     """The rest of the line is worded by Python, by each release in another way."""
     assert main(["version", "--format", "xml"], {}) == ExitCode.USAGE
     assert "invalid choice: 'xml'" in capsys.readouterr().err
@@ -315,7 +315,7 @@ def test_every_command_module_has_arguments_run_and_help(verb: str) -> None:
     assert module.__doc__.strip().endswith(".")
 
 
-def test_every_command_module_is_reachable() -> None:
+def test_every_module_in_cli_commands_belongs_to_a_registered_command() -> None:
     """No module of `dray.cli.commands` is unreachable."""
     folder = Path(importlib.import_module("dray.cli.commands").__path__[0])
     assert set(folder.rglob("[a-z]*.py")) == {Path(import_command(verb).__file__) for verb in VERBS}

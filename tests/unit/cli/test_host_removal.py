@@ -29,7 +29,7 @@ NODE = SimpleNamespace(
         ({"files": "/etc/dray/scheduler.toml"}, "only manager"),
     ],
 )
-def test_only_a_host_of_this_cluster_is_removed(changes, expected):
+def test_a_host_of_another_or_an_unknown_cluster_cannot_be_removed(changes, expected):
     """A retry finds a host that has forgotten its cluster, or has left it."""
     facts = parse_facts(f"fact {name} {value}" for name, value in (HOST | changes).items())
     problem = find_removal_problem(facts, "ours", [NODE])

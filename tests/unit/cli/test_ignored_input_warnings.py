@@ -40,7 +40,7 @@ def test_unrelated_extensions_get_no_warning(check, line):
     assert check(f"{line}\n{WEB}") == ""
 
 
-def test_ignored_variables_are_named(check):
+def test_misspelled_or_ineffective_compose_variables_get_a_warning_without_values(check):
     """The process's and those of `.env` count; no value is printed."""
     assert "did you mean COMPOSE_PROFILES?" in check(WEB, COMPOSE_PROFILE="a")
     assert "COMPOSE_BAKE: has no effect" in check(WEB, "COMPOSE_BAKE=true")

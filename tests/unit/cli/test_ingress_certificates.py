@@ -41,7 +41,7 @@ VALID = CertificateStatus("a.example.com", "acme CA", "acme CA", NOW_S + 30 * DA
         ),
     ],
 )
-def test_a_certificate_is_described_with_what_happens_next(changes, text):
+def test_a_certificates_description_shows_days_left_expiry_or_the_next_retry(changes, text):
     """One that expired a minute ago has no days left."""
     assert describe_certificate(replace(VALID, **changes), NOW_S) == text
 

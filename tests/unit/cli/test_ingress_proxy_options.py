@@ -62,13 +62,15 @@ def test_proxy_option_lists_are_normalized() -> None:
     ],
     ids=lambda text: text[:20],
 )
-def test_bad_values_are_refused(flag: str, value: str, reason: str) -> None:
+def test_invalid_proxy_option_values_are_usage_errors_with_the_reason(
+    flag: str, value: str, reason: str
+) -> None:
     """Caddy would reject all routes with them, or clients could forge their address."""
     with pytest.raises(UsageError, match=reason):
         parse(flag, value)
 
 
-def test_a_running_cluster_keeps_its_image_and_options() -> None:
+def test_deployed_proxy_image_and_options_are_kept_unless_flags_override_them() -> None:
     """Each kept value gets a note; only a new cluster gets the default image."""
     notes: list[str] = []
     assert choose_setup(None, None, parse(), notes.append) == ProxySetup(IMAGE, ProxyOptions())
@@ -80,7 +82,7 @@ def test_a_running_cluster_keeps_its_image_and_options() -> None:
     assert changed == ProxySetup(IMAGE, ProxyOptions(OPTIONS.trusted_proxies, (), ("api_key",)))
 
 
-def test_options_are_stored_outside_the_service() -> None:
+def test_proxy_options_are_stored_in_the_project_without_changing_the_service() -> None:
     """So changing them restarts no proxy."""
     plain = proxy_project(IMAGE, Acme(), is_everywhere=True)
     project = proxy_project(IMAGE, Acme(), is_everywhere=True, options=OPTIONS)
@@ -104,7 +106,9 @@ def test_the_help_names_the_default_image(capsys: pytest.CaptureFixture[str]) ->
         ((), (), IMAGE),
     ],
 )
-async def test_new_proxies_fall_back_to_the_minor_version(local, registry, expected):
+async def test_the_default_image_falls_back_to_the_minor_tag_only_if_unavailable(
+    local, registry, expected
+):
     """Only if that helps, and with a note."""
 
     class Cluster:

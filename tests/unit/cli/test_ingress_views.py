@@ -36,7 +36,7 @@ def test_routes_are_shown_with_their_traffic() -> None:
     assert [each["requests_per_s"] for each in shown] == [12.34, 0.0, None, None]
 
 
-def test_figures_that_round_up_have_no_exponent() -> None:
+def test_traffic_figures_that_round_to_100_or_1000_print_without_an_exponent() -> None:
     """Such as an error rate of 100 %."""
     route = RouteStatus(WEB, ROUTES[0].route, traffic=RouteTraffic(999.9, 999.9, 0.9999))
     [row] = IngressView(GetIngressResponse(routes=(route,)), 0.0).table().rows
@@ -69,7 +69,7 @@ def _logged(uri: str, **more: object) -> LogLine:
     return LogLine(task_id(1), a_slot(1), 1, 7, line=json.dumps(said).encode())
 
 
-def test_matching_requests_are_printed_one_per_line() -> None:
+def test_the_access_log_prints_one_line_per_request_of_the_selected_routes() -> None:
     """Only those that are wanted; other messages of the proxy are none, and text stays text."""
     printer = AccessLogFormatter(ROUTES, lambda route: route.service == WEB)
     others = (LogLine(task_id(1), a_slot(1), 1, 7, line=b'{"level":"warn"}'), _logged("/api/x"))

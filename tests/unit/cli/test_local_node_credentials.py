@@ -67,7 +67,7 @@ class FakeClient:
     ],
     ids=["daemon's", "removed", "person's", "daemon's is away", "another cluster", "nobody"],
 )
-async def test_a_node_change_tries_the_daemons_credentials_first(
+async def test_open_registered_node_tries_the_daemons_credentials_before_the_users(
     clusters: dict[HostPort, FakeClient],
     tried: list[HostPort | None],
     monkeypatch: pytest.MonkeyPatch,

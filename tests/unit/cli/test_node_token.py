@@ -13,7 +13,7 @@ from dray.errors import FailedPrecondition
 from dray.views import CreateTokenResponse, JoinToken, TokenKind
 
 
-async def test_a_token_that_is_not_limited_to_the_node_is_revoked() -> None:
+async def test_a_node_token_is_revoked_if_an_older_scheduler_ignores_the_node() -> None:
     """An older scheduler ignores the node, so its token would admit any number of hosts."""
     client = AsyncMock()
     client.create_token.return_value = CreateTokenResponse(token=JoinToken("ab", TokenKind.WORKER))

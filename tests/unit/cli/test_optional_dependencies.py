@@ -71,7 +71,7 @@ def test_grpcs_fork_handlers_are_off_before_it_is_loaded() -> None:
     assert done.stdout == "b'0' False False\n", done.stderr
 
 
-def test_all_commands_import_without_linux() -> None:
+def test_all_commands_import_on_simulated_macos() -> None:
     """tests/e2e/commands/test_not_linux.py runs the everyday ones."""
     done = run_without_extras(
         "from tests.support.run_as_on_macos import pretend; pretend()\n"

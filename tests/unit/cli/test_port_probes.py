@@ -24,7 +24,9 @@ OPEN, REFUSED, BLOCKED, LOCAL = PortState
         ({22: LOCAL, 80: LOCAL, 443: LOCAL}, True, None),
     ],
 )
-async def test_a_port_is_closed_only_if_another_one_is_open(states, is_listening, closed):
+async def test_blocked_ports_are_reported_only_if_another_port_of_the_address_responds(
+    states, is_listening, closed
+):
     """An address without a route, or the computer's own, gives no result."""
 
     async def probe(_address, port):

@@ -45,7 +45,9 @@ def _context() -> Context:
 
 
 @pytest.mark.parametrize("verb", BY_PROJECT)
-def test_a_project_is_found_by_the_flags_it_was_started_with(folder: Path, verb: str) -> None:
+def test_the_project_name_is_resolved_from_project_directory_and_env_file_flags(
+    folder: Path, verb: str
+) -> None:
     """`down` with the variables of `up` ends what that has started, and not another project."""
     flags = ["--project-directory", str(folder), "--env-file", str(folder / "prod.env")]
     arguments = [*flags, "--profile", "debug", verb, *BY_PROJECT[verb]]
@@ -55,7 +57,7 @@ def test_a_project_is_found_by_the_flags_it_was_started_with(folder: Path, verb:
     assert project_from_flags(given, _context()) == "shop"
 
 
-def test_a_project_is_selected_only_when_explicitly_named(
+def test_ps_selects_a_project_only_with_dash_p_not_from_a_compose_file_in_the_cwd(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`ps` alone lists all projects, also beside a Compose file; a profile names none."""

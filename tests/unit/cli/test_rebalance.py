@@ -65,7 +65,7 @@ def test_rebalance_prints_progress_until_its_own_run_finishes(monkeypatch):
     assert "2 tasks moved, 1 still moving" in err
 
 
-def test_an_incomplete_rebalance_has_a_distinct_exit_code(monkeypatch):
+def test_failed_moves_a_superseding_run_and_a_timeout_have_different_exit_codes(monkeypatch):
     """As for a deployment that was put back; so is the end of the time to wait."""
     assert finished(monkeypatch, ended(failed=1))[0] is ExitCode.ROLLED_BACK
     assert finished(monkeypatch, MINE, OTHER)[0] is ExitCode.REFUSED

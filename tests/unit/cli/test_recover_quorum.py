@@ -10,7 +10,7 @@ from dray.cli.commands.cluster import recover_quorum
 from dray.errors import FailedPrecondition
 
 
-def test_a_declined_recovery_says_so(monkeypatch):
+def test_declining_the_prompt_raises_with_a_hint_to_start_the_other_managers(monkeypatch):
     """It does not claim that another manager has continued alone."""
 
     def build_steps(_layout, _services, _warn, confirm):

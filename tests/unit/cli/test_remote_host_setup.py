@@ -71,7 +71,7 @@ def test_invalid_ssh_destinations_are_refused(text):
         "node add --cloud-init --bundle-url https://example.com/bundle n1",
     ],
 )
-def test_contradicting_flags_are_refused(command, tmp_path):
+def test_contradicting_init_and_node_add_flags_are_usage_errors(command, tmp_path):
     """Before any connection."""
     assert app.main(command.split(), {"HOME": str(tmp_path)}) == ExitCode.USAGE
 
@@ -97,7 +97,7 @@ def test_preflight_reports_every_problem_of_a_host(changes, expected):
     assert all(part in problem for part, problem in zip(expected, problems, strict=True))
 
 
-def test_packages_are_those_of_the_distribution():
+def test_install_arguments_use_dnf_or_apt_package_names_by_distribution():
     """An optional program without a package is left to the checks of `dray join`."""
     programs = ("dockerd", "ip", "wireguard-go")
     assert facts.list_install_arguments(["fedora"], programs) == (
@@ -140,7 +140,9 @@ def test_firewall_rules_skip_wildcard_loopback_and_invalid_peer_addresses():
     assert firewall.render_rules(["ufw"], rules) == "allow_in_ufw 192.0.2.9 tcp 7400"
 
 
-def test_the_bundle_matches_the_host_and_the_cluster(tmp_path, monkeypatch):
+def test_find_bundle_picks_by_architecture_and_version_and_prefers_given_files(
+    tmp_path, monkeypatch
+):
     """A new cluster gets the latest build; a given file wins."""
     monkeypatch.chdir(tmp_path)
     old, arm = make_bundle(Path(), "0.9.0"), make_bundle(Path(), "0.11.0", "arm64")
@@ -154,7 +156,9 @@ def test_the_bundle_matches_the_host_and_the_cluster(tmp_path, monkeypatch):
         bundles.find_bundle([arm], "amd64", "")
 
 
-def test_the_running_bundle_is_the_last_choice(tmp_path, monkeypatch):
+def test_without_a_bundle_file_the_running_installation_is_packed_as_the_bundle(
+    tmp_path, monkeypatch
+):
     """It is packed again for the upload."""
     monkeypatch.chdir(tmp_path)
     make_bundle(tmp_path / "opt", "1.0.0").unlink()
@@ -208,14 +212,16 @@ def test_a_docker_start_failure_is_reported_with_its_journal_output():
         ("", {"address": "192.0.2.9", "is_behind_nat": True}, []),
     ],
 )
-def test_flags_that_an_existing_node_would_ignore_are_refused(node_address, flags, refused):
+def test_name_address_or_nat_flags_that_differ_from_the_existing_node_are_refused(
+    node_address, flags, refused
+):
     """The same command can be repeated, and an unfinished join can change its address."""
     flags = {"name": "", "address": "", "is_behind_nat": False} | flags
     problems = facts.find_conflicts("n2", node_address, **flags)
     assert all(flag in problem for flag, problem in zip(refused, problems, strict=True))
 
 
-def test_requiretty_is_not_taken_for_a_password(tmp_path, monkeypatch):
+def test_sudo_with_requiretty_raises_an_error_that_names_requiretty(tmp_path, monkeypatch):
     """No password would help."""
     (tmp_path / "ssh").write_text("#!/bin/sh\necho sorry, you must have a tty to run sudo; exit 1")
     (tmp_path / "ssh").chmod(0o755)
@@ -224,7 +230,7 @@ def test_requiretty_is_not_taken_for_a_password(tmp_path, monkeypatch):
         asyncio.run(SshSession("server", tmp_path / "socket").become_root(None))
 
 
-def test_a_client_rule_is_removed_without_the_rules_of_a_node_at_that_address(tmp_path):
+def test_removing_a_client_firewall_rule_keeps_peer_rules_for_the_same_address(tmp_path):
     """The text of its rule is a prefix of theirs."""
     rules = (*firewall.list_peer_rules(["192.0.2.7"]), *firewall.list_client_rules(["192.0.2.7"]))
     rules += firewall.list_client_rules(["198.51.100.9/24", "any", "::1"])

@@ -56,7 +56,9 @@ def test_a_service_is_done_when_this_or_a_newer_revision_converges(
 
 
 @pytest.mark.parametrize("state", [RolloutState.ROLLED_BACK, RolloutState.PAUSED])
-def test_a_stop_is_done_when_nothing_runs(state: RolloutState) -> None:
+def test_scaling_to_zero_after_a_failed_update_converges_once_no_task_is_left(
+    state: RolloutState,
+) -> None:
     """The update before it may have failed; its verdict is carried over to the new revision."""
     running = a_service_view(revision=2, rollout=state, state=SlotState.RUNNING)
     spec = replace(running.record.spec, mode=ServiceMode(replicas=0))
@@ -124,7 +126,7 @@ def a_failed_job(name: str = "job", **fields: object) -> Service:
     return replace(a_service_view(name, state=SlotState.FAILED), failed=1, **fields)  # type: ignore[arg-type]
 
 
-def test_a_job_that_has_failed_is_waited_for_no_longer() -> None:
+def test_a_job_that_failed_for_good_ends_the_wait_as_failed() -> None:
     """It will not run again; one that waits out its back-off has not failed for good."""
     wanted = {"job": 1}
     assert _outcome(a_failed_job(), wanted=wanted) is WaitOutcome.FAILED
@@ -228,7 +230,7 @@ def test_a_failed_rollout_is_reported_with_its_reason() -> None:
     assert progress.unconverged_services() == ["web"]
 
 
-def test_an_error_that_differs_only_by_port_is_not_reprinted() -> None:
+def test_an_error_that_differs_only_by_source_port_is_not_reprinted() -> None:
     """Each try of a pull comes from another port of the node."""
     progress = RolloutTracker({"web": 1})
     tries = [
@@ -257,7 +259,7 @@ def test_pull_progress_updates_live_only_on_a_terminal() -> None:
     assert drawn == [f"pulling {pull}" for pull in pulls]
 
 
-def test_the_remaining_wait_time_is_shown() -> None:
+def test_the_remaining_monitor_time_is_shown_in_the_progress_row() -> None:
     """All run and only time is missing: the line says so, and on a terminal how much is left."""
     progress = RolloutTracker({"web": 1})
     watched = replace(a_service_view(), watched_until_unix_s=NOW_S + 2.3)
@@ -300,7 +302,7 @@ def test_a_blocked_service_ends_the_wait_and_its_cause_is_named_first() -> None:
         ({"problems": ("its health check has not succeeded yet",)}, WaitOutcome.PENDING),
     ],
 )
-def test_ports_that_are_taken_over_later_are_not_waited_for(
+def test_ignores_ports_treats_a_service_with_taken_ports_as_converged(
     changes: dict[str, object], outcome: WaitOutcome
 ) -> None:
     """A stack starts beside the Swarm, which still listens on them; all else is waited for."""
@@ -324,7 +326,7 @@ def test_update_progress_counts_updated_replicas() -> None:
     assert (standing.ready_slots, standing.desired_slots) == (2, 4)
 
 
-def test_a_service_that_keeps_exiting_is_reported() -> None:
+def test_a_completed_task_of_a_non_job_service_gets_a_note_that_it_is_restarted() -> None:
     """A job in a file with `deploy:` runs forever unless it says otherwise."""
     service = a_service_view(state=SlotState.COMPLETED)
     progress = RolloutTracker({"web": 1})

@@ -33,7 +33,7 @@ def _scaling(*tasks: Task, service=SERVICE) -> RolloutTracker:
     return progress
 
 
-def test_healthy_replicas_are_a_success_with_a_warning() -> None:
+def test_scaling_with_healthy_replicas_converges_and_warns_of_the_rollback() -> None:
     """The user learns that they do not run the newest revision."""
     progress = _scaling(a_task_view(1), a_task_view(2))
     assert progress.outcome() is WaitOutcome.CONVERGED
@@ -54,14 +54,14 @@ def test_healthy_replicas_are_a_success_with_a_warning() -> None:
     ],
     ids=["unchecked", "unhealthy", "node lost", "crash loop", "restarted", "pending"],
 )
-def test_a_replica_that_is_not_ready_is_never_a_success(second: Task) -> None:
+def test_a_starting_unhealthy_or_crashing_replica_keeps_the_wait_pending(second: Task) -> None:
     """However long the others have run."""
     progress = _scaling(a_task_view(1), second)
     progress.apply_changes([], 3_600.0)
     assert progress.outcome() is WaitOutcome.PENDING
 
 
-def test_a_replica_without_a_health_check_is_monitored() -> None:
+def test_a_replica_without_a_health_check_must_stay_up_for_the_monitor_period() -> None:
     """A restart begins the monitor period again."""
     progress = _scaling(a_task_view(1), _second_task(health=Health.NONE))
     assert progress.outcome() is WaitOutcome.PENDING
@@ -73,7 +73,7 @@ def test_a_replica_without_a_health_check_is_monitored() -> None:
     assert progress.outcome() is WaitOutcome.CONVERGED
 
 
-def test_surplus_and_deleted_tasks_keep_it_waiting() -> None:
+def test_a_stopping_or_deleted_task_keeps_the_wait_pending() -> None:
     """The number of replicas must be exact."""
     slots = (*SERVICE.slots, SlotStateCount(SlotState.STOPPING, 1))
     progress = _scaling(a_task_view(1), a_task_view(2), service=replace(SERVICE, slots=slots))
@@ -83,7 +83,7 @@ def test_surplus_and_deleted_tasks_keep_it_waiting() -> None:
     assert progress.outcome() is WaitOutcome.PENDING
 
 
-def test_replicas_that_fail_are_a_failure() -> None:
+def test_failed_or_crash_looping_replicas_end_the_wait_with_that_outcome() -> None:
     """Those that are not restarted, and those in a crash loop."""
     assert _scaling(service=replace(SERVICE, failed=2)).outcome() is WaitOutcome.FAILED
     progress = _scaling()

@@ -88,7 +88,7 @@ def test_an_incomplete_set_of_tls_files_is_an_error(home: dict[str, str]) -> Non
         ({"DRAY_CONFIG": "/"}, "cannot read /: Is a directory"),
     ],
 )
-def test_a_wrong_variable_is_named(
+def test_an_invalid_variable_raises_with_its_name_and_value(
     home: dict[str, str], variables: dict[str, str], message: str
 ) -> None:
     """A message has the variable, the value and what would do."""
@@ -107,7 +107,9 @@ def test_a_wrong_variable_is_named(
         ("insecure = 'perhaps'", "'perhaps' is neither true nor false"),
     ],
 )
-def test_a_wrong_file_is_named(home: dict[str, str], content: str, message: str) -> None:
+def test_an_invalid_settings_file_raises_with_its_path_and_the_mistake(
+    home: dict[str, str], content: str, message: str
+) -> None:
     """A message has the file and what is wrong in it."""
     path = _file(home, content)
     with pytest.raises(UsageError) as caught:

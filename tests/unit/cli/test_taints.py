@@ -40,7 +40,7 @@ def test_taint_edits_replace_or_remove_matching_taints(edit: str, expected: str)
         ("gpu=h100:NoSchedule-", "has no taint gpu=h100"),
     ],
 )
-def test_bad_edits_are_refused(edit: str, message: str) -> None:
+def test_a_malformed_taint_edit_or_unknown_effect_is_a_usage_error(edit: str, message: str) -> None:
     """No effect is assumed, and a misspelled removal does not pass for a success."""
     with pytest.raises(UsageError, match=message):
         edit_taints(CURRENT, [edit])

@@ -72,7 +72,9 @@ def test_control_characters_are_printed_escaped(
 
 @pytest.mark.parametrize("text", [TEXT, "a\u202eb", "a\x85b", "a\r\nb"])
 @pytest.mark.parametrize("form", [OutputFormat.JSON, OutputFormat.YAML, None])
-def test_json_and_yaml_keep_the_values(text: str, form: OutputFormat | None) -> None:
+def test_json_and_yaml_escape_control_characters_and_round_trip(
+    text: str, form: OutputFormat | None
+) -> None:
     """So does the Compose file that `dray config` prints."""
     stream, value = io.StringIO(), {"x-note": {text: text}}
     out = Context(CliSettings(), stream, stream).out

@@ -15,7 +15,7 @@ from dray.views import UpgradeBundle
 
 
 @pytest.mark.parametrize("others", [[], ["dray-0.2.0-linux-arm64.tar.zst"]])
-def test_a_bundle_is_not_taken_for_the_ssh_user(others):
+def test_a_bundle_path_given_as_the_ssh_user_is_a_usage_error(others):
     """The user is optional, so the parser gives it the next word."""
     parser = argparse.ArgumentParser()
     upgrade.add_arguments(parser)
@@ -24,7 +24,7 @@ def test_a_bundle_is_not_taken_for_the_ssh_user(others):
         upgrade.run(args, None)
 
 
-async def test_a_broken_upload_says_what_to_do():
+async def test_an_interrupted_bundle_upload_raises_with_a_hint_to_retry():
     """The transport's message alone says neither what failed nor that nothing has changed."""
     client = AsyncMock()
     client.upload_bundle.side_effect = Unavailable("Stream removed")

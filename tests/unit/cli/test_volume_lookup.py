@@ -26,7 +26,7 @@ from tests.support.builders import a_node
         (NodeCondition.AGENT_DOWN, "its dray daemon is not running"),
     ],
 )
-async def test_a_lookup_with_a_skipped_node_raises_unavailable(condition, reason):
+async def test_a_lookup_raises_unavailable_when_a_node_is_not_connected(condition, reason):
     """That is a failure of the cluster, not a wrong command line."""
 
     async def list_nodes():
@@ -37,7 +37,7 @@ async def test_a_lookup_with_a_skipped_node_raises_unavailable(condition, reason
         await volume._find_volumes(client, None, ["shop/pgdata"], ())
 
 
-def test_the_listed_name_of_a_replicas_volume_finds_it():
+def test_per_replica_volumes_are_listed_and_found_by_their_slot_names():
     """All replicas' volumes have the same key, but each has its own backups."""
     one, two = (StoredVolume(f"data-{slot}", project="shop", key="data") for slot in (1, 2))
     nodes = {"n1": StorageAnswer(volumes=(one, two))}
@@ -47,7 +47,7 @@ def test_the_listed_name_of_a_replicas_volume_finds_it():
     assert find_volumes_by_name("shop/data-2", nodes) == [("n1", two)]
 
 
-def test_a_move_finds_the_volumes_that_must_follow():
+def test_companion_volumes_are_the_other_current_volumes_of_the_same_service():
     """A service cannot start while its volumes are on different nodes."""
     data, wal, old, media = (
         StoredVolume(f"shop_{key}", project="shop", key=key, mounted_by=(user,), is_stale=is_stale)

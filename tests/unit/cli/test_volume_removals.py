@@ -14,7 +14,7 @@ def _storage(**projects: str) -> StorageAnswer:
     return StorageAnswer((), tuple(volumes))
 
 
-def test_only_volumes_that_are_gone_are_counted() -> None:
+def test_the_summary_counts_removed_volumes_and_notes_the_kept_ones() -> None:
     """Not one that is shared, one that a user made, or one that never existed."""
     kept = {"shared": "shop", "manual": "", "other": "bank"}
     before = StorageInventory({"n1": _storage(data="shop", **kept), "n2": _storage(data="shop")})
@@ -35,7 +35,7 @@ def test_a_kept_stale_copy_gets_a_removal_hint() -> None:
     assert note.endswith("it is a stale copy; `dray volume rm shop/data --node n2` removes it")
 
 
-def test_a_node_that_does_not_respond_is_named() -> None:
+def test_a_skipped_nodes_volumes_are_not_counted_and_get_a_note() -> None:
     """Its volumes are not counted."""
     before, after = (
         StorageInventory({"n1": _storage(data="shop")}),

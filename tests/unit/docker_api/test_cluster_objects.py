@@ -46,7 +46,7 @@ def schedulers(*hosts: str) -> GetStatusResponse:
     return GetStatusResponse(schedulers=tuple(found))
 
 
-def test_the_manager_that_leads_is_known_by_its_address_or_name() -> None:
+def test_the_leader_is_matched_by_name_or_address_and_a_sole_manager_always_leads() -> None:
     """The only machine of a cluster leads in any case: its scheduler may have another name."""
     two = [a_manager(1), a_manager(2)]
     expected = {node_id(1): False, node_id(2): True}
@@ -90,7 +90,7 @@ def test_a_node_is_reported_in_swarm_format() -> None:
         (NodeCondition.UNKNOWN, "unknown"),
     ],
 )
-def test_a_node_is_down_only_when_it_is_known_to_be(condition: NodeCondition, state: str) -> None:
+def test_node_conditions_map_to_swarm_node_states(condition: NodeCondition, state: str) -> None:
     """Programs take tasks of nodes that are down for gone."""
     (entry,) = build_node_entries([a_view(1, condition)], {})
     assert entry.json["Status"]["State"] == state

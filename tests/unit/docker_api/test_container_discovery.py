@@ -80,7 +80,7 @@ def _list(containers, local=(), **filters):
         ({"Image": "amir20/dozzle", "Labels": {"traefik.enable": "true"}}, "BY_CLIENT"),
     ],
 )
-def test_only_proxies_see_all_nodes(config, scope) -> None:
+def test_container_scope_is_cluster_for_proxies_unless_a_label_overrides_it(config, scope) -> None:
     """The label overrides what the image and the settings suggest."""
     labels = {"dray.task-id": task_id(1), **config.get("Labels", {})}
     assert identify_task({"Config": config | {"Labels": labels}}).scope is ContainerScope[scope]
@@ -112,20 +112,20 @@ def test_a_shared_network_namespace_has_its_owners_address() -> None:
     "fields",
     [{"is_stopping": True}, {"is_unheard": True}, {"state": SlotState.UNKNOWN, "observed": None}],
 )
-def test_a_task_in_an_uncertain_state_is_listed_until_another_is_ready(fields) -> None:
+def test_a_stopping_or_unreachable_task_is_listed_until_another_replica_is_ready(fields) -> None:
     """A route is never left empty because of a doubt."""
     before, task = _build(_task(1)), _task(1, **fields)
     assert _list(_build(task, _task(2, health=Health.STARTING), before=before)) == "12"
     assert _list(_build(task, _task(2), before=before)) == "2"
 
 
-def test_a_local_restart_is_listed_once_before_the_leader_knows() -> None:
+def test_a_task_with_a_local_container_is_not_listed_twice() -> None:
     """Containers that are no tasks stay in the list."""
     row = {"Id": "a", "Names": ["/a"], "State": "running", "Labels": {"dray.task-id": task_id(1)}}
     assert _list(_build(_task(1), _task(2)), [row, {"Id": "b"}]) == "ab2"
 
 
-def test_changes_become_filtered_events() -> None:
+def test_container_changes_become_filterable_start_die_and_health_events() -> None:
     """An unchanged container has none."""
     before = _build(_task(1), _task(2, health=Health.STARTING), _task(4))
     after = _build(_task(2, health=Health.HEALTHY), _task(3), _task(4))

@@ -72,7 +72,7 @@ def test_rewriting_a_name_filter_keeps_the_rest_of_the_query() -> None:
         '/images/json?filters={"name":["a_b"]}',
     ],
 )
-def test_other_queries_are_forwarded_unchanged(uri: str) -> None:
+def test_queries_without_a_rewritable_container_name_filter_are_unchanged(uri: str) -> None:
     """Also what the engine will refuse."""
     assert add_dray_name_filters(uri) == uri
 

@@ -37,7 +37,9 @@ LINE = LogLine(task_id(1), a_slot(), 1, 1_700_000_000_000_000_005, LogStream.STD
     ],
     ids=["framed", "terminal", "not asked for", "time", "details"],
 )
-def test_log_lines_are_encoded_with_their_bytes_unchanged(how: LogFormat, text: bytes) -> None:
+def test_log_lines_are_encoded_framed_raw_or_timestamped_with_bytes_intact(
+    how: LogFormat, text: bytes
+) -> None:
     """Bytes stay as they were written."""
     assert encode_log_line(LINE, how, "n", "s") == text
 

@@ -103,7 +103,7 @@ def test_one_object_is_found_by_id_name_or_the_beginning_of_an_id() -> None:
     ],
     ids=str,
 )
-def test_each_object_kind_follows_dockers_filter_rules(
+def test_node_task_and_network_filters_match_values_as_in_docker(
     kind: str, filters: dict[str, object], is_found: bool
 ) -> None:
     """Each kind of object follows Docker's rules for it."""

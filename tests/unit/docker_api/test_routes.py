@@ -59,7 +59,7 @@ def test_an_unsupported_call_names_an_alternative() -> None:
     assert "dray init" in found.unsupported_hint
 
 
-def test_queries_are_read_as_docker_reads_them() -> None:
+def test_query_flags_timestamps_and_the_api_version_are_parsed_as_in_docker() -> None:
     """Switches are on unless they say no; times have fractions, and 0 is none."""
     found = route_request(
         "GET", "/v1.41/tasks/a/logs?follow=1&stdout=True&stderr=0&since=17.5&until=0"

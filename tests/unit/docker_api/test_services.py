@@ -33,7 +33,7 @@ from tests.unit.docker_api.sample_service import NAMES, PROJECT, SPEC, WHOLE
 CLUSTER = ClusterRecord(CLUSTER_ID)
 
 
-def test_a_service_reports_every_field_shared_with_swarm() -> None:
+def test_a_fully_populated_service_converts_to_the_expected_swarm_spec() -> None:
     """Every field that both have is there, in Docker's words and units."""
     assert service_spec_to_json(WHOLE, NAMES) == SPEC
 
@@ -50,7 +50,9 @@ def test_standalone_service_constraints_are_reported_without_spaces() -> None:
     ("path", "told"),
     [("/cfg", "cfg"), ("/shop_cfg", "shop_cfg"), ("/my.cnf", "/my.cnf"), ("/etc/cfg", "/etc/cfg")],
 )
-def test_a_config_target_defaults_to_its_name(path: str, told: str) -> None:
+def test_a_config_at_its_default_path_is_reported_by_name_and_otherwise_by_path(
+    path: str, told: str
+) -> None:
     """Without a path of its own it has its name, and else the path that was asked for."""
     container = ContainerSpec(ImageOptions("x"), configs=(FileMount("cfg", path),))
     found = service_spec_to_json(replace(WHOLE, task=TaskTemplate(container)), NAMES)

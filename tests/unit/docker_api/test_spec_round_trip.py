@@ -84,7 +84,7 @@ def test_a_secret_or_config_file_name_is_returned_verbatim(kind, source, name) -
     assert told["TaskTemplate"]["ContainerSpec"][f"{kind}s"][0]["File"]["Name"] == name
 
 
-def test_resending_or_respelling_a_spec_replaces_no_task() -> None:
+def test_resending_a_spec_or_changing_constraint_spacing_keeps_the_task_spec() -> None:
     """The note follows what was sent last."""
     service = stored(sent(task={"Placement": {"Constraints": ["node.role == manager"]}}))
     told = service_spec_to_json(service, NAMES)
@@ -93,7 +93,7 @@ def test_resending_or_respelling_a_spec_replaces_no_task() -> None:
     assert apply_service_changes(service, told, NAMES, KNOWN).service == replace(service, labels=())
 
 
-def test_the_recorded_spelling_never_hides_the_actual_spec() -> None:
+def test_an_outdated_original_format_label_does_not_override_the_current_spec() -> None:
     """The service may have been changed in another way than by this API."""
     noted = stored(sent(task={"Placement": {"Constraints": ["node.role == manager"]}}))
     other = stored(sent(task={"Placement": {"Constraints": ["node.role==worker"]}}))
@@ -108,7 +108,7 @@ def test_the_recorded_spelling_never_hides_the_actual_spec() -> None:
     ["", "no", "[]", '{"Constraints": 1}', '{"Constraints": [1]}', "[" * 5_000],
     ids=lambda each: each[:20],
 )
-def test_a_malformed_spelling_label_is_ignored(label) -> None:
+def test_a_malformed_original_format_label_is_ignored(label) -> None:
     """Anybody can write labels."""
     service = stored(sent(task={"Placement": {"Constraints": ["node.role==manager"]}}))
     spoiled = replace(service, labels=((ORIGINAL_FORMAT_LABEL, label),))

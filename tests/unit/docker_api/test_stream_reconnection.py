@@ -87,7 +87,7 @@ async def test_engine_events_continue_while_the_cluster_refuses() -> None:
         assert json.loads(await following)["Action"] == "update"
 
 
-async def test_an_unresponsive_cluster_is_rediscovered() -> None:
+async def test_the_client_reloads_scheduler_addresses_after_an_unavailable_error() -> None:
     """Its schedulers may have other addresses since."""
     before = Context(CliSettings(hosts=(OLD,), insecure=True), io.StringIO(), io.StringIO())
     after = Context(CliSettings(hosts=(NEW,), insecure=True), io.StringIO(), io.StringIO())
@@ -105,7 +105,7 @@ async def test_an_unresponsive_cluster_is_rediscovered() -> None:
     await cluster.close()
 
 
-def test_the_api_uses_its_nodes_current_scheduler_list(tmp_path: Path) -> None:
+def test_schedulers_added_to_the_node_config_are_picked_up_at_runtime(tmp_path: Path) -> None:
     """The node learns of new ones while the API is served."""
     disk = DataDirectory(tmp_path / "node")
     found = SimpleNamespace(

@@ -128,7 +128,7 @@ def test_a_pending_task_reports_its_reason_as_the_error() -> None:
     [(a_service(image="web:2"), "false"), (None, "true")],
     ids=["another image", "the same"],
 )
-def test_outdated_tasks_are_distinguished_from_current_ones(
+def test_the_up_to_date_filter_is_false_for_a_task_with_an_old_image(
     newest: ServiceSpec | None, is_current: str
 ) -> None:
     """`docker service update` waits for those that are up to date."""

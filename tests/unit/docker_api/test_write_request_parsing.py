@@ -65,7 +65,7 @@ def test_networks_secrets_and_configs_are_stored_without_the_stack_label() -> No
             parse_secret(wrong)
 
 
-def test_a_node_update_changes_only_differing_fields() -> None:
+def test_a_node_update_sets_changed_labels_and_availability_but_refuses_a_role() -> None:
     """Only what differs is changed; a role is no matter of the cluster's."""
     node = a_node(1, labels={"keep": "1", "change": "1", "gone": "1"})
     labels = {"keep": "1", "change": "2", "new": ""}

@@ -143,7 +143,7 @@ def test_loopback_addresses_are_recognized_without_lookups(host: str, is_here: b
     assert is_loopback(host) is is_here
 
 
-def test_hosts_are_normalized() -> None:
+def test_host_names_are_lowercased_and_ipv6_addresses_compressed() -> None:
     """Hosts are kept in one spelling, so that they can be compared."""
     assert parse_host("2001:DB8::0001") == "2001:db8::1"
     assert parse_host("Node1") == "node1"

@@ -33,7 +33,7 @@ def test_the_node_password_derivation_is_stable():
     assert derive_node_password("correct horse") == expected
 
 
-def test_a_snapshot_is_selected_by_time_in_whole_seconds():
+def test_a_snapshot_is_selected_by_latest_age_id_prefix_or_timestamp():
     """Whole seconds are compared."""
     old, new = Snapshot("a" * 64, 60.9, "h", ()), Snapshot("b" * 64, 9e5, "h", ())
     expected = {"latest": new, "2h": new, "2d": old, "A" * 8: old, "1970-01-01T00:01Z": old}

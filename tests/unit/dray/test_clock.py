@@ -44,7 +44,7 @@ async def test_a_repeating_sleeper_wakes_many_times_in_one_advance() -> None:
     task.cancel()
 
 
-async def test_a_cancelled_sleeper_is_forgotten() -> None:
+async def test_cancelling_a_sleep_removes_it_from_the_manual_clock() -> None:
     """Cancelling a sleeper leaves nobody to wake, and time still passes."""
     clock = ManualClock()
     task = asyncio.create_task(clock.sleep(5.0))
@@ -67,7 +67,7 @@ async def test_zero_and_negative_sleeps_return_without_a_clock_advance() -> None
         await other
 
 
-def test_the_monotonic_clock_stops_during_a_suspend() -> None:
+def test_manual_suspend_skips_monotonic_time_and_set_unix_moves_only_unix_time() -> None:
     """A suspended machine's monotonic clock stands still; setting the date moves only the date."""
     clock = ManualClock(monotonic_s=1.0, boottime_s=2.0, unix_s=3.0)
     clock.suspend(3600.0)

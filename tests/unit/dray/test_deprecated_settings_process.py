@@ -60,7 +60,7 @@ def test_help_is_printed_once_and_exits_0(capfd: pytest.CaptureFixture[str]) -> 
     assert capfd.readouterr().out.count("usage:") == 1
 
 
-def test_an_old_module_name_imports_the_moved_module() -> None:
+def test_the_old_node_messages_import_path_gives_the_same_module() -> None:
     """Both names give one module, so its classes and its state are not duplicated."""
     from dray import node_messages as old
     from dray.cluster import node_messages

@@ -28,7 +28,7 @@ def test_every_error_class_is_public_documented_and_has_a_code(kind: type[DrayEr
     assert kind("x").code is kind.code
 
 
-def test_only_transient_errors_are_retryable() -> None:
+def test_only_not_leader_unavailable_and_deadline_exceeded_are_retryable() -> None:
     """Exactly the failures that pass without anybody acting invite a retry."""
     retryable = {kind.__name__ for kind in _CLASSES if kind.retryable}
     assert retryable == {"NotLeader", "Unavailable", "DeadlineExceeded"}
@@ -48,7 +48,7 @@ def test_overrides_on_one_error_do_not_affect_its_class() -> None:
     assert (Unavailable.code, Unavailable.retryable) == (ErrorCode.UNAVAILABLE, True)
 
 
-def test_error_context_is_copied_when_raised() -> None:
+def test_error_context_is_a_read_only_copy() -> None:
     """The facts are those at the raise, whatever the caller does to its dict later."""
     facts = {"leader": "10.0.0.1:7400"}
     error = NotLeader("not the leader", context=facts)

@@ -42,7 +42,7 @@ def test_nodes_missing_the_same_capability_share_a_warning():
     assert "on n0, n1 (missing: btrfs)" in warning
 
 
-def test_a_probe_runs_again_only_after_a_change_or_a_timeout(tmp_path):
+def test_a_probe_result_is_cached_unless_it_timed_out_or_the_program_changed(tmp_path):
     """A timeout is no evidence that something is missing."""
     outputs = [None, "http.proxy", "http.curloptResolve"]
 

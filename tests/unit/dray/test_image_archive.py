@@ -40,7 +40,7 @@ async def test_layers_that_the_receiver_has_are_omitted(monkeypatch, cache_bytes
     assert (read_layers(b"".join(chunks)), count) == ([None, None, LAYERS[2]], saves)
 
 
-async def test_a_layer_on_another_base_is_sent():
+async def test_layers_are_sent_if_the_receiver_has_them_on_a_different_base_layer():
     """An engine keeps a layer only together with those below it."""
     chunks, _ = await omit(pack(build_image_files(LAYERS)), (b"other", *LAYERS[1:]))
     assert read_layers(b"".join(chunks)) == list(LAYERS)
@@ -63,7 +63,7 @@ async def test_skipping_a_large_layer_sends_empty_keepalive_chunks(monkeypatch):
 
 
 @pytest.mark.parametrize("tar_format", [tarfile.PAX_FORMAT, tarfile.GNU_FORMAT])
-async def test_a_layer_may_exceed_8_gib(tar_format):
+async def test_the_archive_reader_parses_a_tar_header_for_a_9_gib_layer(tar_format):
     """A plain tar header cannot hold its size."""
     entry = tarfile.TarInfo("layer.tar")
     entry.size = 9 * 2**30
@@ -71,7 +71,7 @@ async def test_a_layer_may_exceed_8_gib(tar_format):
     assert (file.name, file.size_bytes) == (entry.name, entry.size)
 
 
-async def test_an_incomplete_export_serves_only_a_receiver_with_the_missing_layers():
+async def test_an_incomplete_export_fails_unless_the_receiver_has_the_missing_layers():
     """The containerd store leaves out layers without an error."""
     data = pack(build_image_files(LAYERS, omitted=2))
     chunks, _ = await omit(data, LAYERS[:2])

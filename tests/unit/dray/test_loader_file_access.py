@@ -31,7 +31,7 @@ def test_a_missing_file_reads_as_none(tmp_path: Path, name: str) -> None:
     assert not DiskFiles().exists(path)
 
 
-def test_a_link_is_followed(tmp_path: Path) -> None:
+def test_a_symlink_is_followed_and_a_broken_one_reads_as_none(tmp_path: Path) -> None:
     """A link to a file reads as the file, a broken one as nothing."""
     (tmp_path / "real").write_bytes(b"content")
     (tmp_path / "link").symlink_to("real")
@@ -50,7 +50,7 @@ def test_reading_a_directory_is_refused(tmp_path: Path) -> None:
     assert caught.value.code is ErrorCode.INVALID_ARGUMENT
 
 
-def test_a_pipe_does_not_block(tmp_path: Path) -> None:
+def test_a_named_pipe_is_refused_as_not_a_file(tmp_path: Path) -> None:
     """A pipe that nobody writes to is refused rather than waited for."""
     os.mkfifo(tmp_path / "pipe")
     with pytest.raises(DrayError, match="is not a file"):
@@ -78,7 +78,7 @@ def test_dev_null_is_empty_and_other_devices_are_refused() -> None:
         DiskFiles().read("/dev/zero", 10)
 
 
-def test_process_substitution_reads_the_same_every_time() -> None:
+def test_a_dev_fd_pipe_can_be_read_twice_with_the_same_content() -> None:
     """The env file is read to find the project, to load it, and again by `--watch`."""
     reader, writer = os.pipe()
     os.write(writer, b"A=1")

@@ -70,7 +70,7 @@ def public_names(module: types.ModuleType) -> set[str]:
     return {name for name in names if not name.startswith("_")}
 
 
-def test_model_classes_are_discovered() -> None:
+def test_the_class_list_used_by_these_tests_contains_the_model_classes() -> None:
     """The walk below finds the classes."""
     assert len(CLASSES) > 60
     assert {"ServiceSpec", "NodeRecord", "Assignment"} <= {cls.__name__ for cls in CLASSES}
@@ -127,7 +127,7 @@ def test_the_package_exports_exactly_its_modules_names() -> None:
     assert len(set(model.__all__)) == len(model.__all__)
 
 
-def test_secret_content_never_shows() -> None:
+def test_repr_and_str_of_secrets_and_gossip_keys_hide_the_content() -> None:
     """Neither form of text of a secret or a key holds any of its content."""
     content = b"hunter2-hunter2-hunter2-hunter2-"
     for value in (SecretSpec("k", "n", content=content), GossipKey(3, content)):

@@ -70,7 +70,7 @@ def test_invalid_project_names_are_refused(name: str, check_text) -> None:
     check_text(caught.value)
 
 
-def test_a_huge_name_is_not_echoed() -> None:
+def test_the_error_for_a_huge_name_gives_its_length_and_stays_short() -> None:
     """A name of ten million characters makes a short message."""
     with pytest.raises(InvalidRequest) as caught:
         check_label("ü" * 10_000_000, "node")
@@ -147,13 +147,13 @@ def test_an_invalid_id_is_refused(text: str) -> None:
 
 
 @pytest.mark.parametrize("length", [0, 15, 17])
-def test_bytes_of_another_length_are_no_id(length: int) -> None:
+def test_id_text_refuses_anything_but_16_bytes(length: int) -> None:
     """Only 16 bytes are an id."""
     with pytest.raises(InvalidRequest, match=f"this one has {length}"):
         id_text(b"\x00" * length)
 
 
-def test_random_ids_come_from_the_source_they_are_given() -> None:
+def test_random_ids_are_unique_valid_and_reproducible_from_a_seed() -> None:
     """Two factories with one seed agree; the ids of one are distinct and well-formed."""
     first, second = (RandomIds(random.Random(7).getrandbits) for _ in range(2))
     ids = [first.new() for _ in range(1000)]
@@ -162,6 +162,6 @@ def test_random_ids_come_from_the_source_they_are_given() -> None:
     assert all(map(is_id, ids))
 
 
-def test_slots_are_written_with_a_dot() -> None:
+def test_a_slot_name_is_the_service_name_a_dot_and_the_number() -> None:
     """A slot is its service and its number."""
     assert slot_name("web", 3) == "web.3"

@@ -33,7 +33,7 @@ priority.raise_daemon_priority(pathlib.Path(sys.argv[1]))
         ("-500", 5, True, ("-500", "", "0")),  # an operator has chosen
     ],
 )
-def test_a_daemon_raises_its_priority_unless_configured(
+def test_a_daemon_lowers_its_oom_score_and_niceness_unless_already_set(
     tmp_path, score, niceness, has_session, expected
 ):
     """Its OOM score, its nice value, and that of its own session."""
@@ -46,7 +46,7 @@ def test_a_daemon_raises_its_priority_unless_configured(
 
 
 @pytest.mark.parametrize(("is_bulk", "niceness"), [(True, BULK_NICENESS), (False, 0)])
-def test_a_helper_process_does_not_inherit_the_daemons_priority(is_bulk, niceness):
+def test_a_helper_process_gets_a_high_oom_score_and_is_niced_if_bulk(is_bulk, niceness):
     """It is never promoted, and is killed before a container."""
     printed = subprocess.check_output(wrap_as_helper(REPORT, is_bulk=is_bulk)).split()
     assert int(printed[0]) == max(niceness, os.nice(0))
@@ -67,7 +67,7 @@ def test_a_missing_program_is_not_wrapped():
         ("dray-scheduler", "true", []),
     ],
 )
-def test_bulk_helpers_leave_the_nodes_unit_if_systemd_run_works(
+def test_bulk_helpers_are_wrapped_in_systemd_run_if_it_works(
     tmp_path, monkeypatch, unit, script, expected
 ):
     """With a current systemd, an old one, and one that refuses."""

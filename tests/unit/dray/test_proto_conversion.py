@@ -259,7 +259,7 @@ def test_an_unencodable_value_is_refused(value: ServiceSpec, path: str) -> None:
     assert caught.value.context["field"] == path
 
 
-def test_bytes_that_are_no_message_are_refused() -> None:
+def test_parsing_invalid_protobuf_bytes_raises_invalid_request() -> None:
     """Junk is an InvalidRequest like everything else that is malformed."""
     with pytest.raises(InvalidRequest, match="not a valid ServiceSpec"):
         parse(b"\xff\xff\xff", spec_pb2.ServiceSpec)
@@ -295,7 +295,7 @@ def test_an_error_round_trips_through_grpc(error: DrayError) -> None:
     assert (arrived.retryable, dict(arrived.context)) == (error.retryable, dict(error.context))
 
 
-def test_a_long_error_fits_grpcs_size_limit() -> None:
+def test_a_long_error_is_truncated_to_the_grpc_detail_size_limit() -> None:
     """Whatever an error says, its detail stays within what gRPC lets through."""
     context = {f"key{number}": "ü" * 1_000 for number in range(100)}
     error = errors.NotFound("ü" * 10_000, hint="\ud800" * 10_000, context=context)
@@ -304,7 +304,7 @@ def test_a_long_error_fits_grpcs_size_limit() -> None:
     assert detail.message.endswith("…")
 
 
-def test_unrecognized_errors_keep_their_code() -> None:
+def test_errors_with_missing_or_unknown_details_fall_back_to_the_grpc_code() -> None:
     """A peer without details, with junk or with a newer class gives a plain error of the code."""
     newer = types_pb2.ErrorDetail(name="Tomorrow", message="new").SerializeToString()
     assert error_from_proto(14, "away", None).retryable

@@ -58,7 +58,7 @@ def test_view_enums_keep_proto_numbers_and_omit_zero() -> None:
     assert all(member.value for cls in enums for member in cls)
 
 
-def test_ids_that_may_be_absent_are_none() -> None:
+def test_views_with_unset_or_set_optional_ids_round_trip() -> None:
     """An empty id or enumeration of a view is None, and a set one comes back as it was."""
     task = views.Task(SLOT, views.SlotState.PENDING)
     message = to_proto(task, cluster_pb2.Task)

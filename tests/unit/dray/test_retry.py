@@ -78,7 +78,7 @@ async def _retried(
     return await task
 
 
-async def test_the_answer_of_the_first_success_is_returned() -> None:
+async def test_retry_backs_off_after_failures_and_returns_the_first_success() -> None:
     """Two failures are waited out with growing delays; the third call's answer is the result."""
     peer = _Peer(ManualClock(monotonic_s=0.0), Unavailable("a"), Unavailable("b"))
     seen: list[Retry] = []
@@ -97,7 +97,7 @@ async def test_a_non_retryable_error_is_raised_at_once() -> None:
     assert len(peer.called_at_s) == 1
 
 
-async def test_no_call_begins_after_the_deadline() -> None:
+async def test_the_last_error_is_raised_when_the_next_retry_would_pass_the_deadline() -> None:
     """When the next wait would outlast the time, the last error is raised without that wait."""
     peer = _Peer(ManualClock(monotonic_s=0.0), *[Unavailable(str(n)) for n in range(100)])
     seen: list[Retry] = []

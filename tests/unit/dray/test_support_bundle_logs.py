@@ -57,7 +57,7 @@ def test_credentials_are_redacted(text):
     assert "CANARY" not in redact_text(text)
 
 
-def test_logs_come_from_files_and_the_journal(tmp_path, monkeypatch):
+def test_packed_logs_have_file_and_journal_tails_and_note_a_journal_timeout(tmp_path, monkeypatch):
     """The newest whole lines are kept, and a failure concerns only its daemon."""
 
     def run_journalctl(argv, **_):

@@ -40,7 +40,7 @@ def test_channels_and_servers_set_keepalive_and_message_limits() -> None:
     assert lists["grpc.max_receive_message_length"] == LIST_MESSAGE_BYTES_MAX
 
 
-def test_keepalive_pings_respect_etcds_limits() -> None:
+def test_etcd_channels_ping_only_during_calls_and_less_often_than_every_5_s() -> None:
     """Not without calls, and less than every 5 s, its default; found dead as soon as others."""
     options = dict(channel_options(pings=ETCD_PINGS))
     assert options["grpc.keepalive_permit_without_calls"] == 0
@@ -98,7 +98,7 @@ async def test_insecure_allows_plaintext_channels_beyond_loopback() -> None:
     ],
     ids=["none", "two families", "a name"],
 )
-async def test_an_address_list_that_is_not_one_grpc_target_is_refused(
+async def test_an_empty_mixed_family_or_hostname_address_list_is_refused(
     addresses: Sequence[HostPort],
 ) -> None:
     """A list that gRPC cannot take as one target is refused, not half-used."""
@@ -115,7 +115,7 @@ def test_valid_tls_files_are_read_and_the_key_is_hidden(tmp_path: Path) -> None:
     assert "key=<hidden>" in repr(tls)
 
 
-def test_a_ca_alone_is_enough_for_clients_only(tmp_path: Path) -> None:
+def test_tls_with_only_a_ca_can_be_loaded_but_cannot_start_a_server(tmp_path: Path) -> None:
     """A client may know the server's authority and show nothing of its own."""
     files = Authority(tmp_path).issue("n1")
     tls = read_authority(files.ca)

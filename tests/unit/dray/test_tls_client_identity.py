@@ -152,7 +152,7 @@ async def test_tls_admits_only_known_users_and_tokens(authority, eve):
         assert await ask(address, token.create_tls_credentials(NOW_S)) is None
 
 
-def test_a_tokens_trust_anchor_substitutes_for_the_ca():
+def test_a_trust_anchor_built_from_the_cas_public_key_verifies_its_certificates():
     """What a token makes of the public key stands for the authority."""
     authority = CertificateAuthority.new(NOW_S)
     pem = authority.issue_certificate(generate_private_key().public_key(), EVE, NOW_S)

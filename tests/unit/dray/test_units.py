@@ -102,7 +102,9 @@ def test_numbers_outside_int64_are_refused(size_bytes: int) -> None:
         *((_TIB, "1TiB"), (2048 * _PIB, "2048PiB"), (SIZE_BYTES_MAX, f"{SIZE_BYTES_MAX}B")),
     ],
 )
-def test_sizes_are_written_exactly(size_bytes: int, text: str) -> None:
+def test_sizes_are_formatted_in_the_largest_unit_that_divides_them(
+    size_bytes: int, text: str
+) -> None:
     """A size is written in the largest unit that divides it."""
     assert format_bytes(size_bytes) == text
 
@@ -208,7 +210,7 @@ def test_cpus_are_written_as_decimals(cpu_millis: int, text: str) -> None:
 
 
 @pytest.mark.parametrize("parse", [parse_bytes, parse_cpus, parse_duration])
-def test_long_text_is_refused_before_it_is_read(parse: object) -> None:
+def test_overlong_input_is_refused_by_each_parser_with_a_short_message(parse: object) -> None:
     """A text above the limit costs nothing and is not echoed."""
     assert callable(parse)
     with pytest.raises(InvalidRequest, match=f"the limit is {UNIT_TEXT_LENGTH_MAX}") as caught:

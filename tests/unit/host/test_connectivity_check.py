@@ -29,7 +29,7 @@ def test_only_other_nodes_behind_the_tunnel_are_pinged() -> None:
     assert select_peers(CONFIG, [HostRoute(PEERS[1].subnet, "eth0")], {"10.0.0.2"}) == []
 
 
-def test_the_error_names_the_next_step() -> None:
+def test_a_missing_link_hint_names_the_blocked_port_or_the_advertise_address() -> None:
     """That is the port of the stage that failed, or the address that leads to the managers."""
     tunnel = explain_missing_link("10.0.0.1", "10.0.0.1", PEERS[1:2], (), is_manager=False)
     assert "from 10.0.0.2" in tunnel.message
@@ -43,7 +43,7 @@ def test_the_error_names_the_next_step() -> None:
         assert ("dray leave" in address.hint) is is_manager
 
 
-def test_a_public_address_is_pointed_out_if_there_is_a_private_one() -> None:
+def test_advertising_a_public_address_suggests_the_hosts_private_one() -> None:
     """A host with only one kind of address has no better choice."""
     both = ("203.0.113.5", "10.0.0.2")
     assert "--advertise 10.0.0.2" in describe_public_address("203.0.113.5", both)

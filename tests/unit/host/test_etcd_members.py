@@ -35,7 +35,7 @@ def test_replayed_member_changes_keep_earlier_fields():
     [Added(3, LEARNER), Added(9, LEARNER), Moved(1, ("b",)), Promoted(3), Removed(3)],
     ids=["never accepted", "removed", "taken URL", "promote unknown", "remove unknown"],
 )
-def test_a_rejected_change_has_no_effect(change):
+def test_replay_ignores_member_changes_that_etcd_rejected(change):
     """The log has every proposal, also those that etcd rejected when it applied them."""
     start = replay_changes(START, [Added(2, LEARNER)], {2})
     assert replay_changes(start, [change], {1, 2, 9}) == start
@@ -53,7 +53,7 @@ def test_a_rejected_change_has_no_effect(change):
         ("3.4.23", [""]),
     ],
 )
-def test_the_clusters_minor_version_and_the_next_may_join(own, members):
+def test_an_etcd_of_the_same_next_or_unknown_minor_version_may_join(own, members):
     """The oldest member sets the cluster's version. An unknown version is left to etcd."""
     assert check_etcd_can_join(own, members) is None
 

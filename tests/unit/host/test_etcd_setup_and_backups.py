@@ -116,7 +116,7 @@ def test_a_certificate_covers_every_address_of_its_host(layout):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_a_certificate_is_renewed_when_a_third_is_left(layout):
+def test_a_certificate_is_renewed_with_its_key_when_a_third_of_validity_is_left(layout):
     """Its key stays; the authority is renewed likewise, and stays the same one for everybody."""
     with pytest.raises(FailedPrecondition, match="not a certificate of this host's etcd"):
         renew_etcd_certificate_if_due(layout, NOW_S)
@@ -173,7 +173,7 @@ def test_a_half_written_ca_is_recreated(tmp_path, monkeypatch):
 # --- going on alone ---
 
 
-def test_data_that_was_set_aside_is_never_deleted(layout):
+def test_etcd_data_moved_aside_is_numbered_and_the_newest_copy_is_restored(layout):
     """Earlier copies are numbered, and `restore_set_aside_data` restores the newest."""
     log = layout.etcd_data_directory / "member/wal/0.wal"
     for content in ("first", "second", "third"):
@@ -185,7 +185,7 @@ def test_data_that_was_set_aside_is_never_deleted(layout):
     assert [path.read_text() for path in (*logs, log)] == ["first", "second", "third"]
 
 
-def test_quorum_recovery_keeps_data_on_the_same_disk(layout, monkeypatch):
+def test_quorum_recovery_rebuilds_in_the_manager_directory_and_keeps_old_data(layout, monkeypatch):
     """The manager's folder may be a disk of its own, and nothing is renamed to another one."""
     issue_etcd_certificate(layout, read_etcd_ca(layout), ADDRESS, NOW_S)
     log = layout.etcd_data_directory / "member/wal/0.wal"
@@ -212,7 +212,7 @@ def test_quorum_recovery_keeps_data_on_the_same_disk(layout, monkeypatch):
     assert not (layout.manager_directory / "alone").exists()
 
 
-def test_a_missing_ca_is_reported(layout):
+def test_reading_the_etcd_ca_fails_if_its_key_is_missing_or_mismatched(layout):
     """Workers have none; a key of another authority is none, either."""
     layout.etcd_tls_files.ca.write_bytes(CertificateAuthority.new(NOW_S).pem)
     with pytest.raises(FailedPrecondition, match="do not belong together"):
@@ -295,7 +295,7 @@ def test_the_first_key_encrypts_and_a_missing_key_is_named():
 
 
 @pytest.mark.usefixtures("quick")
-def test_chunks_cannot_be_cut_off_moved_or_changed():
+def test_decryption_refuses_tampered_chunks_a_wrong_passphrase_or_a_newer_format():
     """A cut between two chunks is noticed, too."""
     chunk = CHUNK_BYTES + GCM_TAG_BYTES
     whole = seal(b"a" * CHUNK_BYTES, b"b" * CHUNK_BYTES, b"c")
@@ -319,7 +319,7 @@ def test_chunks_cannot_be_cut_off_moved_or_changed():
 # --- backups in a folder ---
 
 
-def test_only_the_newest_backups_stay(tmp_path):
+def test_pruning_removes_the_oldest_backups_and_keeps_unrelated_files(tmp_path):
     """Files that `dray cluster save-state` has not named are nobody's business."""
     names = [backup_file_name(NOW_S + day * 86_400) for day in range(9)]
     assert names[0] == "dray-20270115T080000Z.backup"
@@ -339,7 +339,7 @@ def test_pruning_keeps_both_the_new_backup_and_a_future_dated_one(tmp_path):
     assert prune_backups(tmp_path, 1, new) == (older,)
 
 
-def test_a_start_under_a_wrong_clock_leaves_valid_certificates(layout):
+def test_certificates_renewed_with_a_clock_20_years_ahead_are_still_valid_now(layout):
     """Both that of etcd and that of its CA are renewed, and still cover the right time."""
     issue_etcd_certificate(layout, read_etcd_ca(layout), ADDRESS, NOW_S)
     assert renew_etcd_certificate_if_due(layout, NOW_S + 20 * YEAR_S)
@@ -376,7 +376,7 @@ def test_a_backup_that_would_fill_etcds_disk_is_refused(layout, tmp_path):
     assert list(layout.backup_directory.iterdir()) == []
 
 
-def test_a_host_without_the_backup_key_learns_which_one_it_needs(tmp_path, monkeypatch, capsys):
+def test_opening_a_backup_without_its_key_fails_and_names_the_key_id(tmp_path, monkeypatch, capsys):
     """Nobody is asked for a passphrase, and the key can be brought from elsewhere."""
     monkeypatch.setattr(
         HostLayout.__init__, "__defaults__", (tmp_path,)
@@ -401,7 +401,7 @@ def test_a_host_without_the_backup_key_learns_which_one_it_needs(tmp_path, monke
     assert "is not a key" in capsys.readouterr().err
 
 
-def test_a_passphrase_comes_from_a_file(tmp_path):
+def test_a_passphrase_is_the_files_first_line_and_a_short_one_is_refused(tmp_path):
     """Its first line counts; a short one is refused before anything is asked of etcd."""
     file = tmp_path / "passphrase"
     file.write_text("grüße an alle\nnot this\n")

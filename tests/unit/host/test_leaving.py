@@ -141,7 +141,7 @@ async def test_leaving_moves_tasks_first_and_removes_files_last() -> None:
 
 
 @pytest.mark.parametrize("step", ALL)
-async def test_a_retry_resumes_at_the_failed_step(step: str) -> None:
+async def test_a_failed_step_stops_leaving_and_a_retry_runs_all_steps(step: str) -> None:
     """Nothing behind a failure is done; the same command then does all the rest."""
     machine = Machine(fails_at=step)
     with pytest.raises(Unavailable):
@@ -158,7 +158,9 @@ async def test_a_retry_resumes_at_the_failed_step(step: str) -> None:
     [Machine(staying="1 task stays"), Machine(last_manager="it is the only manager")],
     ids=["a task", "the cluster"],
 )
-async def test_a_needed_node_leaves_only_with_force(machine: Machine) -> None:
+async def test_the_last_manager_or_a_node_with_unmovable_tasks_needs_force_to_leave(
+    machine: Machine,
+) -> None:
     """Nothing has changed then; with --force it leaves, and waits for nothing."""
     with pytest.raises(FailedPrecondition, match="--force"):
         await leave_cluster(machine.parts(), LeaveOptions())
@@ -177,7 +179,7 @@ async def test_a_drain_timeout_leaves_the_node_drained() -> None:
     assert machine.did == ["drain"]
 
 
-async def test_leaving_waits_for_the_last_changes_of_a_replicated_volume() -> None:
+async def test_leaving_times_out_while_a_replicated_volume_is_still_on_the_node() -> None:
     """They are sent when its tasks have gone."""
     machine = Machine(volumes=["shop/pgdata"])
     with pytest.raises(DeadlineExceeded, match="still has the volume shop/pgdata"):
@@ -243,7 +245,9 @@ def test_an_environment_file_is_parsed_as_in_systemd(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("consent", ["is_forced", "removes_volumes"])
-async def test_a_node_with_data_leaves_only_if_the_user_gives_it_up(consent: str) -> None:
+async def test_a_node_with_volume_data_leaves_only_with_force_or_volume_removal(
+    consent: str,
+) -> None:
     """The refusal comes before the drain."""
     machine = Machine(data="shop/data")
     with pytest.raises(FailedPrecondition, match="shop/data"):
@@ -254,7 +258,9 @@ async def test_a_node_with_data_leaves_only_if_the_user_gives_it_up(consent: str
 
 
 @pytest.mark.parametrize("consent", ["is_forced", "removes_volumes"])
-async def test_without_the_cluster_a_node_with_data_leaves_only_with_consent(consent: str) -> None:
+async def test_local_data_blocks_an_unforced_leave_only_if_the_cluster_is_unreachable(
+    consent: str,
+) -> None:
     """While the cluster responds, it decides: the local copy may be a stale one."""
 
     async def list_data() -> list[str]:

@@ -68,7 +68,7 @@ def write(engine: Engine, text: str | None) -> None:
 
 
 @pytest.mark.parametrize("before", [None, "", '{"debug":   false}'])
-async def test_live_restore_is_enabled_and_reverted_without_a_trace(
+async def test_undoing_live_restore_restores_the_original_daemon_json(
     engine: Engine, tmp_path: Path, before: str | None
 ) -> None:
     """Afterwards nothing shows that it ever was: neither the file nor the engine."""
@@ -99,7 +99,7 @@ async def test_settings_are_restored_if_the_engine_does_not_apply_them(
         ("29.3.0", 1, ["reload", "reload"]),
     ],
 )
-async def test_an_engine_that_a_reload_damages_is_never_reloaded(
+async def test_docker_28_to_29_2_is_never_reloaded_and_restarted_only_if_empty(
     engine: Engine, tmp_path: Path, version: str, containers: int, actions: list[str]
 ) -> None:
     """Nor is it restarted while it has containers; the setting then waits in the file."""
@@ -111,7 +111,9 @@ async def test_an_engine_that_a_reload_damages_is_never_reloaded(
     assert (engine.actions, await asyncio.to_thread(engine.text)) == (actions, None)
 
 
-async def test_an_untested_setting_never_contradicts_a_flag(engine: Engine, tmp_path: Path) -> None:
+async def test_live_restore_is_not_written_if_a_dockerd_flag_disables_it(
+    engine: Engine, tmp_path: Path
+) -> None:
     """The engine would not start after the next boot."""
     engine.facts, engine.flags = {"ServerVersion": "28.5.2"}, {"live-restore": ["false"]}
     assert "would not take" in await enable_live_restore(HostLayout(tmp_path))
@@ -125,7 +127,9 @@ async def test_live_restore_is_not_enabled_in_swarm_mode(engine: Engine, tmp_pat
     assert await asyncio.to_thread(engine.text) is None
 
 
-async def test_reverting_keeps_later_user_edits(engine: Engine, tmp_path: Path) -> None:
+async def test_undo_leaves_daemon_json_alone_if_the_user_edited_it_since(
+    engine: Engine, tmp_path: Path
+) -> None:
     """Their change is worth more than the old state; a second try has nothing to do."""
     assert await enable_live_restore(HostLayout(tmp_path)) == ""
     changed = '{"live-restore": true, "debug": true}'

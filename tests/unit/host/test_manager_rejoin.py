@@ -48,7 +48,7 @@ def admitted(*, is_manager: bool) -> JoinResult:
 
 
 @pytest.mark.parametrize("is_known", [True, False], ids=["known", "forgotten"])
-def test_only_a_removed_etcd_member_is_recreated(
+def test_etcd_data_is_moved_aside_only_if_the_member_was_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_known: bool
 ) -> None:
     """Its data are set aside, and both daemons that use them end before."""
@@ -113,7 +113,7 @@ def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HostLayout:
     return layout
 
 
-def test_a_rejoin_keeps_settings_that_are_not_given(
+def test_a_rejoin_keeps_address_name_and_docker_host_unless_flags_are_given(
     member: HostLayout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A manager that comes back keeps its address, name and engine, and so does its etcd."""
@@ -144,7 +144,7 @@ class Entered:
 
 
 @pytest.mark.parametrize("is_known", [True, False], ids=["known", "forgotten"])
-def test_a_manager_with_old_cas_rejoins_with_one_token_use(
+def test_a_manager_with_an_outdated_ca_rejoins_by_cluster_id_using_the_token_once(
     member: HostLayout, monkeypatch: pytest.MonkeyPatch, *, is_known: bool
 ) -> None:
     """The cluster's id tells that it is the machine's own, not an authority that has ended."""
@@ -246,7 +246,7 @@ async def test_a_node_that_missed_its_removal_joins_with_a_new_id_or_is_refused(
             await joining
 
 
-async def test_a_removed_node_restarts_although_its_settings_are_the_same(
+async def test_the_node_daemon_restarts_after_an_id_reset_with_unchanged_settings(
     member: HostLayout,
 ) -> None:
     """A running daemon keeps its old id, which the leader refuses."""
@@ -264,7 +264,7 @@ async def test_a_removed_node_restarts_although_its_settings_are_the_same(
     assert await restarts()
 
 
-async def test_a_removed_node_has_joined_only_when_its_new_id_is_admitted(
+async def test_wait_until_joined_ignores_the_config_of_the_old_node_id(
     member: HostLayout,
 ) -> None:
     """The configuration of its old id is still on disk."""

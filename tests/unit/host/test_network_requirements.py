@@ -96,7 +96,7 @@ def test_a_range_conflict_is_reported_with_free_ranges(
     assert "create the cluster with another range" in joining.text
 
 
-def test_two_suggested_ranges_do_not_overlap() -> None:
+def test_replacement_container_and_vip_ranges_are_suggested_without_overlap() -> None:
     """The new ones are apart from each other."""
     taken = (HostRoute("10.200.0.0/16", "eth1"), HostRoute("10.224.0.0/24", "eth2"))
     found = only(replace(MACHINE, routes=taken), PLAN)
@@ -164,7 +164,7 @@ def test_all_regions_of_googles_default_network_are_avoided(address: str) -> Non
     assert choose(address, subnet, product_name="Google Compute Engine") == outside
 
 
-def test_only_a_default_that_is_in_use_is_replaced() -> None:
+def test_only_the_default_range_that_conflicts_with_a_route_is_replaced() -> None:
     """The replacement is smaller if nothing else fits."""
     vpn = HostRoute("10.200.0.0/16", "wg0")
     assert choose("192.0.2.1", vpn) == ("10.160.0.0/11", "10.224.0.0/16")

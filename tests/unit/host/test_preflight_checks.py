@@ -98,7 +98,7 @@ def test_a_busy_port_is_reported_with_its_process(tmp_path: Path) -> None:
     assert said(tmp_path, is_resumed=True) == ""
 
 
-def test_an_earlier_clusters_tunnel_is_no_port_conflict(tmp_path: Path) -> None:
+def test_an_existing_dray_vxlan_interface_is_no_port_conflict(tmp_path: Path) -> None:
     """It is no other program's; one of somebody else has no process either."""
     line = "9: 00000000:12B6 00000000:0000 07 00000000:00000000 00:00000000 00000000 0 0 5 2 0"
     write(tmp_path, {"proc/net/udp": f"head\n{line}\n"})
@@ -117,7 +117,7 @@ def test_wireguard_ports_are_checked_only_for_encryption(tmp_path: Path) -> None
     assert said(tmp_path, encryption=EncryptionNeed.REQUIRED) == ""
 
 
-def test_an_existing_member_is_refused_unless_resuming(tmp_path: Path) -> None:
+def test_a_host_already_in_a_cluster_is_refused_unless_setup_is_resuming(tmp_path: Path) -> None:
     """It has settings, which a second try may find."""
     write(tmp_path, {"etc/dray/node.toml": ""})
     assert "belongs to a cluster already" in said(tmp_path)
@@ -157,7 +157,9 @@ def test_no_warning_if_live_restore_is_about_to_be_enabled(
     assert said(tmp_path) == ""
 
 
-def test_a_non_root_user_is_asked_for_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_non_root_user_gets_a_needs_root_problem(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Nothing is tried that would fail for that reason alone."""
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.setattr(checks, "fetch_docker_info", engine(fails(AssertionError("asked"))))
@@ -199,7 +201,7 @@ def test_busybox_ip_counts_as_missing(tmp_path: Path, monkeypatch: pytest.Monkey
     ]
 
 
-def test_this_installation_lacks_no_python_packages() -> None:
+def test_the_package_check_finds_nothing_missing_in_the_test_environment() -> None:
     """This installation has what the daemons need."""
     assert not list(checks._find_missing_python_packages(is_manager=True))
 

@@ -35,7 +35,9 @@ ORIGINAL = "192.0.2.2"
     [(STORE_PORT, 0, "dray cluster recover-quorum"), (2379, 0, "no quorum"), (STORE_PORT, 2, "")],
     ids=["managed", "external", "with quorum"],
 )
-def test_status_reports_quorum_loss(monkeypatch, capsys, port, healthy, words):
+def test_dray_status_fails_and_shows_no_leader_when_etcd_has_no_quorum(
+    monkeypatch, capsys, port, healthy, words
+):
     """The store still names the last leader, since no lease expires without quorum."""
     servers = tuple(EtcdStatus(f"192.0.2.{n}:{port}", n < healthy) for n in range(3))
     leader = LeaderStatus(an_id(1), Epoch(1, 2), HostPort(ORIGINAL, 7400))
@@ -48,7 +50,7 @@ def test_status_reports_quorum_loss(monkeypatch, capsys, port, healthy, words):
     assert (f"{ORIGINAL}:7400" in out) is not bool(words)
 
 
-def test_recovery_needs_confirmation_and_a_manager(monkeypatch, capsys, tmp_path):
+def test_recover_quorum_is_refused_without_yes_or_on_a_non_manager(monkeypatch, capsys, tmp_path):
     """A script must say --yes."""
     monkeypatch.setattr("sys.stdin", io.StringIO())
     assert main(["recover-quorum"], {}) == ExitCode.USAGE

@@ -22,6 +22,6 @@ def test_json_log_records_are_rendered_as_text(tmp_path):
 @pytest.mark.parametrize(
     "line", ["", "panic", "3", '{"a": 1}', '{"event": "cu', "[" * 9999], ids=len
 )
-def test_other_log_lines_are_unchanged(line):
+def test_lines_that_are_not_json_log_records_are_unchanged(line):
     """Nothing is lost."""
     assert render_log(line) == line

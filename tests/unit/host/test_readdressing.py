@@ -37,7 +37,7 @@ def test_only_a_host_set_up_by_dray_init_is_readdressed(
     assert [path.name for path in tmp_path.rglob("*.toml")] == ["node.toml"] * bool(settings)
 
 
-def test_a_manager_continues_alone_only_on_request_if_no_other_runs() -> None:
+def test_continuing_alone_needs_the_alone_flag_and_no_other_running_manager() -> None:
     """Two that go on alone would be two clusters."""
     _check_can_continue_alone(["n2", "n3"], [], [], is_alone=True)
     with pytest.raises(FailedPrecondition, match="still runs on n3"):

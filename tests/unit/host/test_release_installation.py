@@ -46,7 +46,9 @@ def test_daemons_start_from_the_activated_release(layout: HostLayout) -> None:
     assert daemon.resolve_command()[0] == str(layout.root / "opt/dray/current/bin/python")
 
 
-def test_a_damaged_release_is_repaired_but_never_replaced(layout: HostLayout) -> None:
+def test_reinstalling_repairs_a_release_and_different_content_is_refused(
+    layout: HostLayout,
+) -> None:
     """Running daemons import from it."""
     install(layout, "1.0")
     file = layout.releases_directory / "1.0/lib/a/b.py"
@@ -78,7 +80,7 @@ def test_a_failed_installation_leaves_nothing(
     assert os.listdir(layout.releases_directory) == [".lock"]
 
 
-def test_pruning_keeps_what_is_in_use(layout: HostLayout) -> None:
+def test_pruning_keeps_current_running_and_explicitly_kept_releases(layout: HostLayout) -> None:
     """The release of a running etcd stays, and so does an installation by pip."""
     install(layout, "1", "2", "3", "4")
     releases.activate_release(layout, "4")
@@ -89,7 +91,9 @@ def test_pruning_keeps_what_is_in_use(layout: HostLayout) -> None:
     assert {*os.listdir(layout.releases_directory)} == {".lock", "1", "3", "4", "current", "lib"}
 
 
-def test_packages_remove_only_their_own_releases(layout: HostLayout) -> None:
+def test_os_packages_never_remove_or_replace_a_manually_installed_release(
+    layout: HostLayout,
+) -> None:
     """An older package does not replace a release that came from elsewhere either."""
     for version in ("1", "3", "2"):
         install_package(layout, write_bundle(layout.root, version))
@@ -115,7 +119,9 @@ def test_removing_the_package_keeps_the_release_until_the_node_has_left(layout: 
     assert not (layout.root / "usr/local/bin/dray").is_symlink()
 
 
-def test_a_manager_never_runs_another_etcd_than_the_recorded_one(layout: HostLayout) -> None:
+def test_activation_and_etcd_lookup_fail_without_the_recorded_etcd_version(
+    layout: HostLayout,
+) -> None:
     """Neither a release without it is activated, nor the etcd on PATH started."""
     install(layout, "1.0")
     program.record_etcd_minor(layout, "3.99")
@@ -165,7 +171,7 @@ def test_retargeting_changes_only_the_python_of_drays_own_units() -> None:
         ("3.6.8", "3.6.8", "", False),
     ],
 )
-def test_etcdutl_must_match_its_server_and_the_data(
+def test_etcdutl_is_used_only_if_its_version_fits_the_server_and_the_cluster(
     tmp_path, monkeypatch, server, tool, cluster, is_used
 ):
     """A bundle's tool lies beside its server."""

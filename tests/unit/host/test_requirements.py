@@ -90,7 +90,9 @@ def test_a_suitable_host_has_no_findings() -> None:
     ],
     ids=lambda value: value[0] if isinstance(value, tuple) else "",
 )
-def test_one_command_installs_everything(ids: tuple[str, ...], command: str) -> None:
+def test_missing_programs_get_one_install_command_for_the_distribution(
+    ids: tuple[str, ...], command: str
+) -> None:
     """With the names of this distribution, after a line for each program."""
     lines = said(replace(BARE, os_ids=ids)).splitlines()
     assert lines[-2:] == ["install what is missing:", f"  {command}"]
@@ -190,7 +192,7 @@ def test_a_single_problem_is_one_line_with_its_fix(machine: HostFacts, line: str
     assert found.startswith(line)
 
 
-def test_kernel_modules_and_time_sync_join_the_install_command() -> None:
+def test_the_install_command_includes_kernel_module_and_chrony_packages() -> None:
     """The kernel's missing modules and a time service are in the same command."""
     machine = replace(
         MACHINE,
@@ -202,7 +204,7 @@ def test_kernel_modules_and_time_sync_join_the_install_command() -> None:
     assert said(machine).endswith(f"\n  {command}")
 
 
-def test_a_resumed_setup_ignores_its_own_leftovers() -> None:
+def test_a_resumed_setup_ignores_files_and_ports_of_its_first_attempt() -> None:
     """After a failure neither the files nor the daemons of the first try are in the way."""
     machine = replace(
         MACHINE,
@@ -239,7 +241,7 @@ SELINUX = {"SecurityOptions": ["name=seccomp,profile=builtin", "name=selinux"]}
     ],
     ids=["snap", "moved-snap", "enforcing", "permissive", "unlabelled"],
 )
-def test_an_engine_that_hides_mounts_blocks_joining_but_not_recovery(
+def test_a_snap_or_selinux_engine_blocks_joining_but_not_a_resumed_setup(
     info: dict[str, object], is_enforcing: bool, start: str
 ) -> None:
     """They keep a host from becoming a node, but never a node from recovering."""
@@ -300,7 +302,7 @@ def test_kernel_or_userspace_wireguard_satisfies_the_check(machine: HostFacts) -
         (("4790/udp", "7409/udp"), EncryptionNeed.PREFERRED, False),
     ],
 )
-def test_a_firewall_open_only_for_plaintext_still_allows_joining(closed, need, prevents) -> None:
+def test_a_closed_wireguard_port_is_a_warning_and_not_fatal(closed, need, prevents) -> None:
     """The nodes of an older script must still be able to join; a closed firewall says nothing."""
     [finding] = check_for_encryption(replace(WITH_WG, closed={"ufw": closed}), need)
     assert (finding.prevents_encryption, finding.is_fatal) == (prevents, False)

@@ -53,7 +53,7 @@ class Client:
         )
 
 
-def test_a_slow_scheduler_does_not_fail_dray_secure(
+def test_waiting_for_nodes_to_rejoin_tolerates_a_slow_scheduler(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its etcd gets another server meanwhile, and its calls take longer than they may."""
@@ -81,7 +81,7 @@ def test_an_unstarted_etcd_member_is_omitted_from_the_peer_urls(
     assert found == {"n1": ("https://192.0.2.1:7405",)}
 
 
-def test_a_bindable_address_is_not_always_local() -> None:
+def test_127_0_0_1_counts_as_this_host_but_127_0_0_77_does_not() -> None:
     """Linux lets programs bind all of 127.0.0.0/8, and others where it is told to."""
     assert readdressing._is_local_host("127.0.0.1")
     assert not readdressing._is_local_host("127.0.0.77")

@@ -17,7 +17,7 @@ def layout(tmp_path):
     return found
 
 
-def test_user_added_settings_are_kept(layout):
+def test_rewriting_settings_keeps_user_added_keys_but_drops_insecure(layout):
     """Plain text and a login do not: they belong to an etcd of one's own."""
     layout.node_settings_file.write_text(
         'name = "n1"\ninsecure = true\nreserve_memory = "1g"\n[labels]\ndisk = "ssd"\n'
@@ -41,7 +41,7 @@ def test_writing_a_daemons_first_settings_requests_no_restart(layout):
     assert not write_daemon_settings(layout, "scheduler", "init", {"listen": "0.0.0.0:7400"})
 
 
-def test_a_broken_file_is_not_replaced(layout):
+def test_a_settings_file_with_invalid_toml_is_refused_and_not_overwritten(layout):
     """Somebody may still need what is in it."""
     layout.node_settings_file.write_text("name = n1")
     with pytest.raises(FailedPrecondition, match="TOML"):

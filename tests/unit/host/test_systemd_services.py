@@ -42,7 +42,7 @@ def test_systemd_is_used_where_it_is_the_init_system(tmp_path: Path) -> None:
     assert isinstance(detect_service_manager(HostLayout(tmp_path)), SystemdServiceManager)
 
 
-async def test_a_unit_is_installed_and_removed_completely(tmp_path: Path) -> None:
+async def test_start_installs_and_enables_the_unit_and_stop_removes_it(tmp_path: Path) -> None:
     """It is written before systemd hears of it, and nothing stays of it."""
     calls = Calls()
     services = SystemdServiceManager(HostLayout(tmp_path), calls.call)
@@ -64,7 +64,7 @@ async def test_a_unit_is_installed_and_removed_completely(tmp_path: Path) -> Non
     assert not await asyncio.to_thread(file.exists)
 
 
-async def test_an_on_demand_daemon_gets_a_socket_unit(tmp_path: Path) -> None:
+async def test_the_docker_api_daemon_is_installed_with_a_socket_unit(tmp_path: Path) -> None:
     """Systemd opens it with the machine, and keeps it while the daemon ends and starts."""
     calls = Calls()
     services = SystemdServiceManager(HostLayout(tmp_path), calls.call)
@@ -123,7 +123,7 @@ async def test_stopping_a_missing_unit_succeeds(tmp_path: Path) -> None:
     assert calls.made == ["stop dray-etcd.service"]
 
 
-async def test_a_systemd_refusal_is_reported(tmp_path: Path) -> None:
+async def test_a_failed_systemctl_call_raises_with_its_output(tmp_path: Path) -> None:
     """With its own words."""
     calls = Calls()
     calls.answers["restart"] = (1, "Access denied")

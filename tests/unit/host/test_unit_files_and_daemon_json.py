@@ -41,7 +41,7 @@ def test_unit_files_escape_spaces_and_percent_signs_in_the_command() -> None:
     ],
     ids=["just started", "ends again and again", "long ago", "waits for its restart", "failed"],
 )
-def test_a_just_restarted_unit_does_not_count_as_running(
+def test_a_unit_counts_as_running_only_if_active_and_not_just_auto_restarted(
     state: str, restarts: int, since_s: float, expected: bool
 ) -> None:
     """One that systemd has just started again does not count yet."""

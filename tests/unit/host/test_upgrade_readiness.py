@@ -18,14 +18,14 @@ def test_stability_counts_from_when_the_daemon_became_ready():
     assert trial.judge(sample(10.0 + STABLE_S, is_ready=True)) == ""
 
 
-def test_a_daemon_gets_its_whole_timeout():
+def test_a_non_urgent_daemon_fails_its_trial_only_after_the_full_timeout():
     """However idle it is, as long as no lease is running out."""
     trial = TrialJudge(15.0, is_urgent=False)
     assert trial.judge(sample(15.0, 15.0)) is None
     assert "not ready after 15 s" in trial.judge(sample(15.5, 15.5))
 
 
-def test_idle_time_while_serving_is_not_held_against_an_urgent_daemon():
+def test_the_urgent_idle_timeout_excludes_time_spent_serving():
     """It is then waiting for others."""
     trial = TrialJudge(15.0, is_urgent=True)
     assert trial.judge(sample(6.0, 5.0, is_serving=True)) is None

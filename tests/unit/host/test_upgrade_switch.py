@@ -85,7 +85,7 @@ class _FakeHost(_FakeClock):
         ((NEVER, NEVER, NEVER), True, True, "not ready after 15 s", 15.2),
     ],
 )
-async def test_a_crashing_daemon_is_rolled_back_promptly(
+async def test_a_daemon_that_exits_or_is_never_ready_fails_the_switch_promptly(
     script, is_urgent, is_busy, reason, within_s
 ):
     """A crash is noticed at once, and the next daemon is not touched."""
@@ -212,7 +212,7 @@ class _FakeEtcd(_FakeClock):
         ("3.4.0", ("3.5", "3.6"), "cannot follow the cluster version 3.4.0", "3.5"),
     ],
 )
-def test_an_etcd_upgrade_leaves_a_working_minor_version_recorded(
+def test_an_etcd_upgrade_records_the_new_version_or_keeps_the_old_on_failure(
     tmp_path, cluster_version, working, problem, minor
 ):
     """It also waits for the cluster version before a step."""

@@ -79,7 +79,7 @@ async def test_a_daemon_restart_skips_the_clone_check(rig):
 
 
 @pytest.mark.parametrize("response", ["", None], ids=["leader", "no leader"])
-async def test_a_host_starts_after_a_reboot(rig, response):
+async def test_a_rebooted_host_passes_the_clone_check_with_or_without_a_leader(rig, response):
     """Also at another address, as long as nothing runs at the previous one."""
     rig.response = response
     async with rig.starting() as task:

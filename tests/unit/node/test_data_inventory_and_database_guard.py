@@ -154,7 +154,7 @@ async def test_a_start_waits_only_for_another_database_server_on_its_files(engin
         assert "bank" not in reason
 
 
-async def test_of_two_simultaneous_starts_one_waits(engine):
+async def test_of_two_simultaneous_starts_on_the_same_database_files_one_waits(engine):
     """The check and the start are one step."""
     inspector = engine.build_inspector()
 
@@ -180,7 +180,7 @@ async def test_a_second_database_server_on_a_tasks_files_is_reported(engine):
     assert not await inspector.list_second_servers({"own"}, ())
 
 
-async def test_servers_that_scripts_start_later_are_reported(engine):
+async def test_a_second_server_whose_database_appears_after_the_start_is_reported(engine):
     """Two new replicas had no files when they started."""
     inspector = engine.build_inspector()
     for name in ("own", "other"):
@@ -214,7 +214,7 @@ async def test_an_inventory_has_existing_paths_with_their_foreign_writers(engine
     assert entry.writers == (DataWriter("shop-db-1", "shop", "db", DATA, True, "."),)
 
 
-def test_a_large_tree_is_read_in_part(tmp_path, monkeypatch):
+def test_a_scan_stops_at_the_entry_limit_and_marks_its_result_partial(tmp_path, monkeypatch):
     """Directories alone are no content."""
     monkeypatch.setattr(files, "ENTRIES_MAX", 3)
     (tmp_path / "lost+found").mkdir()
@@ -226,7 +226,7 @@ def test_a_large_tree_is_read_in_part(tmp_path, monkeypatch):
     assert contents.size_bytes <= 4
 
 
-def test_a_database_outweighs_the_cache_beside_it(tmp_path):
+def test_a_postgres_directory_is_reported_in_preference_to_a_redis_dump(tmp_path):
     """The cache's file is found first."""
     for path in ("redis/dump.rdb", "postgres/15/PG_VERSION"):
         (tmp_path / path).parent.mkdir(parents=True)
@@ -234,7 +234,7 @@ def test_a_database_outweighs_the_cache_beside_it(tmp_path):
     assert read_contents(str(tmp_path)).database_directory == "postgres/15"
 
 
-async def test_a_hanging_path_takes_one_thread():
+async def test_repeated_reads_of_a_hanging_path_time_out_using_one_thread():
     """Later callers do not wait for it again."""
     released, threads = threading.Event(), []
 

@@ -73,7 +73,7 @@ def test_each_repair_step_has_a_complete_command() -> None:
     assert {step: format_repair_command(step, CONFIG, RIGHT) for step in cases} == cases
 
 
-def test_problems_that_need_an_operator_name_the_next_step() -> None:
+def test_a_blocking_problem_is_printed_and_gives_exit_status_1() -> None:
     """The plan's own sentences name the next step."""
     status, lines = said(
         replace(WELL, repair_plan=RepairPlan(blocking_problems=("a route collides: change it",)))
@@ -113,7 +113,7 @@ def test_a_silent_peer_is_reported_with_the_port_to_open() -> None:
     ]
 
 
-def test_a_port_is_opened_with_the_firewall_that_is_in_use() -> None:
+def test_the_port_hint_shows_only_the_command_of_the_firewall_in_use() -> None:
     """Nobody has to find out which of the commands is his."""
     trials = ConnectivityReport(unreachable_peers=(CONFIG.peers[1],), firewall_tools=("ufw",))
     _, lines = said(replace(WELL, connectivity=trials))

@@ -49,7 +49,9 @@ class Engine:
         ("29.3.0", "", ["host-gateway"]),
     ],
 )
-async def test_the_address_is_the_one_that_docker_would_use(tmp_path, version, settings, addresses):
+async def test_host_gateway_resolves_to_the_daemon_json_address_or_the_bridge_ip(
+    tmp_path, version, settings, addresses
+):
     """Other engines resolve it themselves."""
     file = tmp_path / "etc/docker/daemon.json"
     await asyncio.to_thread(file.parent.mkdir, parents=True)

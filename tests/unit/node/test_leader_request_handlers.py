@@ -34,7 +34,7 @@ async def test_every_relay_has_one_handler(tmp_path) -> None:
     assert sorted(served) == sorted(field.name for field in purposes)
 
 
-async def test_the_messages_that_the_session_passes_on_have_handlers(tmp_path) -> None:
+async def test_ingress_config_rejoin_and_upgrade_messages_have_handlers(tmp_path) -> None:
     """Others are dropped without an error."""
     handled = {kind for feature in await declare_features(tmp_path) for kind in feature.messages}
     assert handled == {IngressConfig, Rejoin, UpgradeOrder}
@@ -59,7 +59,7 @@ class FakeCall:
         self.inputs.put_nowait(grpc.aio.EOF)
 
 
-async def test_a_backup_job_reports_on_its_relay() -> None:
+async def test_a_backup_job_receives_the_archive_and_sends_reports_over_its_relay() -> None:
     """It also gets the leader's archive."""
     call = FakeCall({"archive": b"data"}, {"archive_end": True})
 

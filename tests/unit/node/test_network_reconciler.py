@@ -82,7 +82,7 @@ async def test_a_config_that_arrives_during_a_reconcile_is_applied():
         assert [config for config, _ in machine.made] == ["first", "second", "third"]
 
 
-async def test_a_partly_applied_config_is_applied_again():
+async def test_a_failed_config_is_retried_and_reverting_reapplies_the_previous_one():
     """Also if what is wanted by then was there before."""
     async with kept() as machine:
         machine.refused = {"second"}

@@ -13,7 +13,7 @@ from dray.node.commands import cleanup
 from tests.support.builders import CLUSTER_ID
 
 
-async def test_a_failed_stop_is_a_plain_error(
+async def test_a_failed_stop_raises_its_error_instead_of_an_exception_group(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The CLI would print an exception group as a crash."""

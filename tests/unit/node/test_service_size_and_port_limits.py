@@ -154,7 +154,7 @@ def test_the_largest_accepted_service_fits_gossip_dns_and_nftables(dimension):
     assert sum(entry.set_name in ("pubs", "ranges") for entry in built.entries) == len(ports)
 
 
-def test_the_limits_of_validation_are_those_of_gossip():
+def test_validation_limits_match_the_gossip_size_limits():
     """A node that is full of small services can publish them all."""
     assert port_ranges.INGRESS_ENTRIES_MAX == packing.PUBLISHED_PORTS_MAX
     assert network_limits.RECORD_BYTES_MAX == packing.FACT_VALUE_BYTES_MAX
@@ -212,7 +212,7 @@ def test_an_auto_assigned_port_skips_published_ranges():
     assert service.ports[0].published == 31_000
 
 
-def test_single_ports_are_limited_over_all_projects():
+def test_the_cluster_wide_port_limit_counts_single_ports_but_not_long_ranges():
     """A long range does not count."""
     snapshot = a_snapshot([a_record(a_service(ports=(a_range(1, CLAIMS_MAX, shift=1),)))])
     assign_published_ports(snapshot, "blog", [a_service(ports=(a_range(9_000, 300),))])

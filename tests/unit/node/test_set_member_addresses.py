@@ -85,7 +85,7 @@ def test_a_service_with_one_member_resolves_to_that_member_not_the_vip(health, n
     assert list(table.backend_order) == world.addresses("tasks.web", an_asker()) == served
 
 
-def test_several_replicas_keep_the_vip():
+def test_with_several_replicas_the_service_name_resolves_to_the_vip():
     """A replica's own names outlast its node."""
     world = World()
     publish(world, replicas=2)
@@ -95,7 +95,7 @@ def test_several_replicas_keep_the_vip():
     assert all(world.addresses(name, an_asker()) == [ADDRESS] for name in REPLICA_NAMES)
 
 
-def test_members_discover_unready_peers():
+def test_tasks_lookup_includes_unready_peers_only_for_members_of_the_service():
     """Other clients get only the healthy ones."""
     world = World()
     publish(world, replicas=2, health=Health.STARTING)
@@ -133,7 +133,7 @@ def test_a_successor_inherits_the_slots_address_only_after_its_release():
     assert ipam.allocate_address(pool, task_id(2), 0.0, SLOT).address == ADDRESS
 
 
-def test_a_reserved_address_is_given_away_last():
+def test_a_reserved_address_is_allocated_to_others_only_when_no_other_is_free():
     """The subnet holds as many tasks as without reservations."""
     pool = ipam.reserve_addresses(ipam.empty_pool("10.192.4.0/29"), {SLOT: []}, 0.0)
     reserved = pool.reserved[SLOT]
@@ -156,7 +156,7 @@ def test_address_reservations_of_absent_members_are_limited():
 
 @pytest.mark.parametrize("is_failover", [False, True])
 @pytest.mark.parametrize("returns", [False, True])
-def test_a_former_address_is_forwarded(is_failover, returns):
+def test_a_moved_members_old_address_is_forwarded_until_it_is_used_again(is_failover, returns):
     """That ends when the member returns, or another service gets the address."""
     world, (balancer, firewall) = World(), started()
     balancer.end_handover()

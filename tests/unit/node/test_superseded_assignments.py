@@ -61,7 +61,7 @@ async def test_reading_ahead_is_limited_and_an_error_comes_last():
             await inbox.take()
 
 
-async def test_a_cancelled_call_does_not_end_the_stream():
+async def test_a_cancelled_take_leaves_the_inbox_usable():
     """A daemon that stops still waits for the response to its goodbye."""
     async with open_inbox() as (inbox, stream):
         with pytest.raises(TimeoutError):

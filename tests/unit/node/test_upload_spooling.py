@@ -31,7 +31,9 @@ async def test_an_interrupted_upload_is_not_passed_on(tmp_path):
 
 
 @pytest.mark.parametrize(("free_bytes", "count"), [(2**40, len(CHUNKS)), (2**31, 3)])
-async def test_an_upload_is_passed_on_unchanged(tmp_path, monkeypatch, free_bytes, count):
+async def test_an_upload_is_spooled_fully_unless_the_disk_is_low_and_is_unchanged(
+    tmp_path, monkeypatch, free_bytes, count
+):
     """After its last chunk; earlier only if it would fill the disk."""
     monkeypatch.setattr(
         shutil, "disk_usage", lambda _: SimpleNamespace(total=2**41, free=free_bytes)

@@ -118,7 +118,7 @@ def list_etcd_versions(world):
     return {member["version"] for member in json.loads(world.dray("status --format json"))["etcd"]}
 
 
-def test_nodes_too_old_to_upgrade_themselves_are_named(world, bundle):
+def test_an_upgrade_without_ssh_fails_and_names_nodes_too_old_to_self_upgrade(world, bundle):
     """Without --ssh nothing changes."""
     assert "too old to upgrade themselves: n11" in world.dray(f"upgrade {bundle}", 1)
 
@@ -126,7 +126,9 @@ def test_nodes_too_old_to_upgrade_themselves_are_named(world, bundle):
 @pytest.mark.parametrize(
     ("module", "code"), [("node/server", CRASH), ("node/server", SLEEP)], ids=["crash", "sleep"]
 )
-def test_a_broken_release_goes_back_to_the_old_commit(world, bundle, module, code):
+def test_a_broken_release_over_ssh_rolls_back_to_the_pre_bundle_version(
+    world, bundle, module, code
+):
     """Leases are not extended yet, so the way back has 7 s."""
     broken = derive_bundle(bundle, f"0.1.1+{len(code)}", module, code)
     with world.undisturbed(LOADED):
@@ -155,7 +157,9 @@ def test_a_pre_bundle_cluster_upgrades_dray_and_etcd_over_ssh(world, bundle):
     ],
     ids=["import", "crash", "spin", "scheduler"],
 )
-def test_a_broken_release_stops_the_upgrade(world, bundle, version, module, code, reason):
+def test_a_broken_release_stops_the_upgrade_and_all_nodes_keep_the_old_version(
+    world, bundle, version, module, code, reason
+):
     """The command shows the failed release's log, and all nodes run what they ran."""
     broken, before = derive_bundle(bundle, version, module, code), world.read_versions()
     with world.undisturbed(LOADED):

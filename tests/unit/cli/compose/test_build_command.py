@@ -73,7 +73,7 @@ def _command(**options: Any) -> tuple[str, ...]:
     return make_build_command(build, _SECRETS, {"web": "shop-web", "db": "shop-db"}).command
 
 
-def test_the_test_table_covers_every_build_key() -> None:
+def test_the_flag_cases_in_this_file_cover_every_supported_build_key() -> None:
     """The table above has every key that the client carries out."""
     keys = {
         row.path.removeprefix(_PREFIX)
@@ -96,7 +96,7 @@ def test_a_build_key_becomes_its_docker_flag(key: str) -> None:
     assert command[-1] == ("/elsewhere" if key == "context" else "/src")
 
 
-def test_only_buildkit_features_use_the_buildkit_command() -> None:
+def test_sbom_uses_docker_buildx_build_and_a_plain_build_uses_docker_build() -> None:
     """Everything else works with the plain command, which every Docker has."""
     assert _command()[:2] == ("docker", "build")
     assert _command(sbom="true")[:4] == ("docker", "buildx", "build", "--load")
@@ -125,7 +125,7 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return command
 
 
-def test_registry_images_need_no_local_engine(docker: Path) -> None:
+def test_no_build_with_registry_images_works_without_a_docker_daemon(docker: Path) -> None:
     """With --no-build the machine need not have one: the nodes pull."""
     docker.write_text("#!/bin/sh\necho 'Cannot connect to the Docker daemon' >&2; exit 1\n")
     project = ProjectSpec("shop", (a_service("web", image="shop/web:1"),))
@@ -138,7 +138,9 @@ def test_registry_images_need_no_local_engine(docker: Path) -> None:
     )
 
 
-def test_a_hanging_engine_is_reported(docker: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_inspecting_local_images_times_out_when_docker_hangs(
+    docker: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It ends the command with a sentence, as any other failure of Docker."""
     docker.write_text("#!/bin/sh\nexec sleep 60\n")
     monkeypatch.setattr("dray.deploy.images.docker_client.ENGINE_TIMEOUT_S", 0.1)
@@ -146,7 +148,7 @@ def test_a_hanging_engine_is_reported(docker: Path, monkeypatch: pytest.MonkeyPa
         inspect_local_images(["shop-web"])
 
 
-def test_why_the_docker_command_cannot_connect_is_reported(docker: Path) -> None:
+def test_inspecting_local_images_reports_dockers_connection_error(docker: Path) -> None:
     """Only that command knows the context, and what is wrong with it."""
     docker.write_text("#!/bin/sh\necho 'context \"prod\" not found' >&2; exit 1\n")
     with pytest.raises(FailedPrecondition, match='Docker Engine: context "prod" not found'):

@@ -106,7 +106,7 @@ def test_a_local_image_of_another_platform_is_rebuilt_once_or_refused(laptop):
     assert laptop.built == [AMD]
 
 
-def test_a_mixed_cluster_gets_its_commonest_platform_and_keeps_it(laptop):
+def test_a_mixed_cluster_gets_its_commonest_platform_until_a_constraint_changes_it(laptop):
     """Only a constraint changes it, not a new or a silent node."""
     assert laptop.up(AMD, AMD, ARM) == (AMD,)
     assert "does not run on the nodes with linux/arm64" in laptop.warnings[0]
@@ -128,7 +128,7 @@ def test_an_explicit_platform_overrides_the_default(laptop):
         laptop.up(AMD, builds=both, default="linux/s390x")
 
 
-def test_an_image_must_fit_the_node_with_the_volume(laptop):
+def test_an_image_platform_that_the_volumes_node_cannot_run_is_refused(laptop):
     """The other node cannot run the service."""
     mounts = (Mount(MountKind.VOLUME, "data", "/data"),)
     service = a_service(container=ContainerSpec(ImageOptions("web"), mounts=mounts))

@@ -78,7 +78,7 @@ async def check(cluster: FakeClient, service: ServiceSpec, volume: str = "shop_d
     await check_existing_compose_volumes(cluster, project)  # type: ignore[arg-type]
 
 
-async def test_starting_empty_elsewhere_is_refused_when_a_local_volume_exists() -> None:
+async def test_a_first_deploy_that_could_leave_a_local_docker_volume_behind_is_refused() -> None:
     """The message names what there is, and what to write."""
     with pytest.raises(
         FailedPrecondition, match=r"has shop_data .* may run db on another"

@@ -75,7 +75,7 @@ class Nodes:
         return self.transfers
 
 
-async def test_the_node_with_most_layers_gets_the_only_upload():
+async def test_only_the_node_with_most_layers_gets_an_upload_and_others_copy_from_it():
     """If a node has the image, there is none."""
     assert await Nodes(0, 2, 1).send() == [("client", "n2", 2), ("n2", "n3", 1), ("n2", "n1", 0)]
     assert await Nodes(2, 3).send() == [("n2", "n1", 2)]
@@ -95,7 +95,7 @@ async def test_a_failed_partial_load_is_retried_with_the_full_image():
     assert await nodes.send() == [partial[0], ("client", "n1", 0), partial[1], ("n1", "n2", 0)]
 
 
-async def test_a_lost_source_is_replaced_by_another_and_then_by_the_client():
+async def test_a_failed_copy_is_retried_from_another_node_and_then_from_the_client():
     """The node gets the image without a warning."""
     copies = [("n1", "n3", 1), ("n2", "n3", 1)]
     nodes = Nodes(3, 3, 1, failures=dict.fromkeys(copies, Unavailable("interrupted")))
@@ -120,7 +120,7 @@ async def test_a_transfer_is_repeated_while_the_leader_frees_space():
     assert await nodes.send() == [("n1", "n2", 1)] * (distribution.CLEANUPS_MAX + 1)
 
 
-def test_related_images_begin_with_the_same_content_and_the_same_repository():
+def test_related_images_list_same_content_then_same_repository_first_up_to_100():
     """A large project has more than a request may name."""
     others = [f"api{number}:dray-ffffffffffff" for number in range(200)]
     best = ("worker:dray-0123456789ab", "web:dray-eeeeeeeeeeee")

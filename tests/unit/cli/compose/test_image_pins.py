@@ -114,7 +114,7 @@ async def test_a_new_image_is_pinned_to_the_digest_in_its_registry() -> None:
     assert not cluster.warnings
 
 
-async def test_a_pin_stays_until_it_is_pulled_again() -> None:
+async def test_a_pinned_digest_is_kept_until_up_with_pull_always() -> None:
     """A repeated `up` asks no node; `--pull` changes the pin only if the tag has moved."""
     cluster = MovedTagClient(web(pin=ImagePin(OLD, 5.0)))
     assert await cluster.up() == ImagePin(OLD, 5.0)
@@ -134,7 +134,9 @@ async def test_a_pin_stays_until_it_is_pulled_again() -> None:
         (PullPolicy.NEVER, 0.0, "always", None),
     ],
 )
-async def test_the_pull_policy_says_when_a_tag_is_resolved(policy, refresh_s, pull, digest) -> None:
+async def test_the_pull_policy_decides_whether_a_pinned_tag_is_resolved_again(
+    policy, refresh_s, pull, digest
+) -> None:
     """The pin is 100 s old."""
     service = web(policy=policy, refresh_s=refresh_s)
     pin = await MovedTagClient(replace(service, image_pin=ImagePin(OLD, NOW_S - 100))).up(
@@ -154,7 +156,7 @@ async def test_a_scheduled_job_is_pinned_unless_every_run_pulls() -> None:
 
 
 @pytest.mark.parametrize("policy", [PullPolicy.MISSING, PullPolicy.ALWAYS])
-async def test_a_service_of_an_older_release_is_pinned_to_what_it_runs(policy) -> None:
+async def test_an_unpinned_running_service_is_pinned_to_the_digest_it_runs(policy) -> None:
     """Neither to the registry's tag nor to the node's, which have both moved."""
     cluster = MovedTagClient(web(policy=policy))
     cluster.running, cluster.tagged = {"n1": PULLED_OLD}, {"n1": PULLED_NEW}
@@ -171,7 +173,7 @@ async def test_tasks_of_an_older_tag_do_not_decide_the_pin() -> None:
     assert (await cluster.up()).digest == NEW
 
 
-async def test_a_stopped_service_is_pinned_to_what_its_nodes_have() -> None:
+async def test_a_stopped_service_is_pinned_to_the_digest_on_its_nodes() -> None:
     """A database does not return as a newer version."""
     cluster = MovedTagClient(web())
     cluster.tagged = {"n2": PULLED_OLD}
@@ -202,7 +204,7 @@ async def test_an_image_that_the_registry_refuses_is_not_pinned() -> None:
         assert "unauthorized" in warning
 
 
-async def test_a_failed_check_keeps_the_pin_and_fails_an_explicit_pull() -> None:
+async def test_a_failed_registry_lookup_keeps_the_pin_but_fails_pull_always() -> None:
     """`--pull` does not report success when nothing was looked up."""
     service = web(policy=PullPolicy.ALWAYS)
     cluster = MovedTagClient(replace(service, image_pin=ImagePin(OLD)))
@@ -213,7 +215,7 @@ async def test_a_failed_check_keeps_the_pin_and_fails_an_explicit_pull() -> None
         await cluster.up(service, "always")
 
 
-async def test_an_image_that_exists_only_on_nodes_needs_no_registry() -> None:
+async def test_an_image_only_on_nodes_is_not_pinned_and_warns_if_the_nodes_differ() -> None:
     """A warning comes only if nodes differ."""
     cluster = MovedTagClient()
     cluster.tagged = {"n1": BUILT, "n2": BUILT}
@@ -243,7 +245,7 @@ async def test_an_older_cluster_gets_no_pin() -> None:
         await cluster.up(pull="always")
 
 
-async def test_a_rebuilt_local_image_is_reported() -> None:
+async def test_an_image_rebuilt_on_the_nodes_gets_a_force_recreate_warning() -> None:
     """Compose would replace the container, so "unchanged" alone would mislead."""
     cluster = MovedTagClient(web("app"))
     cluster.running_reference, cluster.running = "app", {"n1": BUILT}
@@ -269,7 +271,9 @@ async def test_a_rebuilt_local_image_is_reported() -> None:
         ({"others": (Build("top", "top", {"additional_contexts": {"a": "service:web"}}),)}, True),
     ],
 )
-async def test_only_an_image_that_the_nodes_can_pull_is_not_built(case, is_built, monkeypatch):
+async def test_a_build_is_skipped_only_if_the_nodes_can_pull_the_published_image(
+    case, is_built, monkeypatch
+):
     """The user is told once, when the service gets the published image."""
     local = {TAG: case["local"]} if "local" in case else {}
     monkeypatch.setattr(published, "has_docker_command", lambda: True)

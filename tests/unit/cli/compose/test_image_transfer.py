@@ -87,7 +87,7 @@ def _shown(image_id: str, store: str, **fields: object) -> dict[str, Any]:
     }
 
 
-def test_an_identical_rebuild_is_the_same_image() -> None:
+def test_an_identical_rebuild_has_the_same_content_digest() -> None:
     """The id of containerd's store covers when it was built; that of the older one does not."""
     first = _parse_inspection("web", _shown("sha256:aa", "containerd"))
     again = _shown(
@@ -133,7 +133,7 @@ class Election:
         return LoadImageResponse()
 
 
-async def test_nodes_that_a_new_leader_has_not_heard_of_yet_get_images(
+async def test_sending_images_waits_for_nodes_of_unknown_state_after_an_election(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Else tasks would be refused there: nobody else has the image."""
@@ -170,7 +170,7 @@ class Refusing(Election):
         return LoadImageResponse()
 
 
-async def test_every_image_must_reach_a_node() -> None:
+async def test_a_send_failure_is_a_warning_unless_no_node_gets_the_image() -> None:
     """Nodes copy an image from each other, but one that no node has can never run."""
     images = {"web:1": LocalImage(ID), "db:1": LocalImage(ID)}
     cluster: Any = Refusing(("n1", "web:1"), ("n2", "db:1"))

@@ -39,7 +39,7 @@ def describe(project, service=0):
     }
 
 
-def test_a_volume_has_the_same_name_in_every_checkout(tmp_path):
+def test_a_relative_bind_mount_becomes_the_same_volume_in_every_checkout(tmp_path):
     """An absolute path stays the node's."""
     one, two = (plan(tmp_path / n, "./data/:/a", "../up:/b", "/srv:/c").project for n in "12")
     assert one == two
@@ -50,7 +50,7 @@ def test_a_volume_has_the_same_name_in_every_checkout(tmp_path):
     assert exported["services"]["web"]["volumes"][0]["source"] == "./data"
 
 
-def test_mounts_inside_a_writable_directory_are_parts_of_its_volume(tmp_path):
+def test_mounts_inside_a_writable_directory_become_subpaths_of_its_volume(tmp_path):
     """Unless a link leads out of it."""
     write(tmp_path / "data/a.conf")
     (tmp_path / "data/link").symlink_to(tmp_path / "elsewhere")
@@ -87,14 +87,14 @@ def test_an_empty_secret_in_a_writable_directory_is_read_from_its_volume(tmp_pat
     assert mount_generated_files(found.project, found.config, files, facts) == found.project
 
 
-def test_a_read_only_parent_gets_the_volumes_inside_it(tmp_path):
+def test_a_read_only_parent_mount_gets_nested_volumes_mounted_read_only(tmp_path):
     """It sees what is written there, and is no volume itself."""
     planned = plan(tmp_path, ".:/src:ro", others="['./var/db:/db']")
     assert describe(planned.project) == {"/src": "tmpfs", "/src/var/db": "./var/db[]:ro"}
     assert planned.paths[-1].volumes == {"var/db": False}
 
 
-def test_existing_volumes_keep_their_data_when_other_paths_are_mounted(tmp_path):
+def test_mounting_a_parent_or_child_of_an_existing_volumes_path_reuses_the_volume(tmp_path):
     """A new parent does not hide a volume, and a child of one does not start empty."""
     child = plan(tmp_path, "./data/db:/db").project
     stored = frozenset(volume.name for volume in child.volumes)
@@ -112,7 +112,7 @@ def test_existing_volumes_keep_their_data_when_other_paths_are_mounted(tmp_path)
     assert not plan(tmp_path, "./data:/all:ro", deployed_project=parent).project.volumes
 
 
-def test_read_only_paths_tie_no_service_to_a_node(tmp_path):
+def test_read_only_relative_mounts_create_no_volume(tmp_path):
     """Small ones are left to be copied as configs."""
     write(tmp_path / "small/a")
     for number in range(COPIED_DIRECTORY_FILES_MAX + 1):
@@ -136,7 +136,7 @@ def test_read_only_paths_tie_no_service_to_a_node(tmp_path):
         ("", "deploy: {replicas: 2}", False, True),
     ],
 )
-def test_a_writable_file_is_a_volume_unless_it_configures_replicas(
+def test_a_writable_file_is_a_volume_except_config_of_replicas_or_tenants(
     tmp_path, content, more, is_tenant, is_volume
 ):
     """A file that only holds data is always one."""
@@ -150,7 +150,7 @@ def test_a_writable_file_is_a_volume_unless_it_configures_replicas(
         )
 
 
-def test_deployed_paths_stay_with_all_that_overlaps_them(tmp_path):
+def test_a_deployed_bind_mount_and_paths_inside_it_stay_bind_mounts(tmp_path):
     """The node may hold data there, whichever checkout deploys."""
     deployed = loaded(tmp_path / "one", "./data:/data").project
     for checkout in ("one", "two"):
@@ -159,7 +159,7 @@ def test_deployed_paths_stay_with_all_that_overlaps_them(tmp_path):
         assert describe(project) == {"/data": "bind", "/www": "bind", "/new": "./new[]"}
 
 
-def test_replicas_that_are_kept_apart_get_a_volume_each(tmp_path):
+def test_one_replica_per_node_gets_a_per_slot_volume_for_its_directory(tmp_path):
     """As with a named volume."""
     more = "deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}"
     project = plan(tmp_path, "./data:/data", more=more).project
@@ -167,7 +167,7 @@ def test_replicas_that_are_kept_apart_get_a_volume_each(tmp_path):
     assert project.services[0].task.container.placeholders
 
 
-def test_a_backup_policy_follows_its_directory(tmp_path):
+def test_a_bind_mounts_backup_policy_is_moved_to_the_volume_that_replaces_it(tmp_path):
     """It then names the volume."""
     mount = "{type: bind, source: ./data, target: /a, x-dray: {backup: {to: s3}}}"
     [policy] = plan(tmp_path, mount).project.backups

@@ -50,7 +50,7 @@ def refusal(folder: Path, *volumes: str, others: str = "[]") -> str:
     return refusals[0].message if refusals else ""
 
 
-def test_files_become_configs_and_secrets(tmp_path: Path) -> None:
+def test_bind_mounted_project_files_become_configs_or_secrets_by_file_mode(tmp_path: Path) -> None:
     """They keep who may read them; what is not in the project's folder is a node's own."""
     for name, mode in {"nginx.conf": 0o644, "start.sh": 0o755, "tls.key": 0o600}.items():
         (tmp_path / name).write_text(name)
@@ -206,7 +206,9 @@ def test_an_oversized_directory_or_one_with_an_escaping_symlink_is_refused(tmp_p
     assert stays()
 
 
-def test_a_path_is_refused_once_and_only_for_applied_services(tmp_path: Path) -> None:
+def test_a_path_mounted_twice_gets_one_refusal_and_unselected_services_get_none(
+    tmp_path: Path,
+) -> None:
     """With the first of its mounts."""
     write(tmp_path / "one" / "a")
     write(tmp_path / "two" / "a")
@@ -278,7 +280,9 @@ def test_a_directory_that_a_deployed_service_writes_is_not_copied_for_readers(
     }
 
 
-def test_a_relative_data_mount_from_another_checkout_is_refused(tmp_path: Path) -> None:
+def test_a_relative_mount_deployed_from_another_checkout_directory_is_refused(
+    tmp_path: Path,
+) -> None:
     """`./data` is another path there; a source that the user renamed is meant to be new."""
     cluster = ClusterFacts(loaded(tmp_path / "one", "./data:/data").project)
     (problem,) = planned(loaded(tmp_path / "two", "./data:/data"), cluster)[0].refusals
@@ -319,7 +323,7 @@ def test_the_local_node_is_not_confused_with_a_tunnel_or_container_host() -> Non
         assert (facts.local_node_identifiers[0], facts.is_only_this_host) == (info.name, False)
 
 
-def test_a_system_socket_in_the_project_directory_is_the_nodes_own():
+def test_the_docker_socket_in_the_project_directory_is_not_a_local_bind_mount():
     """A project in /run can mount Docker's socket; its own files there are still copied."""
     sources = {
         "/run/docker.sock": MountSource(MountSourceKind.OTHER),
@@ -339,7 +343,7 @@ def test_a_copied_mount_cannot_be_backed_up(tmp_path: Path) -> None:
     assert "no node has it to back up" in refusal(tmp_path, mount)
 
 
-def test_a_database_directory_is_refused_as_a_database(tmp_path: Path) -> None:
+def test_the_refusal_of_a_directory_with_pg_version_says_it_is_a_database(tmp_path: Path) -> None:
     """The hint suggests neither an image nor a read-only mount."""
     (tmp_path / "data").mkdir()
     (tmp_path / "data/PG_VERSION").write_text("17")

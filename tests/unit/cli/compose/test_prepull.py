@@ -99,7 +99,7 @@ async def fetch(cluster: Nodes, *services: ServiceSpec) -> str:
     return err.getvalue()
 
 
-async def test_nodes_that_run_a_service_fetch_its_new_image_first() -> None:
+async def test_nodes_that_run_a_service_prepull_its_new_image_and_are_listed() -> None:
     """One line tells which do; those that have it are not in it."""
     cluster = Nodes("n1", "n2", "n3", answers={"n2": "there"})
     assert await fetch(cluster) == f"pulling {NEW} on n1, n3\n"
@@ -132,7 +132,9 @@ def with_image(reference: str, policy: PullPolicy) -> ServiceSpec:
     ],
     ids=["unchanged", "new service", "sent", "never", "moves", "none"],
 )
-async def test_no_pull_is_requested_when_none_is_needed(service: ServiceSpec) -> None:
+async def test_unchanged_new_locally_built_or_never_pull_images_are_not_prepulled(
+    service: ServiceSpec,
+) -> None:
     """It costs one question."""
     cluster = Nodes("n1")
     assert await fetch(cluster, service) == ""
@@ -174,7 +176,7 @@ async def test_a_nonexistent_image_fails_the_command() -> None:
     ],
     ids=["node away", "node gone", "last release", "slow"],
 )
-async def test_other_pull_failures_do_not_block_the_deployment(
+async def test_a_lost_node_or_a_timeout_during_prepull_does_not_fail_the_deployment(
     answer: DrayError | str, told: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The image is then fetched when its task begins, as ever."""
@@ -185,7 +187,7 @@ async def test_other_pull_failures_do_not_block_the_deployment(
     assert bool(rest) is bool(told)
 
 
-async def test_an_unreachable_registry_is_not_retried_on_every_node() -> None:
+async def test_an_unreachable_registry_fails_after_the_first_four_nodes() -> None:
     """They would only take as long to say the same; nothing is stopped for an image like that."""
     names = [f"n{number}" for number in range(1, 10)]
     silent = Unavailable("no such host", context={"image": NEW})

@@ -43,7 +43,7 @@ def test_the_registry_is_parsed_from_an_image_reference(reference: str, registry
     )
 
 
-def test_entries_are_found_by_host(tmp_path: Path) -> None:
+def test_logins_are_looked_up_by_registry_host_including_docker_hub(tmp_path: Path) -> None:
     """Docker's own registry has a key of its own; what nobody logged in to is not given."""
     config = {"auths": {"https://index.docker.io/v1/": AUTH, "registry.example:5000": AUTH}}
     found = _found(tmp_path, config, "docker.io", "registry.example:5000", "other.example")
@@ -55,7 +55,7 @@ def test_a_missing_docker_config_gives_no_credentials(tmp_path: Path) -> None:
     assert read_registry_credentials(["docker.io"], {"HOME": str(tmp_path)}) == {}
 
 
-def test_a_malformed_file_is_named(tmp_path: Path) -> None:
+def test_a_malformed_docker_config_raises_an_error_that_names_the_file(tmp_path: Path) -> None:
     """The message says which file."""
     (tmp_path / "config.json").write_text("{")
     with pytest.raises(FailedPrecondition, match=r"config\.json cannot be read"):
@@ -115,7 +115,7 @@ def test_legacy_url_keys_match_their_registry_host(tmp_path: Path) -> None:
     assert found == {"registry.example:5000": AUTH, "other.example": AUTH}
 
 
-def test_only_the_registries_that_are_asked_for_can_fail(tmp_path: Path) -> None:
+def test_a_broken_login_entry_raises_only_when_its_registry_is_requested(tmp_path: Path) -> None:
     """A broken entry is named when it is needed; an empty file is none."""
     config = {"auths": {"broken.example": {"auth": "%"}, "registry.example": AUTH}}
     assert _found(tmp_path, config, "registry.example") == {"registry.example": AUTH}
@@ -207,7 +207,7 @@ def test_a_failing_credential_helper_is_only_a_warning(
     ],
     ids=["hangs", "other output", "missing"],
 )
-def test_an_unusable_helper_stops_no_deployment(
+def test_a_hanging_missing_or_malformed_helper_warns_once_or_raises_on_a_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str | None, message: str
 ) -> None:
     """A helper that waits for a keychain's password does not hang it, and is asked only once."""
@@ -230,7 +230,7 @@ def test_an_unusable_helper_stops_no_deployment(
     assert re.search(message, warning)
 
 
-def test_the_key_of_docker_login_wins_for_docker_hub(tmp_path: Path) -> None:
+def test_the_index_docker_io_entry_wins_over_a_docker_io_entry(tmp_path: Path) -> None:
     """Other tools leave entries under `docker.io`, which `docker login` does not renew."""
     config = {
         "auths": {"docker.io": {"auth": _auth("old", "p")}, "https://index.docker.io/v1/": AUTH}

@@ -200,7 +200,7 @@ def test_a_suspended_service_is_pinned_to_the_node_with_its_data(
     assert found["volumes"]["data"] == {"external": True, "name": "shop_data"}
 
 
-def test_a_stale_entry_of_a_rejoined_swarm_node_does_not_exclude_it() -> None:
+def test_a_rejoined_swarm_nodes_stale_entry_adds_no_exclusion_constraint() -> None:
     """Its former entry has the same host name."""
     former = a_swarm_node("n2") | {"ID": "former", "Status": {"State": "down"}}
     service = a_listed_service("shop_db", "shop", container={"Mounts": [a_mount("shop_data")]})

@@ -13,7 +13,9 @@ from tests.unit.cli.swarm.fakes import a_context
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-async def test_a_signal_shuts_the_migration_down_cleanly(number: signal.Signals, request) -> None:
+async def test_a_signal_cancels_the_import_and_a_second_one_does_not_interrupt_cleanup(
+    number: signal.Signals, request
+) -> None:
     """A second one does not disturb that."""
     # A test run in the background inherits ignored signals, which the command leaves ignored.
     previous = signal.signal(number, signal.SIG_DFL)

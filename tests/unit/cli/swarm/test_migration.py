@@ -216,7 +216,7 @@ async def test_an_interrupted_migration_resumes_the_swarm_services(
 @pytest.mark.parametrize(
     ("old", "new"), [("db: {", "database: {"), ("name: shop", "name: store")], ids=["db", "shop"]
 )
-async def test_a_stack_whose_file_renames_things_is_not_migrated(
+async def test_a_stack_whose_file_renames_a_service_or_the_project_is_not_migrated(
     tmp_path: Path, old: str, new: str
 ) -> None:
     """Nobody would know that both sides have the same data."""

@@ -81,7 +81,7 @@ def test_the_migration_strategy_depends_on_mounts_and_replica_placement(
 
 
 @pytest.mark.parametrize("mode", ["ingress", "host"])
-def test_published_ports_are_taken_over_without_a_pause(mode: str) -> None:
+def test_a_service_with_published_ports_migrates_without_a_pause(mode: str) -> None:
     """So nothing pauses for them."""
     port = {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": mode}
     found, _ = moved(*on("n1"), endpoint={"Ports": [port]})
@@ -108,7 +108,7 @@ JOB = {"ReplicatedJob": {"TotalCompletions": 1}}
     ],
     ids=["job", "running job", "once", "still running", "always"],
 )
-def test_a_completed_job_is_not_run_again(
+def test_a_completed_job_is_marked_ended_and_a_running_one_blocks_migration(
     mode: Json | None, condition: str, state: str, move: MigrationStrategy, is_in_the_way: bool
 ) -> None:
     """And a job that is at work is not broken off."""
@@ -144,7 +144,7 @@ def test_a_service_scaled_to_0_blocks_migration_if_its_data_node_is_unknown(
     assert bool(plan.stacks[0].problems) == is_in_the_way
 
 
-def test_a_lost_node_is_reported_before_any_service_pauses() -> None:
+def test_a_task_on_a_down_swarm_node_is_a_problem_with_a_node_rm_hint() -> None:
     """The Swarm would wait a day for the end of its tasks."""
     lost = a_swarm_node("n2") | {"Status": {"State": "down"}}
     tasks = (*on("n1"), *on("n2", wanted="shutdown"))
@@ -210,7 +210,9 @@ def test_swarm_nodes_are_matched_by_address_or_name() -> None:
     [("ready", 0, True), ("down", 0, False), ("ready", 1, False)],
     ids=["drained", "joined again since", "in use"],
 )
-def test_nodes_in_use_are_not_drained(state: str, tasks: int, is_taken_over: bool) -> None:
+def test_swarms_drain_is_carried_over_only_from_a_ready_node_without_dray_tasks(
+    state: str, tasks: int, is_taken_over: bool
+) -> None:
     """A node that joined the Swarm again has left a drained entry; and dray's people may differ."""
     known = Node(a_node(1), NodeCondition.READY, tasks=tasks)
     former = a_swarm_node("n1", Availability="drain") | {"Status": {"State": state}}

@@ -107,7 +107,7 @@ async def test_the_swarm_listing_has_the_original_specs_of_suspended_services() 
     ],
     ids=["no manager", "broken"],
 )
-async def test_an_engine_refusal_raises_the_matching_error(
+async def test_a_non_manager_engine_raises_failed_precondition_and_a_500_invalid_request(
     reply: Response, error: type[Exception]
 ) -> None:
     """Who is on the wrong machine is told so."""

@@ -95,7 +95,7 @@ async def test_logs_are_read_filtered_and_saved(tmp_path) -> None:
         assert saved.count("GET /basket") == 24
 
 
-async def test_a_read_only_role_gets_a_refusal_instead_of_a_prompt() -> None:
+async def test_drain_shows_a_prompt_or_a_permission_refusal_and_changes_nothing() -> None:
     """The cluster refuses already to say what the change would do."""
     async with shown(PageKind.NODES) as screen:
         await screen.press("D", "Drain n1", "moves from n1 to n2")
@@ -152,7 +152,7 @@ async def test_pages_show_job_results_events_and_explanations() -> None:
         await screen.press("e", "web.3: the check failed 3 times")
 
 
-async def test_a_problem_opens_its_previous_logs() -> None:
+async def test_p_on_a_problem_toggles_between_previous_and_current_logs() -> None:
     """Every page counts the problems; `p` switches between previous and current logs."""
     async with shown() as screen:
         await screen.press("", "1 problem")

@@ -74,7 +74,7 @@ def test_keys_navigate_to_the_expected_page(keys: str, place: PageLocation) -> N
     assert session.page.location == place
 
 
-def test_a_filter_narrows_with_every_letter() -> None:
+def test_a_typed_filter_narrows_the_rows_and_escape_clears_it() -> None:
     """Words may be in any column; escape takes the filter away before it leaves the page."""
     session = a_session(PageKind.TASKS)
     press(session, "/ u n h e a l")
@@ -85,7 +85,7 @@ def test_a_filter_narrows_with_every_letter() -> None:
     assert names(session) == ["metrics/grafana.1"]
 
 
-def test_sorting_keeps_what_is_selected() -> None:
+def test_sorting_twice_reverses_the_order_and_keeps_the_selected_row() -> None:
     """A column sorts one way, and the other way the second time."""
     session = a_session(PageKind.TASKS)
     press(session, "down down")
@@ -133,7 +133,7 @@ def test_a_change_is_applied_only_after_confirmation() -> None:
     assert press(session, "y") == ApplyChange(question)
 
 
-def test_a_late_prompt_is_not_confirmed_by_unrelated_typing() -> None:
+def test_a_confirmation_that_arrives_after_further_key_presses_is_dropped() -> None:
     """Whoever types something else meanwhile may type a "y"."""
     session = a_session()
     question = scale_confirmation(ScaleServices("shop", ("web",), 3), (), {})
@@ -157,7 +157,7 @@ def test_invalid_commands_show_an_error() -> None:
     assert "not a number of replicas" in session.status_message
 
 
-def test_values_can_be_copied() -> None:
+def test_enter_on_the_values_page_copies_the_value_to_the_clipboard() -> None:
     """The values of an object are a list; Enter copies one."""
     session = a_session(PageKind.NODES)
     press(session, "c")

@@ -77,7 +77,9 @@ def test_a_lost_connection_is_shown_in_the_footer() -> None:
 
 
 @pytest.mark.parametrize("kind", [PageKind.PROJECTS, PageKind.SERVICES, PageKind.TASKS])
-def test_restart_counts_fit_into_80_columns(kind: PageKind) -> None:
+def test_the_restarts_column_appears_at_80_columns_once_a_task_has_restarted(
+    kind: PageKind,
+) -> None:
     """The column displaces others once something has restarted."""
     session = a_session(kind)
     assert "RESTARTS" not in picture(session)[2]

@@ -90,14 +90,14 @@ def test_text_is_padded_and_truncated_by_display_width() -> None:
     )
 
 
-def test_a_line_is_printed_in_the_colours_of_the_terminal() -> None:
+def test_to_ansi_uses_colour_codes_only_when_colour_is_on_and_keeps_highlights() -> None:
     """Without colours the selected row can still be told."""
     line = Line((Span("web", Tone.BAD), Span(" 1")), highlighted_span_count=1)
     assert to_ansi(line, is_color=True) == "\x1b[1;31;7mweb\x1b[m 1"
     assert to_ansi(line, is_color=False) == "\x1b[1;7mweb\x1b[m 1"
 
 
-def test_long_lines_are_wrapped_or_truncated() -> None:
+def test_a_log_page_wraps_searches_and_filters_lines() -> None:
     """A filter leaves whole lines; the search goes round."""
     page = TextPage(PageLocation(PageKind.LOGS, "shop"))
     page.height = 3

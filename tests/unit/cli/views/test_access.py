@@ -88,7 +88,7 @@ def test_user_views_show_role_projects_and_quota() -> None:
 
 
 @pytest.mark.parametrize("role", list(Role))
-def test_every_role_is_explained(role: Role) -> None:
+def test_every_role_has_a_permission_description_that_starts_with_a_verb(role: Role) -> None:
     """In words that end "you may …"."""
     assert describe_permissions(User("dan", role)).split()[0] in {
         "do",

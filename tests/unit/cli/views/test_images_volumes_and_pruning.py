@@ -57,7 +57,7 @@ def test_a_volume_is_found_by_its_compose_or_docker_name() -> None:
     assert find_volumes_by_name("data", nodes) == [("n1", theirs)]
 
 
-def test_an_image_has_one_row_for_all_nodes() -> None:
+def test_an_image_on_several_nodes_has_one_row_and_shared_layers_count_once() -> None:
     """And in sums its layers count once, as they do on the disk."""
     nodes = {"n1": StorageAnswer((USED, OLD)), "n2": StorageAnswer((USED,))}
     rows = ImagesView(nodes, 0.0).table().rows

@@ -115,7 +115,7 @@ def test_published_ports_are_formatted_as_in_docker() -> None:
     }
 
 
-def test_the_history_says_what_runs_and_what_failed() -> None:
+def test_history_rows_show_task_counts_and_rolled_back_revisions() -> None:
     """Tasks count for the newest revision that leaves them as they are."""
     tasks = [replace(a_task_view(each), service_revision=1, runs_revision=2) for each in (1, 2)]
     rollout = Rollout(RolloutState.ROLLED_BACK, from_revision=2, to_revision=3)

@@ -55,7 +55,7 @@ def test_a_table_has_headings_and_rows() -> None:
     ]
 
 
-def test_a_narrow_terminal_has_notes_below_their_rows() -> None:
+def test_a_narrow_terminal_prints_notes_below_rows_and_drops_optional_columns() -> None:
     """Columns that matter less go first; whoever needs them has a wider window, or JSON."""
     rows = (("web.1", "n1", "registry.example/web:1", "no node has\n8 GiB free"), ("db.1",) * 4)
     table = Table(
@@ -84,7 +84,7 @@ def test_a_narrow_terminal_wraps_text_without_truncating_it(width: int) -> None:
     assert sorted(together) == sorted("NAMEWHYshop_web.1nonodehas512MiBfree")
 
 
-def test_a_pipe_gets_whole_lines() -> None:
+def test_piped_table_rows_are_never_wrapped() -> None:
     """What is not a terminal is never folded, however long a row is."""
     stream = io.StringIO()
     long = VersionsView((ComponentVersion("x" * 500, "1", "2", "3"),))
@@ -95,7 +95,7 @@ def test_a_pipe_gets_whole_lines() -> None:
 @pytest.mark.parametrize(
     "cells", [("web", ""), ("schlüssel: 店", "x"), ("[bold]", ":bell:"), ("two\nlines", "\t")]
 )
-def test_a_pipe_gets_what_rich_would_draw(cells: tuple[str, str]) -> None:
+def test_a_piped_table_matches_richs_rendering(cells: tuple[str, str]) -> None:
     """Without rich, the same characters come out as with it."""
     table = Table(("NAME", "WHY"), (cells, ("a", "b")))
     stream = io.StringIO()
@@ -106,7 +106,7 @@ def test_a_pipe_gets_what_rich_would_draw(cells: tuple[str, str]) -> None:
     assert ours == its
 
 
-def test_a_terminal_gets_bold_headings_in_its_width() -> None:
+def test_headings_are_bold_unless_the_terminal_is_dumb() -> None:
     """Unless it is one that knows no escape codes."""
     table = Table(("SLOT", "REASON"), (("web.1", "no node has room"),), has_notes_column=True)
     for term, heading in (("xterm", "\x1b[1mSLOT \x1b[0m"), ("dumb", "SLOT ")):
@@ -141,7 +141,7 @@ def test_json_and_yaml_contain_the_same_data() -> None:
     assert list(json.loads(as_json.getvalue())[0]) == keys
 
 
-def test_a_row_of_the_wrong_length_is_a_bug() -> None:
+def test_a_row_with_too_few_cells_fails_an_assertion() -> None:
     """A table whose rows do not fit its columns is not made."""
     with pytest.raises(AssertionError):
         Table(("A", "B"), (("1",),))

@@ -9,7 +9,7 @@ from dray.model import NodeCondition
 from tests.unit.cli.views.builders import a_node_view
 
 
-def test_a_node_that_is_not_connected_is_marked() -> None:
+def test_down_and_unknown_nodes_are_listed_with_their_condition() -> None:
     """A host that is powered off may have been upgraded, or may never come back."""
     down = a_node_view(2, condition=NodeCondition.DOWN)
     silent = replace(a_node_view(3, condition=NodeCondition.UNKNOWN), info=None)

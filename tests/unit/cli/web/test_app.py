@@ -99,7 +99,7 @@ class Dashboard:
         return panels
 
 
-async def test_the_pages_show_the_cluster():
+async def test_the_pages_together_render_every_panel_with_cluster_data():
     """Together they use every panel."""
     dashboard, panels = Dashboard(), {}
     for page in PAGES:
@@ -126,7 +126,7 @@ async def test_the_pages_show_the_cluster():
     assert ("API_KEY" in panels["spec"], "hunter2" in panels["spec"]) == (True, False)
 
 
-async def test_log_filters_reach_the_cluster():
+async def test_the_logs_page_applies_the_search_and_previous_parameters():
     """The nodes search; the dashboard does not."""
     dashboard = Dashboard()
     found = (await dashboard.load(f"/logs?{WEB}&search=basket"))["logs"]
@@ -135,7 +135,7 @@ async def test_log_filters_reach_the_cluster():
     assert "panic" in (await dashboard.load(f"/logs?{WEB}&previous=1"))["logs"]
 
 
-async def test_without_the_token_there_is_no_data_and_no_action():
+async def test_without_the_token_the_api_returns_401_and_pages_have_no_cluster_data():
     """The frames are public, and know nothing of the cluster."""
     dashboard = Dashboard()
     for wrong in ("", "Bearer ", "Bearer é", f"Bearer {dashboard.codes[-1]}"):
@@ -184,7 +184,7 @@ async def test_other_hosts_and_origins_are_refused(headers, status):
 
 
 @pytest.mark.parametrize("action", CALL_BY_ACTION)
-async def test_an_action_is_previewed_then_applied(action):
+async def test_preview_and_get_change_nothing_and_apply_runs_the_action_or_reports_errors(action):
     """A preview and a GET change nothing, and a failure comes back with its message."""
     dashboard = Dashboard()
     assert "<h2>" in (await dashboard.request("POST", f"/api/preview/{action}")).text
@@ -207,7 +207,7 @@ async def test_an_action_is_previewed_then_applied(action):
         *("backup?project=shop", "restore?project=shop&volume=data"),
     ],
 )
-async def test_an_incomplete_action_is_refused(action):
+async def test_an_action_with_a_missing_or_invalid_parameter_returns_400(action):
     """A missing name does not mean all, and a missing number does not mean 0."""
     dashboard = Dashboard()
     assert (await dashboard.request("POST", f"/api/apply/{action}")).status == 400
@@ -239,7 +239,7 @@ async def test_start_includes_stopped_dependencies_and_never_scales_a_running_se
     ("ending", "state"),
     [(None, "done"), (FailedPrecondition("no space"), "failed"), (Unavailable("gone"), "unknown")],
 )
-async def test_a_restore_is_done_only_if_its_stream_ends_well(ending, state):
+async def test_a_restore_reports_done_failed_or_unknown_by_how_its_stream_ends(ending, state):
     """The preview is a dry run, and holds the restore to its node."""
     dashboard, calls = Dashboard(), []
 
@@ -278,7 +278,7 @@ async def test_markup_in_user_text_is_escaped():
     assert all(MARKUP in unescape(panels[name]) for name in ("nodes", "replicas", "logs", "frame"))
 
 
-async def test_a_page_of_2000_tasks_is_small():
+async def test_a_panel_of_2000_tasks_shows_50_including_the_failed_one_under_150_kb():
     """The unhealthy task is listed although it is the last, and the filter finds any other."""
     tasks = [a_screen_task(slot, "web", slot) for slot in range(1, 2_000)]
     tasks.append(a_screen_task(2_000, "web", 2_000, state=SlotState.FAILED))

@@ -14,7 +14,7 @@ def test_attempts_are_allowed_again_after_the_window():
     assert limit.try_acquire("192.0.2.1", WINDOW_S)
 
 
-def test_the_oldest_address_is_forgotten():
+def test_beyond_the_address_limit_the_oldest_address_is_evicted():
     """So that many addresses neither fill the memory nor lock others out."""
     limit = RateLimit(1)
     assert all(limit.try_acquire(str(number), 0) for number in range(ADDRESSES_MAX + 1))

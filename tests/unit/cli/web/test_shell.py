@@ -110,7 +110,7 @@ async def test_a_cluster_refusal_is_shown_in_the_shell():
 
 
 @pytest.mark.parametrize("query", ["project=shop", "project=a&service=b&size=0x5"])
-async def test_an_invalid_request_starts_nothing(query):
+async def test_a_missing_service_or_invalid_size_fails_before_the_shell_starts(query):
     """The browser learns why."""
     async with connect(query) as shell:
         assert (await shell.read_ending()).startswith("Failed: ")
@@ -122,7 +122,7 @@ async def test_an_invalid_request_starts_nothing(query):
     [[{"text": "wide"}], [{"bytes": b"x" * 5_000}], [{"bytes": b"x"}] * (QUEUED_INPUTS_MAX + 1)],
     ids=["size", "large", "many"],
 )
-async def test_invalid_input_ends_the_shell(messages):
+async def test_a_bad_resize_oversized_input_or_full_queue_ends_the_shell_with_sighup(messages):
     """Nothing is dropped silently."""
     async with connect() as shell:
         for message in messages:

@@ -47,7 +47,7 @@ def shakes_hands(server: bytes, trusted: bytes, folder: Path) -> bool:
     return True
 
 
-def test_an_older_ca_cross_signs_the_newest(tmp_path: Path) -> None:
+def test_clients_trusting_an_older_ca_accept_the_newest_via_cross_signing(tmp_path: Path) -> None:
     """Also over one that was replaced in between; without that nobody would know the newest."""
     lineage = CaBundle.from_authorities((NEWEST, NEW, OLD), NOW_S)
     for trusted in (OLD, NEW, NEWEST):

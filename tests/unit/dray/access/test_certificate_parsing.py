@@ -58,7 +58,7 @@ def test_a_cluster_certificate_gives_its_issue_time_and_issuer() -> None:
         (datetime.datetime(2026, 2, 28, 12), datetime.datetime(2150, 1, 1, 0, 0, 1)),
     ],
 )
-def test_any_ca_certificate_parses_as_in_the_crypto_library(
+def test_validity_and_issuer_of_an_external_ca_match_the_cryptography_library(
     begins: datetime.datetime, ends: datetime.datetime
 ) -> None:
     """Names come in several encodings and orders, and dates with two or four digits of the year."""

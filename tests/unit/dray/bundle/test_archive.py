@@ -42,7 +42,7 @@ def test_unpacking_an_archive_or_directory_gives_the_manifests_files_and_modes(
     assert modes == [0o755, 0o755, 0o755, 0o644]
 
 
-def test_every_truncation_is_detected(tmp_path: Path) -> None:
+def test_a_truncated_archive_is_refused_as_damaged(tmp_path: Path) -> None:
     """Also one that loses only the end of the compressed stream."""
     archive = write_bundle(tmp_path, "1.0")
     data = archive.read_bytes()
@@ -66,7 +66,7 @@ def test_every_truncation_is_detected(tmp_path: Path) -> None:
     ],
     ids=["order", "directory", "missing", "changed", "twice", "outside", "link", "header"],
 )
-def test_archive_members_outside_the_manifest_are_refused(
+def test_an_archive_that_does_not_match_its_manifest_is_refused(
     tmp_path: Path, members: list, problem: str
 ) -> None:
     """Nothing is written outside the destination, which gets no manifest."""
@@ -104,7 +104,9 @@ def test_an_invalid_manifest_is_refused_with_a_hint(changes: dict[str, object]) 
         ("x86_64", "", "musl"),
     ],
 )
-def test_an_incompatible_host_is_refused(machine: str, glibc: str, problem: str) -> None:
+def test_a_host_with_another_architecture_old_glibc_or_musl_is_refused(
+    machine: str, glibc: str, problem: str
+) -> None:
     """Versions of glibc are compared as numbers."""
     manifest = make_manifest("1.0", architecture="amd64")
     check_platform(manifest, "x86_64", "2.28")

@@ -38,7 +38,7 @@ def failure(code: grpc.StatusCode, text: str, detail: bytes | None = None) -> Ai
     ],
     ids=lambda value: getattr(value, "name", None),
 )
-def test_a_plain_grpc_failure_names_the_scheduler(
+def test_grpc_status_codes_map_to_dray_errors_that_name_the_scheduler(
     code: grpc.StatusCode, kind: type[DrayError], retryable: bool
 ) -> None:
     """Failures without a detail are of the right kind; those of one scheduler name it."""
@@ -49,7 +49,7 @@ def test_a_plain_grpc_failure_names_the_scheduler(
         assert str(HOST) in error.message
 
 
-def test_a_scheduler_error_is_raised_unchanged() -> None:
+def test_a_grpc_error_detail_restores_the_error_type_hint_and_context() -> None:
     """A refusal with a detail is the error that the scheduler raised, with all it knows."""
     meant = RevisionConflict("it has changed", hint="read it again", context={"revision": "7"})
     detail = error_to_proto(meant).SerializeToString()
@@ -86,7 +86,7 @@ def test_an_attempt_timeout_may_not_exceed_the_call_timeout() -> None:
         ("the registry says: Connection refused", "the registry says: Connection refused"),
     ],
 )
-def test_transport_failures_are_in_plain_words(text: str, cause: str) -> None:
+def test_grpc_connection_error_texts_are_replaced_by_a_short_cause(text: str, cause: str) -> None:
     """Only gRPC's own texts are replaced."""
     error = to_dray_error(failure(grpc.StatusCode.UNAVAILABLE, text), HOST)
     assert error.message == f"{HOST}: {cause}"

@@ -70,7 +70,7 @@ def test_unrelated_mounts_are_unchanged(mount: Mount) -> None:
     assert access_of(replace(a_container(), mounts=(mount,))) is None
 
 
-def test_a_mounted_directory_without_the_socket_gets_no_socket_mount() -> None:
+def test_a_directory_mount_gets_no_socket_when_in_folders_is_off() -> None:
     """A mount in a folder without the socket would make one there."""
     assert with_cluster((FOLDER,), SOCKETS, in_folders=False) == (FOLDER,)
 

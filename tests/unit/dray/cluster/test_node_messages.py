@@ -144,7 +144,7 @@ def test_every_node_message_round_trips(
         assert oneof.from_proto(received) == message
 
 
-def test_a_message_of_a_newer_peer_is_skipped() -> None:
+def test_an_unknown_message_kind_decodes_to_none() -> None:
     """None: its reader goes on."""
     assert NODE_TO_LEADER_CONVERTER.from_proto(node_pb2.SessionRequest()) is None
     assert LEADER_TO_NODE_CONVERTER.from_proto(node_pb2.SessionResponse()) is None

@@ -88,7 +88,7 @@ def test_the_test_tables_cover_every_refused_key() -> None:
 
 
 @pytest.mark.parametrize("path", sorted(REFUSED))
-def test_what_the_loader_refuses_the_api_refuses(path: str) -> None:
+def test_each_key_refused_by_the_loader_is_also_refused_by_the_api(path: str) -> None:
     """The same project without file and line is refused as well, by the name of the key."""
     found = loaded(a_file(path, REFUSED[path]))
     assert found.refusals, "the loader accepts it now: take it out of the table"
@@ -99,7 +99,7 @@ def test_what_the_loader_refuses_the_api_refuses(path: str) -> None:
         check_project(without.project)
 
 
-def test_what_the_loader_accepts_the_api_accepts() -> None:
+def test_an_ordinary_project_passes_both_loader_and_api_checks() -> None:
     """Nothing of an ordinary project is in the way."""
     found = loaded(a_file())
     assert not found.refusals

@@ -109,7 +109,7 @@ def test_a_change_either_replaces_tasks_or_applies_in_place(
     assert found.changes == ()
 
 
-def test_long_values_are_shown_where_they_differ() -> None:
+def test_a_long_changed_value_is_truncated_to_the_part_that_differs() -> None:
     """The beginning that a long command shares with the one before says nothing."""
     words = "echo one two three four five six seven eight nine ten; exec"
     old, new = (_project({"command": [words, each]}) for each in ("httpd -f", "sleep 1"))
@@ -158,7 +158,7 @@ def test_a_project_policy_change_affects_no_service() -> None:
     assert [str(each) for each in found.changes] == ["x-dray.policy: inherit → spread"]
 
 
-def test_reordered_entries_count_as_a_change() -> None:
+def test_reordering_mounts_shows_in_the_diff_and_replaces_tasks() -> None:
     """The cluster replaces containers for that, so the diff must not be empty."""
     before, after = _project({"tmpfs": ["/a", "/b"]}), _project({"tmpfs": ["/b", "/a"]})
     assert not after.services[0].keeps_tasks_of(before.services[0])

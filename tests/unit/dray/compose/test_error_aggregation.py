@@ -134,7 +134,7 @@ def test_an_error_in_one_stage_does_not_skip_later_stages(lines: str, starts: li
 
 
 @pytest.mark.parametrize("text", _NO_FOLLOWERS.values(), ids=list(_NO_FOLLOWERS))
-def test_follow_up_errors_are_not_reported(text: str) -> None:
+def test_an_invalid_value_gives_one_error_without_cascading_errors(text: str) -> None:
     """What was refused is neither missing nor undefined."""
     told = _told(text)
     assert len(told) == 1, "\n".join(told)

@@ -64,13 +64,13 @@ def _errors_of_service(setting: str) -> tuple[Problem, ...]:
     ],
     ids=["size", "signal", "log files", "cronjob replicas"],
 )
-def test_overlong_number_is_reported(setting: str, path: str) -> None:
+def test_a_5000_digit_number_is_an_error_with_its_path(setting: str, path: str) -> None:
     """A number with more digits than `int` converts is an error with a path, not a crash."""
     errors = _errors_of_service(setting.replace("DIGITS", "1" * 5000))
     assert [error.path for error in errors] == [f"services.web.{path}"]
 
 
-def test_replica_hint_names_the_real_limit() -> None:
+def test_the_maximum_replica_count_suggested_by_the_hint_is_accepted() -> None:
     """The highest replica count that the hint suggests is accepted."""
     (error,) = _errors_of_service("deploy: {replicas: 3000000}")
     highest = error.hint.split()[-1]

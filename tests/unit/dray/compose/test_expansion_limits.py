@@ -52,7 +52,7 @@ EXPANDING = {
 
 @pytest.mark.unmeasured
 @pytest.mark.parametrize("text", EXPANDING.values(), ids=EXPANDING)
-def test_expanded_size_counts_against_the_limit(text: str) -> None:
+def test_a_file_that_expands_beyond_a_size_limit_is_rejected(text: str) -> None:
     """One problem names the limit."""
     result = loaded(text)
     assert isinstance(result, Rejected)
@@ -60,7 +60,7 @@ def test_expanded_size_counts_against_the_limit(text: str) -> None:
     assert "more than" in problem.message
 
 
-def test_volumes_from_visits_each_service_once() -> None:
+def test_a_40_level_volumes_from_chain_loads_without_exponential_blowup() -> None:
     """Two ways to each of 40 levels are 2^40 paths."""
     text = services("volumes_from: [s@, 's@:ro']", 40) + "  s40: {image: x, volumes: [/a:/a]}"
     result = loaded(text)

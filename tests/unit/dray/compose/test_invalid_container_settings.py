@@ -97,7 +97,7 @@ TAKEN: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize(("service", "key"), REFUSED, ids=[str(each[0])[:60] for each in REFUSED])
-def test_settings_that_no_engine_runs_are_refused(
+def test_settings_that_docker_would_reject_are_deploy_errors(
     service: dict[str, Any], key: str, check_text
 ) -> None:
     """One fault, at the key that says it: nothing of the running service is stopped for it."""
@@ -107,7 +107,7 @@ def test_settings_that_no_engine_runs_are_refused(
 
 
 @pytest.mark.parametrize("service", TAKEN)
-def test_settings_that_engines_run_are_accepted(service: dict[str, Any]) -> None:
+def test_settings_that_docker_accepts_give_no_deploy_error(service: dict[str, Any]) -> None:
     """The rules are not narrower than the engine's."""
     assert project_of(a_config(service)).deploy_errors == ()
 
@@ -173,7 +173,7 @@ def test_exclusive_resources_force_stop_first_updates(service: dict[str, Any], t
         ({"source": "data"}, "stop-first", []),
     ],
 )
-def test_settings_that_put_a_volume_at_risk_are_noted(mount, order, paths):
+def test_start_first_with_a_writable_named_or_anonymous_volume_gets_a_note(mount, order, paths):
     """With start-first, two tasks write a named volume, and an anonymous one is not inherited."""
     volumes = [{"type": "volume", "target": "/data", **mount}]
     config = a_config({"volumes": volumes, "deploy": {"update_config": {"order": order}}})
@@ -181,7 +181,7 @@ def test_settings_that_put_a_volume_at_risk_are_noted(mount, order, paths):
     assert [note.path for note in found.ignored_keys] == paths
 
 
-def test_a_one_letter_volume_name_is_explained() -> None:
+def test_a_one_letter_volume_name_is_refused_as_a_windows_drive() -> None:
     """Compose reads `a:/d` as one Windows path on every platform, and the engine refuses it."""
     from dray.compose import LoadRequest, load
 

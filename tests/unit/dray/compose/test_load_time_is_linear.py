@@ -43,7 +43,7 @@ def count_lines(body: str, count: int) -> int:
     ],
     ids=["one host port", "refused value", "refused mount"],
 )
-def test_later_services_cost_no_more_than_earlier_ones(body: str) -> None:
+def test_executed_lines_grow_linearly_with_the_number_of_services(body: str) -> None:
     """One line for each pair of services would add `STEP` squared lines to each further step."""
     count_lines(body, 3 * STEP)  # fills caches
     small, medium, large = (count_lines(body, steps * STEP) for steps in (1, 2, 3))
@@ -51,7 +51,7 @@ def test_later_services_cost_no_more_than_earlier_ones(body: str) -> None:
     assert (large - medium) - (medium - small) < STEP**2 / 2
 
 
-def test_service_names_are_not_copied_for_each_service() -> None:
+def test_the_contradiction_check_iterates_over_service_names_at_most_once() -> None:
     """Such a copy is a single line of Python, which the count of lines would miss."""
     passes = 0
 

@@ -98,7 +98,7 @@ def test_the_schema_describes_every_compose_and_x_dray_key() -> None:
     assert [path for path, text in found.items() if not text] == []
 
 
-def test_a_description_states_the_support() -> None:
+def test_descriptions_say_whether_a_key_is_supported_ignored_or_refused() -> None:
     """Supported, ignored and refused keys are told apart."""
     described = _described(SCHEMA)
     assert described["services.*.restart"] == "Supported."

@@ -19,7 +19,7 @@ def messages(service: str, files: dict[str, str], rest: str = "", **environment:
 
 
 @pytest.mark.parametrize("name", [".env", "app.env"])
-def test_a_password_that_is_cut_at_a_dollar_sign_is_warned_of(name: str) -> None:
+def test_an_unset_variable_in_a_password_warns_without_showing_the_password(name: str) -> None:
     """With its line and key; what follows the dollar sign is a part of the password."""
     env = "A='x$y'\nDB_PW=pa$sword\nURL=${HOST}/a\nB=${C:-d}\n"
     first, second = messages(f"env_file: {name}", {name: env}).splitlines()
@@ -54,7 +54,9 @@ def test_errors_about_a_malformed_env_file_omit_its_values(line: str, form: str)
         ("user: ${A:?$PW}", "hunter2"),
     ],
 )
-def test_an_interpolated_value_is_shown_as_its_variable(service: str, value: str) -> None:
+def test_errors_show_the_variable_name_instead_of_its_secret_value(
+    service: str, value: str
+) -> None:
     """From `.env`, or from the environment if it is named like a secret."""
     for text in (messages(service, {".env": f"PW='{value}'"}), messages(service, {}, PW=value)):
         assert "${PW}" in text

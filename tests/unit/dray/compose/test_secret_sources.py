@@ -74,7 +74,7 @@ def test_the_sops_format_of_a_secret_is_detected_from_its_content(checkout, file
     ("file_format", "encoding"),
     [("dotenv", "utf-8"), ("dotenv", "utf-16"), ("binary", "utf-16"), ("binary", "utf-8-sig")],
 )
-def test_a_file_saved_on_windows_is_decrypted(checkout, file_format, encoding):
+def test_a_sops_file_resaved_with_crlf_or_utf16_is_decrypted(checkout, file_format, encoding):
     """The program gets the bytes that it wrote, since it cannot read these."""
     original = encrypt("A=1", file_format)
     (checkout.directory / "saved").write_text(original, encoding, newline="\r\n")
@@ -85,14 +85,14 @@ def test_a_file_saved_on_windows_is_decrypted(checkout, file_format, encoding):
     assert (checkout.directory / "sops.input").read_bytes() == original.encode()
 
 
-def test_a_file_encrypted_from_windows_text_is_not_converted(checkout):
+def test_a_sops_file_whose_content_has_a_bom_and_crlf_reaches_sops_unchanged(checkout):
     """The plaintext's byte-order mark and CR are in names and values, which sops authenticates."""
     content = "\ufeffB_unencrypted=1\r\n" + encrypt("A=1", "dotenv")
     checkout.load(WITH_ENV_FILE, content)
     assert (checkout.directory / "sops.input").read_bytes() == content.encode()
 
 
-def test_an_env_file_with_several_documents_is_refused_in_utf16(checkout):
+def test_a_utf16_sops_env_file_with_several_yaml_documents_is_refused(checkout):
     """The variables of the second one would be lost."""
     content = "---\n".join([encrypt('{"A": "1"}', "yaml")] * 2)
     (checkout.directory / ".env").write_text(content, "utf-16")
@@ -115,7 +115,7 @@ def test_a_secret_command_with_a_crlf_shebang_gets_a_crlf_hint(checkout):
         ("ini", '{"DEFAULT": {"A": "a$b"}, "s": {"B": "1", "C": "true"}}'),
     ],
 )
-def test_env_files_are_decrypted_once(checkout, file_format, plaintext):
+def test_a_file_used_as_dotenv_and_env_file_is_decrypted_once(checkout, file_format, plaintext):
     """One file is both `.env` and a service's `env_file`."""
     compose = "services: {web: {image: 'web:${B}', env_file: .env}}"
     web = checkout.load(compose, encrypt(plaintext, file_format), ".env").config["services"]["web"]
@@ -157,7 +157,7 @@ def test_a_file_that_cannot_be_decrypted_is_refused(checkout, compose, name, var
     ],
     ids=["copied line", "truncated", "nested", "duplicate", "labels", "config"],
 )
-def test_misplaced_ciphertext_is_refused(checkout, compose, content, message):
+def test_truncated_or_misused_sops_files_are_refused(checkout, compose, content, message):
     """Neither ciphertext nor plaintext gets where it does not belong."""
     assert message in checkout.reject(compose, content)
 
@@ -183,7 +183,9 @@ def test_a_secret_of_an_inactive_profile_is_skipped_without_decryption(checkout,
 
 
 @pytest.mark.parametrize("file_format", FORMATS)
-def test_a_server_uses_only_the_given_age_key(checkout, monkeypatch, file_format):
+def test_age_key_decryption_passes_no_other_keys_or_host_variables_to_sops(
+    checkout, monkeypatch, file_format
+):
     """Neither the host's variables nor the file's other keys reach sops."""
     monkeypatch.setenv("VAULT_TOKEN", "of the host")
     sources = SecretSources.for_age_key("right", str(checkout.directory))
@@ -233,7 +235,7 @@ def test_a_commands_output_becomes_the_secrets_content(checkout, script, content
         (WITH_SECRET + "{file: file, x-dray: {comand: [id]}}", "command"),
     ],
 )
-def test_a_failing_command_is_refused(checkout, compose, message):
+def test_a_failing_secret_command_is_refused_without_quoting_its_stdout(checkout, compose, message):
     """Its standard output is never quoted."""
     problems = checkout.reject(compose)
     assert (message in problems, "hunter2" in problems) == (True, False), problems
@@ -246,7 +248,7 @@ def test_a_failing_command_is_refused(checkout, compose, message):
         "secrets: {pw: {environment: PW, x-dray: {command: !reset null}}}",
     ],
 )
-def test_a_later_file_replaces_a_command(checkout, override):
+def test_an_override_file_replaces_or_resets_a_secret_command(checkout, override):
     """Its words are not appended to those of the first file."""
     base = checkout.write(with_command("echo staging"), override)
     (checkout.directory / ".env").write_text("PW=production")
@@ -256,7 +258,7 @@ def test_a_later_file_replaces_a_command(checkout, override):
     assert loaded.project.secrets[0].content == b"production"
 
 
-def test_a_command_that_hangs_is_killed(checkout):
+def test_a_hanging_secret_command_times_out(checkout):
     """The guard would report a process that is left."""
     checkout.sources = dataclasses.replace(checkout.sources, timeout_s=0.01)
     assert "timed out after 0.01 s" in checkout.reject(with_command("exec tail -f file"))
@@ -286,7 +288,7 @@ def test_dray_config_decrypts_dotenv_without_passing_vault_keys_to_sops(
     assert "hc_vault" not in (checkout.directory / "sops.input").read_text()
 
 
-def test_a_build_gets_the_plaintext_in_a_variable(checkout):
+def test_a_sops_build_secret_is_passed_decrypted_in_a_variable_unless_binary(checkout):
     """Docker would read the ciphertext from the file."""
     compose = "services: {web: {build: {context: ., secrets: [pw]}}}\nsecrets: {pw: {file: file}}"
     loaded = checkout.load(compose, encrypt("hunter2"))
@@ -302,7 +304,9 @@ def test_a_build_gets_the_plaintext_in_a_variable(checkout):
     [WITH_SECRET + "{file: NAME}", "services: {web: {image: web, security_opt: [seccomp=NAME]}}"],
 )
 @pytest.mark.parametrize(("name", "cause"), [("file", "is larger than"), ("sub", "not a file")])
-def test_an_unusable_file_is_refused_with_the_cause(checkout, compose, name, cause):
+def test_a_secret_or_seccomp_path_that_is_too_large_or_a_directory_is_refused(
+    checkout, compose, name, cause
+):
     """The refusal names the cause."""
     (checkout.directory / "sub").mkdir()
     path = checkout.write(compose.replace("NAME", name), "x" * (2**20 + 1))

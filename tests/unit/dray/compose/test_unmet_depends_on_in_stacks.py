@@ -40,13 +40,13 @@ def test_a_dependency_on_an_undefined_service_is_dropped_with_a_warning(
     assert warning.startswith("services.web.depends_on.traefik: there is no service 'traefik'")
 
 
-def test_a_warning_names_a_similar_service() -> None:
+def test_a_misspelled_dependency_gets_a_did_you_mean_hint() -> None:
     """Swarm runs a stack with a misspelled dependency too."""
     (warning,) = canonical_of(build_file(web={"depends_on": ["redi"]} | STACK, redis={})).warnings
     assert warning.hint == "did you mean 'redis'?"
 
 
-def test_the_services_of_a_cycle_do_not_wait_for_each_other() -> None:
+def test_dependencies_inside_a_cycle_are_dropped_with_a_warning() -> None:
     """Dependencies into and out of the cycle stay."""
     remaining, warnings = load_dependencies(
         build_file(
@@ -85,7 +85,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("services", REFUSED.values(), ids=REFUSED)
-def test_a_dependency_that_may_guard_something_is_refused(services: dict[str, Any]) -> None:
+def test_an_unmet_dependency_that_is_unsafe_to_drop_is_an_error(services: dict[str, Any]) -> None:
     """Ignoring it could start an application before its migration."""
     places = places_of(problems_of(build_file(**services)))
     assert any("services.web.depends_on." in place for place in places)

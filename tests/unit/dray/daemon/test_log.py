@@ -87,7 +87,7 @@ def test_a_line_is_json_with_component_level_and_time(output: _Output) -> None:
     }
 
 
-def test_a_terminal_gets_text() -> None:
+def test_logs_to_a_terminal_are_plain_text_instead_of_json() -> None:
     """On a terminal the line is for people."""
     stream = _Output()
     stream.is_terminal = True
@@ -113,7 +113,9 @@ def test_lines_below_the_level_are_not_written() -> None:
     assert [line["event"] for line in stream.lines()] == ["c", "d"]
 
 
-async def test_bound_fields_reach_tasks_and_end_with_the_block(output: _Output) -> None:
+async def test_bound_fields_are_inherited_by_asyncio_tasks_and_unbound_after_the_block(
+    output: _Output,
+) -> None:
     """Ids bound once are on every line inside, also of tasks started there, and not after it."""
     log = get_logger("x")
 
@@ -205,7 +207,7 @@ async def test_a_summary_line_has_the_outcome_duration_and_added_fields(output: 
     ],
     ids=repr,
 )
-def test_a_failed_unit_of_work_is_logged_and_raised(
+def test_a_summary_line_logs_the_error_code_and_reraises_the_error(
     output: _Output, error: Exception, level: str, code: str
 ) -> None:
     """A failure is in the line with its code, as grave as it is, and reaches the caller."""
@@ -219,7 +221,7 @@ def test_a_failed_unit_of_work_is_logged_and_raised(
     assert (line["level"], line["outcome"], line["error_code"]) == (level, "failed", code)
 
 
-def test_a_cancelled_unit_of_work_is_logged_as_cancelled_at_info(output: _Output) -> None:
+def test_a_summary_line_logs_cancellation_at_info_and_reraises_it(output: _Output) -> None:
     """A cancellation is logged as such, and goes on to the caller."""
     with (
         pytest.raises(asyncio.CancelledError),
@@ -240,7 +242,7 @@ def test_success_inside_an_except_block_is_logged_as_ok(output: _Output) -> None
     assert output.lines()[0]["outcome"] == "ok"
 
 
-def test_every_field_is_explained() -> None:
+def test_log_field_names_are_sorted_lower_case_and_described() -> None:
     """Field names are lower case with underscores, sorted, and each says what it means."""
     assert list(FIELDS) == sorted(FIELDS)
     assert all(name.replace("_", "").islower() and meaning for name, meaning in FIELDS.items())

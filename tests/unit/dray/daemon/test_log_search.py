@@ -21,7 +21,7 @@ def test_a_match_stays_within_its_line(pattern: str) -> None:
     assert LinePattern(pattern).find_lines(b"\n".join([*LINES, b""])) == expected
 
 
-def test_a_pattern_cannot_backtrack() -> None:
+def test_a_catastrophic_backtracking_pattern_finishes() -> None:
     """This one would not end with `re`."""
     assert LinePattern("^(a+)+$").find_lines(b"a" * 10_000 + b"!\n") == []
 

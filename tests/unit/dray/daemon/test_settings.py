@@ -248,7 +248,9 @@ def test_settings_are_frozen_and_ignore_the_process_environment(
 
 
 @pytest.mark.parametrize("settings", [SchedulerSettings, NodeSettings])
-def test_every_setting_is_explained(settings: type[DaemonSettings]) -> None:
+def test_every_setting_has_a_description_and_its_flag_in_the_help(
+    settings: type[DaemonSettings],
+) -> None:
     """Each has a sentence, and the help shows every flag with it."""
     text = settings._parser().format_help()
     flat = " ".join(text.split())

@@ -125,7 +125,7 @@ async def test_a_crashed_loop_is_logged_and_restarted(
     assert sound.is_cancelled
 
 
-async def test_restarts_back_off_and_recover(
+async def test_restart_delay_grows_to_a_cap_and_resets_after_a_stable_run(
     supervisor: LoopSupervisor, clock: ManualClock
 ) -> None:
     """Delays grow up to the cap while a loop fails at once, and start anew once it ran well."""
@@ -151,7 +151,7 @@ async def test_restarts_back_off_and_recover(
     await _stop(task)
 
 
-async def test_a_transient_failure_is_a_warning(
+async def test_a_retryable_error_restarts_the_loop_and_logs_a_warning(
     supervisor: LoopSupervisor, clock: ManualClock, log: _Log
 ) -> None:
     """A retryable error that reached the end of a loop is logged without a traceback."""
@@ -195,7 +195,9 @@ async def test_the_daemon_exits_when_all_loops_return(
     assert len(log.of("loop done")) == 2
 
 
-async def test_duplicate_or_late_loops_are_rejected(supervisor: LoopSupervisor) -> None:
+async def test_adding_a_loop_with_a_duplicate_name_or_after_start_is_rejected(
+    supervisor: LoopSupervisor,
+) -> None:
     """Two loops of one name, or one added too late, are bugs."""
     supervisor.add("a", _Loop().run)
     with pytest.raises(AssertionError, match="two loops"):
@@ -208,7 +210,9 @@ async def test_duplicate_or_late_loops_are_rejected(supervisor: LoopSupervisor) 
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-async def test_a_signal_stops_cleanly(log: _Log, number: signal.Signals) -> None:
+async def test_sigterm_and_sigint_cancel_main_and_let_its_cleanup_finish(
+    log: _Log, number: signal.Signals
+) -> None:
     """The first signal cancels the daemon, which may still clean up; the signal is returned."""
     steps: list[str] = []
 
@@ -226,7 +230,7 @@ async def test_a_signal_stops_cleanly(log: _Log, number: signal.Signals) -> None
     assert signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler)
 
 
-async def test_an_exit_without_a_signal_returns_none_or_raises(log: _Log) -> None:
+async def test_run_until_signal_returns_none_or_raises_when_main_ends_by_itself(log: _Log) -> None:
     """A daemon that ends by itself returns None, one that fails raises what it raised."""
 
     async def done() -> None: ...
@@ -254,7 +258,9 @@ async def test_an_error_while_stopping_is_raised(log: _Log) -> None:
 
 
 @pytest.mark.parametrize("is_second_signal", [False, True], ids=["grace is over", "second signal"])
-async def test_a_hanging_shutdown_is_abandoned(log: _Log, is_second_signal: bool) -> None:
+async def test_a_hanging_shutdown_raises_after_the_grace_period_or_a_second_signal(
+    log: _Log, is_second_signal: bool
+) -> None:
     """The end of the grace period, or a second signal, ends the wait for a clean-up that hangs."""
     release = asyncio.Event()
 
@@ -298,7 +304,7 @@ async def test_the_first_task_to_finish_cancels_the_others() -> None:
     assert len(ended) == 3
 
 
-async def test_a_loop_whose_call_is_cancelled_is_restarted(supervisor, clock):
+async def test_a_loop_that_raises_cancelled_error_by_itself_is_restarted(supervisor, clock):
     """A closed gRPC channel cancels its callers; only a cancellation of the loop itself ends it."""
     loop = _Loop(asyncio.CancelledError())
     supervisor.add("caller", loop.run)

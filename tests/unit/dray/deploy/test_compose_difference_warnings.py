@@ -29,7 +29,9 @@ SCALED = {"scale": 2, "configs": [{"source": "c", "mode": "0400"}]}
         ({"pull_policy": "never"}, "x", "", "rebuild"),
     ],
 )
-def test_only_new_services_get_container_warnings(tmp_path, service, content, docker, expected):
+def test_differences_from_compose_warn_only_for_services_not_yet_deployed(
+    tmp_path, service, content, docker, expected
+):
     """Each has a remedy that silences it, and none is repeated for a deployed service."""
     (tmp_path / "config.json").write_text(docker)
     (tmp_path / "script").touch(0o755)

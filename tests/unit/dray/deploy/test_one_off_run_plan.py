@@ -26,13 +26,13 @@ SHOP = ProjectSpec(
 )
 
 
-def test_a_run_in_a_new_project_deploys_all_but_its_service():
+def test_a_run_in_a_new_project_deploys_the_other_services_but_not_its_own():
     """Its volume is the one that `up` uses later."""
     plan = plan_run(SHOP, "web", None, may_update=True)
     assert (plan.project, plan.service) == (replace(SHOP, services=(DB,)), WEB)
 
 
-def test_a_deployed_secret_is_not_overwritten():
+def test_a_run_mounts_its_secret_under_another_key_than_the_deployed_one():
     """The next `up` must still see that it has changed."""
     plan = plan_run(SHOP, "web", SHOP, may_update=True)
     (secret,), (mount,) = plan.project.secrets, plan.service.task.container.secrets
@@ -44,7 +44,9 @@ def test_a_deployed_secret_is_not_overwritten():
     ("replicas", "may_update", "expected"),
     [(5, True, (DB.scaled(5),)), (5, False, ()), (0, False, (DB,))],
 )
-def test_a_dependency_is_started_but_not_scaled(replicas, may_update, expected):
+def test_a_run_starts_a_stopped_dependency_and_keeps_a_running_ones_replicas(
+    replicas, may_update, expected
+):
     """One that came from other files is not updated either."""
     deployed = replace(SHOP, services=(DB.scaled(replicas),))
     assert plan_run(SHOP, "web", deployed, may_update=may_update).project.services == expected

@@ -37,7 +37,7 @@ def load_service(keys: str):
         "post_start: [{command: [setup], environment: {DB_PASSWORD: VALUE}}]",
     ],
 )  # fmt: skip
-def test_differences_hide_passwords_unless_asked(keys: str) -> None:
+def test_diffs_hide_passwords_unless_show_values_is_set(keys: str) -> None:
     """Also where truncation has cut off the name or the scheme."""
     old, new = (load_service(f"image: web, {keys}".replace("VALUE", f"{n}hunter")) for n in "12")
     kind, changes = service_changes(old, new)["web"]
@@ -53,7 +53,7 @@ def test_differences_hide_passwords_unless_asked(keys: str) -> None:
     assert all("2hunter" in str(text) for text in (*asked, view.to_json()))
 
 
-def test_differences_of_an_earlier_scheduler_are_hidden_too() -> None:
+def test_a_password_in_an_unmasked_diff_from_an_older_scheduler_is_hidden() -> None:
     """It sends only the plain values."""
     changes = SpecChange("environment.DB_PASS", "", "b"), SpecChange("environment.MODE", "a", "b")
     lines = change_lines("a", [ServiceChange("web", ChangeKind.REPLACED, changes=changes)])

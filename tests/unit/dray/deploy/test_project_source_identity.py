@@ -43,7 +43,7 @@ def test_source_changes_are_detected_symmetrically(before, now, differs):
     assert bool(describe_source_change("shop", *reversed(sources))) is differs
 
 
-def test_an_unknown_source_is_tolerated_and_a_repository_is_named():
+def test_an_unknown_source_is_no_change_and_a_git_source_is_named_by_url():
     """An older deployment has no source; a repository is named, without control characters."""
     now = make_source("/a/c.yaml")
     assert not describe_source_change("shop", None, now)

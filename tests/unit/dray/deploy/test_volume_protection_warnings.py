@@ -73,7 +73,9 @@ async def test_the_wait_ends_as_soon_as_the_volume_is_protected(states) -> None:
         (Unavailable("no leader"), "not confirmed: no leader", 0.0),
     ],
 )
-async def test_the_warning_names_the_cause(state, cause, waited_s) -> None:
+async def test_an_unprotected_volume_warns_with_the_cause_after_a_bounded_wait(
+    state, cause, waited_s
+) -> None:
     """After a limited wait, or at once for a deployment that does not wait."""
     cluster = ScriptedClient(state)
     (warning,) = await cluster.check(wait=False)

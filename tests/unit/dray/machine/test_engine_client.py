@@ -42,7 +42,7 @@ async def test_the_engines_api_version_is_used(api_version: str) -> None:
     ],
     ids=["refused", "failed", "not JSON", "too large"],
 )
-async def test_failures_are_dray_errors(
+async def test_engine_error_responses_are_raised_as_dray_errors(
     monkeypatch: pytest.MonkeyPatch, response: Response, error: type[DrayError], message: str
 ) -> None:
     """No exception of the SDK reaches the user as a traceback."""
@@ -53,7 +53,7 @@ async def test_failures_are_dray_errors(
     assert engine.open_connections == 0
 
 
-async def test_a_missing_socket_is_named(tmp_path: Path) -> None:
+async def test_a_missing_socket_raises_unavailable_with_its_path_and_hint(tmp_path: Path) -> None:
     """The error has the path and the caller's hint."""
     client = EngineClient(lambda: dial_unix_socket(str(tmp_path / "none"), "start it"))
     with pytest.raises(Unavailable, match="/none: No such file") as raised:
@@ -69,7 +69,7 @@ async def test_a_silent_engine_times_out() -> None:
     assert client_end.fileno() == -1
 
 
-async def test_cancelling_ends_a_call_without_a_timeout() -> None:
+async def test_cancelling_a_pending_call_closes_its_socket() -> None:
     """Otherwise Ctrl-C would wait for the call's thread, and so for the engine."""
     client_end, server_end = socket.socketpair()
     with server_end:
@@ -82,7 +82,7 @@ async def test_cancelling_ends_a_call_without_a_timeout() -> None:
     assert client_end.fileno() == -1
 
 
-async def test_a_stream_is_read_only_as_far_as_it_is_used() -> None:
+async def test_an_endless_stream_is_read_lazily_and_closing_it_closes_the_connection() -> None:
     """An endless archive shows that none is held in memory; closing it closes the connection."""
     engine = engine_responding(Response(itertools.repeat(b"layer")))
     archive = EngineClient(engine.dial).stream(lambda api: api.get_image("web"))
@@ -107,7 +107,7 @@ async def test_a_truncated_stream_is_an_error() -> None:
 
 
 @pytest.mark.parametrize("config", ['{"auths": {"registry.example": {"auth": ""}}}', "null", "{"])
-async def test_a_malformed_docker_config_stops_no_call(
+async def test_a_malformed_docker_config_does_not_break_engine_calls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, config: str
 ) -> None:
     """The SDK's own constructor raises for an entry that the docker command accepts."""
@@ -117,7 +117,7 @@ async def test_a_malformed_docker_config_stops_no_call(
     assert await EngineClient(engine.dial).call(lambda api: api.info()) == {"ID": "e"}
 
 
-async def test_setup_refuses_an_engine_that_the_node_cannot_use(
+async def test_fetch_docker_info_refuses_an_engine_with_too_old_an_api(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The SDK supports older engines than the node daemon does."""

@@ -15,7 +15,7 @@ from dray.machine.etcd_disk import is_etcd_disk_full
     ("blocks", "available", "is_full"),
     [(100_000, 15_624, True), (100_000, 15_625, False), (100_000, 0, True), (0, 0, False)],
 )
-def test_etcd_needs_64_mb(
+def test_the_etcd_disk_counts_as_full_below_64_mb_available(
     monkeypatch: pytest.MonkeyPatch, blocks: int, available: int, is_full: bool
 ) -> None:
     """What is kept for root does not count; a file system without a size has no such limit."""

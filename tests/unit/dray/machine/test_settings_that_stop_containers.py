@@ -22,7 +22,7 @@ NFTABLES = {"LiveRestoreEnabled": True, "FirewallBackend": {"Driver": "nftables"
         ({"FirewallBackend": None}, False, []),
     ],
 )
-def test_only_known_restart_risks_are_reported(
+def test_live_restore_off_and_nftables_without_forwarding_are_restart_risks(
     info: dict[str, object], keeps: bool, said: list[str]
 ) -> None:
     """Only what is known to: engines of before 29 say nothing of a firewall."""
@@ -33,7 +33,7 @@ def test_only_known_restart_risks_are_reported(
         assert repair
 
 
-def test_the_live_restore_hint_depends_on_the_hosts_state() -> None:
+def test_the_live_restore_hint_creates_daemon_json_or_first_leaves_swarm() -> None:
     """By one command on a new machine; Swarm mode has to end first."""
     off: dict[str, object] = {"LiveRestoreEnabled": False}
     ((_, new),) = find_restart_risks(off, keeps_forwarding=True, has_settings=False)

@@ -120,7 +120,7 @@ def test_a_template_error_names_the_action_and_a_fix(text: str, check_text) -> N
     check_text(str(found))
 
 
-def test_functions_can_be_added_for_one_template() -> None:
+def test_a_custom_function_is_available_only_in_the_call_that_passes_it() -> None:
     """They are known nowhere else."""
     assert expand_placeholders('{{env "A"}}', GIVEN, {"env": lambda name: f"<{name}>"}) == "<A>"
     assert isinstance(expand_placeholders('{{env "A"}}', GIVEN), TemplateProblem)

@@ -52,7 +52,7 @@ IMAGE: Final = ImageOptions("web:1")
         ('{{index .Service.Labels "tier"}}', "front", "front"),
     ],
 )
-def test_placeholders_stand_for_what_they_do_in_swarm(
+def test_service_task_and_node_placeholders_expand_as_in_swarm(
     text: str, replicated: str, everywhere: str
 ) -> None:
     """A task of a service with one a node has the node's id where others have their slot."""
@@ -66,7 +66,7 @@ def test_a_standalone_services_name_has_no_project_prefix() -> None:
     assert expand_placeholders("{{.Service.Name}} {{.Task.Name}}", own.root_value) == "web web.2.t1"
 
 
-def test_a_service_keeps_its_id_and_shares_it_with_no_other() -> None:
+def test_service_id_is_equal_across_tasks_and_differs_between_services() -> None:
     """It follows from the service's name."""
     ids = {
         str(expand_placeholders("{{.Service.ID}}", each.root_value))
@@ -76,7 +76,7 @@ def test_a_service_keeps_its_id_and_shares_it_with_no_other() -> None:
     assert {len(each) for each in ids} == {26}
 
 
-def test_host_name_variables_and_mounts_are_filled_in() -> None:
+def test_only_hostname_environment_values_and_mounts_are_expanded() -> None:
     """Everything else stays to the letter, though it looks like a template."""
     docker = "{{.ID}} {{.Task.Slot}}"
     container = ContainerSpec(
@@ -217,14 +217,14 @@ def test_a_name_template_determines_service_slot_or_task_scope(
         ("{{" * 9, "{{" * 9, True),
     ],
 )
-def test_volumes_are_recognized_by_their_name_template(
+def test_could_expand_to_matches_volume_names_against_a_name_template(
     template: str, name: str, expected: bool
 ) -> None:
     """`dray down --volumes` removes them, and none that only looks a little like them."""
     assert could_expand_to(template, name) is expected
 
 
-def test_a_service_without_placeholders_is_detected() -> None:
+def test_placeholders_are_detected_in_hostname_and_volumes_but_not_in_command() -> None:
     """It runs on nodes of older releases, and its text means what it did before."""
     assert not container_has_placeholders(ContainerSpec(IMAGE, command=("{{.Task.Slot}}",)), ())
     container = ContainerSpec(IMAGE, hostname="web-{{.Task.Slot}}")

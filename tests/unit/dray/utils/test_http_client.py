@@ -23,7 +23,7 @@ async def exchange(response: bytes, body: bytes = b"") -> tuple[bytes, HttpRespo
     return bytes(sent), received
 
 
-async def test_a_request_has_a_content_length() -> None:
+async def test_a_request_sends_length_and_connection_close_and_parses_the_response() -> None:
     """The server also learns that no other request follows."""
     sent, response = await exchange(b"HTTP/1.1 400 Bad Request\r\nX-Id: 1\r\n\r\n", b"{}")
     assert sent == (
@@ -56,7 +56,7 @@ async def test_a_body_is_read_up_to_the_limit(raw: bytes, bytes_max: int, expect
 @pytest.mark.parametrize(
     "raw", [b"", b"HTTP/1.1 200", b"SSH-2.0\r\n\r\n", b"HTTP/1.1 101 Switching\r\n\r\n"]
 )
-async def test_a_missing_response_is_an_error(raw: bytes) -> None:
+async def test_an_empty_truncated_or_non_http_response_is_a_protocol_error(raw: bytes) -> None:
     """The server closes early, or does not respond with HTTP."""
     with pytest.raises(h11.RemoteProtocolError):
         await exchange(raw)

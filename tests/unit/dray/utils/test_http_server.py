@@ -42,6 +42,8 @@ async def test_a_response_has_a_content_length() -> None:
     [(POST % (3, b"abc"), b"413"), (POST % (2, b"a"), b"400"), (b"GET /" + b"a" * 200, b"431")],
     ids=["long body", "cut-off body", "long head"],
 )
-async def test_a_bad_request_is_rejected(raw: bytes, status: bytes) -> None:
+async def test_an_oversized_or_truncated_request_gets_413_431_or_400(
+    raw: bytes, status: bytes
+) -> None:
     """The status says why."""
     assert (await exchange(raw)).split()[1] == status

@@ -13,7 +13,7 @@ PLAIN_NAMES = """LOG_LEVEL DB_PASSWORD_FILE AUTH_URL KEYCLOAK_HOST TOKEN_TTL MAX
     AUTHOR traefik.http.routers.auth.rule"""
 
 
-def test_names_decide_for_whole_values() -> None:
+def test_a_value_is_hidden_if_its_name_looks_like_a_secret() -> None:
     """Settings about a secret, and switches, stay readable."""
     assert [name for name in SECRET_NAMES.split() if hide_value(name, "a b") != "(hidden)"] == []
     assert [name for name in PLAIN_NAMES.split() if hide_value(name, "a b") != "a b"] == []
@@ -47,7 +47,7 @@ def test_secrets_inside_a_text_are_hidden(template: str) -> None:
     assert hide_secrets(hidden) == hidden
 
 
-def test_a_document_keeps_all_but_its_secrets() -> None:
+def test_hide_in_document_hides_secret_flags_and_labels_and_keeps_the_rest() -> None:
     """Keys of Compose are not names of values."""
     kept = {"entrypoint": ["run", "-v"], "tolerations": [{"key": "gpu"}], "replicas": 2}
     service = {"command": ["--token", "a b"], "labels": {"api.key": "a"}}
@@ -55,7 +55,7 @@ def test_a_document_keeps_all_but_its_secrets() -> None:
     assert hide_in_document({"web": service | kept}) == {"web": hidden | kept}
 
 
-def test_awkward_passwords_are_hidden_whole() -> None:
+def test_passwords_with_spaces_or_url_special_characters_are_fully_hidden() -> None:
     """They have spaces, or what a URL would have to escape."""
     texts = [
         hide_secrets("amqp://app:hunter@hunter/hunter#hunter@queue"),
@@ -76,7 +76,7 @@ def test_awkward_passwords_are_hidden_whole() -> None:
         "mkdir -p /data && serve --password-file /run/secrets/a --no-auth --port 80",
     ],
 )
-def test_other_text_is_kept(text: str) -> None:
+def test_text_that_only_resembles_credentials_is_unchanged(text: str) -> None:
     """It only resembles a login or an assignment."""
     assert hide_secrets(text) == text
 
@@ -84,6 +84,6 @@ def test_other_text_is_kept(text: str) -> None:
 @pytest.mark.parametrize(
     "unit", ["a", "a:", "@", "a=", "://", "-p ", " ", "curl -u", "pass='", "A"]
 )
-def test_long_texts_take_linear_time(unit: str) -> None:
+def test_hiding_secrets_finishes_on_long_repetitive_input(unit: str) -> None:
     """A quadratic pattern would run into the test's timeout."""
     assert hide_secrets(unit * 100_000 + "@")

@@ -66,7 +66,7 @@ def adopt(
         (S.FAILED, None, S.FAILED),
     ],
 )
-def test_adoption_resumes_from_every_stored_step(
+def test_adoption_derives_the_task_state_from_stored_state_and_container(
     before: AttemptState, container: Container | None, to: AttemptState
 ) -> None:
     """What runs is left alone, what ended has ended, and unfinished steps are made again."""
@@ -83,7 +83,7 @@ def test_no_state_and_no_container_give_no_task() -> None:
     assert adopt(None, None) is None
 
 
-def test_an_unrecorded_container_is_adopted_untouched() -> None:
+def test_a_container_without_stored_state_is_adopted_from_its_labels() -> None:
     """Its labels say whose it is; it is watched, never touched."""
     state = adopt(None, a_container(attempt=3, ipv4_address="10.192.0.9"))
     assert state is not None
@@ -94,7 +94,7 @@ def test_an_unrecorded_container_is_adopted_untouched() -> None:
     assert created.state is S.STARTING
 
 
-def test_a_later_attempt_overrides_the_stored_one() -> None:
+def test_a_container_of_a_later_attempt_overrides_the_stored_attempt() -> None:
     """(attempt, state) never goes back, also when the last write was lost."""
     state = adopt(a_state(S.FAILED, ends_unix_s=(1.0,)), a_container(attempt=2))
     assert state is not None
@@ -108,7 +108,7 @@ def test_an_older_attempts_container_does_not_change_the_stored_state() -> None:
     assert (state.attempt, state.state) == (2, S.PULLING)
 
 
-def test_a_reboot_does_not_count_as_a_task_failure() -> None:
+def test_a_reboot_makes_a_task_due_at_once_and_resets_its_failure_count() -> None:
     """Its next attempt is due at once and its policy's limits are untouched."""
     for container in (a_container(C.EXITED, exit_code=0), None):
         state = adopt(a_state(S.RUNNING, failures=4), container, is_reboot=True)
@@ -128,7 +128,7 @@ def test_a_back_off_resumes_with_its_remaining_time() -> None:
     assert state.wait_until_at_s == NOW.monotonic_s + 600
 
 
-def test_adoption_reads_current_health() -> None:
+def test_adoption_takes_health_from_the_container_not_the_stored_state() -> None:
     """A check that changed meanwhile is known at once."""
     state = adopt(a_state(S.RUNNING, health=Health.STARTING), a_container(health=Health.HEALTHY))
     assert state is not None

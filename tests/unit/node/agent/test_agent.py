@@ -91,7 +91,7 @@ async def test_an_assigned_task_runs_and_is_published(rig: FakeRig) -> None:
         await rig.published(1, 2)
 
 
-async def test_a_stopped_task_ends_and_is_forgotten(rig: FakeRig) -> None:
+async def test_a_task_ordered_to_stop_is_stopped_and_removed_once_unassigned(rig: FakeRig) -> None:
     """Told to stop: it ends and stays listed; unlisted: nothing is left of it."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -105,7 +105,7 @@ async def test_a_stopped_task_ends_and_is_forgotten(rig: FakeRig) -> None:
         assert not rig.engine.containers
 
 
-async def test_a_task_that_was_moved_away_is_stopped(rig: FakeRig) -> None:
+async def test_a_task_missing_from_the_new_assignment_is_stopped_and_removed(rig: FakeRig) -> None:
     """A present assignment without it means stop."""
     async with rig.daemon():
         await rig.assign(a_task(1), a_task(2))
@@ -146,7 +146,7 @@ async def test_a_crashing_task_restarts_and_keeps_its_attempt_count(rig: FakeRig
         assert not rig.engine.containers
 
 
-async def test_a_removed_task_leaves_no_container_of_an_early_attempt(
+async def test_unassigning_a_crash_looping_task_removes_all_its_containers(
     rig: FakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The background removal of old containers may not have run yet."""
@@ -163,7 +163,9 @@ async def test_a_removed_task_leaves_no_container_of_an_early_attempt(
         assert not rig.engine.containers
 
 
-async def test_a_completed_task_is_not_restarted_against_its_policy(rig: FakeRig) -> None:
+async def test_a_completed_task_with_restart_none_stays_completed_after_daemon_restart(
+    rig: FakeRig,
+) -> None:
     """What completed is reported once and kept for its output until it is unlisted."""
     async with rig.daemon():
         await rig.assign(a_task(1), entries=(an_entry(command=ENDS, restart=NEVER),))
@@ -202,7 +204,7 @@ async def test_a_missing_image_fails_the_attempt_with_a_reason(rig: FakeRig) -> 
         assert not rig.engine.containers
 
 
-async def test_an_image_of_another_platform_is_refused_before_it_runs(rig: FakeRig) -> None:
+async def test_an_image_of_another_platform_is_rejected_unless_it_is_emulated(rig: FakeRig) -> None:
     """The reason names both platforms; an emulator of the kernel's is enough to try it."""
     rig.engine.registry["web:arm"] = "linux/arm64"
     never = RestartPolicy(RestartCondition.NONE)
@@ -235,7 +237,7 @@ async def test_a_failing_image_of_another_platform_names_the_mismatch(
         assert "exit code 3: image is linux/arm64, node is linux/amd64" in report.reason
 
 
-async def test_tasks_wait_out_an_engine_outage(rig: FakeRig) -> None:
+async def test_an_engine_outage_fails_no_task_and_new_tasks_start_after_it(rig: FakeRig) -> None:
     """Nothing is declared dead; the steps go on when it is back."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -251,7 +253,9 @@ async def test_tasks_wait_out_an_engine_outage(rig: FakeRig) -> None:
         assert (await rig.reached(S.RUNNING)).attempt == 1
 
 
-async def test_after_a_reboot_tasks_start_from_disk_without_a_leader(rig: FakeRig) -> None:
+async def test_after_a_reboot_services_start_without_a_leader_and_jobs_wait_for_it(
+    rig: FakeRig,
+) -> None:
     """Without a leader the tasks come back by themselves; jobs wait for one."""
     job = an_entry("job", is_job=True)
     tasks = (a_task(1), a_task(2, "job"))
@@ -328,7 +332,7 @@ class _MuteLogs(FakeRuntime):
 
 
 @pytest.mark.parametrize("delay_s", [0.0, 0.2])
-async def test_a_restart_does_not_wait_for_the_log(
+async def test_a_restart_is_not_delayed_by_a_hanging_log_tail_read(
     rig: FakeRig, monkeypatch: pytest.MonkeyPatch, delay_s: float
 ) -> None:
     """Nor does the leader wait long for the reason."""
@@ -362,7 +366,7 @@ class _LearnsLate(FakeRuntime):
         return await super().was_oom_killed(container_id)
 
 
-async def test_reporting_an_exit_reason_does_not_delay_the_restart(
+async def test_an_oom_exit_is_reported_with_its_log_tail_after_the_next_attempt_began(
     rig: FakeRig,
 ) -> None:
     """The leader hears of the end with all that is known of it, then of what runs since."""
@@ -439,7 +443,7 @@ async def test_only_a_ready_task_waits_for_endpoint_withdrawal_before_stopping(
     assert bool(waits) is is_ready
 
 
-async def test_a_new_restart_rule_stops_an_already_unhealthy_task(rig: FakeRig) -> None:
+async def test_enabling_a_restart_policy_stops_an_already_unhealthy_task(rig: FakeRig) -> None:
     """Its health does not change any more, so nothing else would."""
     check = Healthcheck(HealthcheckKind.EXEC, SICK, interval_s=0.05, retries=1)
     async with rig.daemon():
@@ -471,7 +475,9 @@ async def test_a_restarted_agent_loop_drops_a_pending_exit_report(
         await asyncio.wait({again})
 
 
-async def test_a_task_that_moved_during_downtime_is_not_started(rig: FakeRig) -> None:
+async def test_after_a_reboot_a_task_that_the_leader_unassigned_is_not_started(
+    rig: FakeRig,
+) -> None:
     """A leader that answers within the wait decides."""
     rig.restart_wait_s = 600.0
     async with rig.daemon():
@@ -574,7 +580,7 @@ async def test_a_secret_is_verified_written_to_a_file_and_removed_with_its_task(
         assert not await asyncio.to_thread(folder.exists)
 
 
-async def test_a_shared_network_stack_waits_for_its_owner(rig: FakeRig) -> None:
+async def test_network_mode_service_waits_for_the_target_services_container(rig: FakeRig) -> None:
     """`network_mode: service:…` attaches to the container of that service on this node."""
     lender = an_entry("db")
     entry = an_entry(network_mode=NetworkMode.SERVICE, network_mode_target="db")
@@ -585,7 +591,7 @@ async def test_a_shared_network_stack_waits_for_its_owner(rig: FakeRig) -> None:
         await rig.reached(S.RUNNING)
 
 
-async def test_orphans_of_a_restore_are_kept_until_their_loss_is_accepted(
+async def test_tasks_unknown_after_a_cluster_restore_run_as_orphans_until_removed(
     rig: FakeRig,
 ) -> None:
     """Tasks that a restored cluster does not know run on, also over a restart of the daemon."""
@@ -605,7 +611,7 @@ async def test_orphans_of_a_restore_are_kept_until_their_loss_is_accepted(
 
 
 @pytest.mark.parametrize("has_volume", [True, False])
-async def test_a_restored_task_does_not_share_a_volume_with_its_orphan(
+async def test_a_restored_task_with_a_volume_waits_until_its_orphan_is_removed(
     rig: FakeRig, *, has_volume: bool
 ) -> None:
     """Two databases would write the same files. A task without a volume starts at once."""
@@ -628,7 +634,9 @@ async def test_a_restored_task_does_not_share_a_volume_with_its_orphan(
         assert len(running(rig)) == (1 if has_volume else 2)
 
 
-async def test_an_unknown_container_becomes_an_orphan(rig: FakeRig) -> None:
+async def test_a_running_container_becomes_an_orphan_if_the_node_lost_its_state(
+    rig: FakeRig,
+) -> None:
     """A node that lost its files stops nothing."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -642,7 +650,7 @@ async def test_an_unknown_container_becomes_an_orphan(rig: FakeRig) -> None:
 
 
 @pytest.mark.parametrize("turns", range(0, 24, 2))
-async def test_an_assignment_may_come_while_containers_are_adopted(
+async def test_an_assignment_during_adoption_keeps_containers_and_creates_no_orphan(
     rig: FakeRig, turns: int
 ) -> None:
     """Of tasks that are not on the disk either one makes the state first; none is an orphan."""
@@ -697,7 +705,7 @@ async def test_an_exited_orphan_restarts_only_once_assigned(rig: FakeRig) -> Non
         assert (await rig.reached(S.RUNNING)).attempt == 2
 
 
-async def test_a_refused_assignment_changes_nothing(rig: FakeRig) -> None:
+async def test_an_assignment_from_an_older_epoch_is_refused_and_stops_nothing(rig: FakeRig) -> None:
     """The former one stands, and the answer says why."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -720,7 +728,7 @@ async def test_an_externally_removed_container_is_recreated(rig: FakeRig) -> Non
         assert states == [ContainerState.RUNNING]
 
 
-async def test_a_container_that_is_restarted_by_hand_gives_way_to_its_successor(
+async def test_an_old_container_started_by_hand_is_stopped_if_its_successor_runs(
     rig: FakeRig,
 ) -> None:
     """The next attempt has taken its place by then."""
@@ -739,7 +747,7 @@ async def test_a_container_that_is_restarted_by_hand_gives_way_to_its_successor(
         assert len(running(rig)) == 1
 
 
-async def test_a_paused_container_is_stopped_like_any_other(rig: FakeRig) -> None:
+async def test_a_stop_order_stops_a_paused_container(rig: FakeRig) -> None:
     """It would go on once somebody unpauses it, beside what has replaced it."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -780,7 +788,9 @@ async def test_a_service_spec_stays_cached_until_the_leader_stream_resets(rig: F
         assert refused.kind is RejectionKind.SPEC_MISSING
 
 
-async def test_a_process_exit_is_published_before_the_engine_reports_it(rig: FakeRig) -> None:
+async def test_a_process_exit_withdraws_the_endpoint_until_the_container_starts_again(
+    rig: FakeRig,
+) -> None:
     """A process that is gone serves nothing; if its container runs after all, it does again."""
     async with rig.daemon() as agent:
         await rig.assign(a_task(1), a_task(2))
@@ -945,7 +955,9 @@ class _RevivesFirst(FakeRuntime):
         return await super().start(container_id)
 
 
-async def test_a_revived_container_does_not_keep_the_next_one_from_starting(rig: FakeRig) -> None:
+async def test_an_old_container_that_starts_again_is_stopped_so_the_next_attempt_runs(
+    rig: FakeRig,
+) -> None:
     """It has the task's address; the periodic check would stop it only after half a minute."""
     runtime = _RevivesFirst(rig.engine)
     rig.connect = lambda: runtime

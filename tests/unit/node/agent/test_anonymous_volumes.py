@@ -72,7 +72,9 @@ async def test_the_next_task_of_a_slot_inherits_its_volumes(node):
     assert len(node.engine.volumes) == 4
 
 
-async def test_volumes_are_protected_before_their_container_is_removed(node, monkeypatch):
+async def test_keeping_volumes_precedes_container_removal_and_its_failure_is_ignored(
+    node, monkeypatch
+):
     """No prune finds them unused; a refusal, as on a full disk, does not prevent the removal."""
     existed = []
 
@@ -89,7 +91,7 @@ async def test_volumes_are_protected_before_their_container_is_removed(node, mon
     assert not node.engine.containers
 
 
-async def test_a_crash_keeps_the_volumes(node):
+async def test_the_attempt_after_a_crash_mounts_the_same_anonymous_volumes(node):
     """The next attempt mounts them by name."""
     async with node.daemon():
         await node.assign(a_task(1))
@@ -98,7 +100,7 @@ async def test_a_crash_keeps_the_volumes(node):
         assert await node.volumes(1, attempt=2) == before
 
 
-async def test_a_successor_waits_for_a_container_that_is_stopping(node):
+async def test_a_successor_inherits_volumes_only_after_the_old_container_stopped(node):
     """A node that returns gets the new task while the old one still writes."""
     entries = (an_entry(command=SLOW_TO_STOP, stop_grace_s=0.1),)
     async with node.daemon():
@@ -113,7 +115,7 @@ async def test_a_successor_waits_for_a_container_that_is_stopping(node):
 @pytest.mark.parametrize(
     ("survivor", "other"), [(1, NEXT), (NEXT, 1)], ids=["rolled back", "completed"]
 )
-async def test_start_first_never_shares_a_volume(node, survivor, other):
+async def test_start_first_gets_new_volumes_and_the_slot_keeps_the_survivors(node, survivor, other):
     """Both volumes are kept, and the slot continues with that of the task that ran last."""
     async with node.daemon():
         await node.assign(a_task(1))
@@ -165,7 +167,7 @@ async def test_unlabelled_anonymous_volumes_are_adopted_and_inherited(node):
     assert list(node.engine.volumes) == [volume.name]
 
 
-def test_other_mounts_take_the_place_of_an_image_volume():
+def test_image_volumes_covered_by_other_mounts_get_no_anonymous_volume():
     """Paths are compared as Docker does; a read-only volume gets no data."""
     mounts = (
         Mount(MountKind.VOLUME, "named", "/db/"),

@@ -118,7 +118,9 @@ def test_the_first_assignment_is_accepted_with_its_specs() -> None:
         (an_assignment(a_task(1, revision=2)), RejectionKind.SPEC_MISSING),
     ],
 )
-def test_a_refused_assignment_has_a_reason(assignment: Assignment, kind: RejectionKind) -> None:
+def test_an_assignment_for_a_wrong_cluster_node_or_epoch_is_rejected(
+    assignment: Assignment, kind: RejectionKind
+) -> None:
     """A refusal names the reason; the assignment that stands is not touched."""
     answer = validate_assignment(held(assigned_tasks()), assignment, [])
     assert isinstance(answer, RejectedAssignment)
@@ -140,7 +142,7 @@ def test_repeated_and_newer_assignments_are_accepted(newer: Assignment) -> None:
     assert isinstance(validate_assignment(held(assigned_tasks()), newer, []), AssignedTasks)
 
 
-def test_specs_come_from_the_stream_or_the_previous_assignment() -> None:
+def test_an_assignment_without_specs_is_accepted_only_if_they_are_cached() -> None:
     """The leader sends a revision once a stream; the node keeps it as long as a task needs it."""
     bare = an_assignment(a_task(1), mod_revision=101, specs=())
     assert isinstance(validate_assignment(held(), bare, []), RejectedAssignment)
@@ -192,7 +194,7 @@ def test_a_task_lost_by_a_restore_is_an_orphan_until_listed_again() -> None:
     assert diff_assignment(back, later, known, (task_id(1),)).to_keep == (task_id(1),)
 
 
-def test_tasks_of_a_node_without_an_assignment_are_orphans() -> None:
+def test_unlisted_tasks_are_orphans_if_the_node_has_no_previous_assignment() -> None:
     """A node that lost its files does not stop what it cannot explain."""
     change = diff_assignment(assigned_tasks(), None, {task_id(1): a_state(1)}, ())
     assert change.orphans == (task_id(1),)
@@ -231,7 +233,9 @@ def test_a_task_waits_for_its_local_dependencies(
     ],
     ids=["gang", "failover", "crash"],
 )
-def test_a_completion_dependency_on_a_later_updates_job_is_skipped(attempt, job_state, waits):
+def test_a_completion_dependency_is_skipped_on_restart_or_if_the_job_failed(
+    attempt, job_state, waits
+):
     """It may fail for hours, while the deployed revision has to serve."""
     job, db = Dependency("migrate", DependencyCondition.COMPLETED), Dependency("db")
     task = a_state(1, AttemptState.PENDING, attempt=attempt)
@@ -279,7 +283,7 @@ def test_a_sleeping_dependency_is_not_waited_for() -> None:
     )
 
 
-def test_services_without_a_task_here_are_not_waited_for() -> None:
+def test_a_dependency_with_no_wanted_task_on_this_node_is_not_waited_for() -> None:
     """Also those whose tasks are ending: the order across nodes is the leader's."""
     ending = [a_state(1, AttemptState.STOPPING, is_wanted=False)]
     assert find_unmet_dependency([Dependency("db")], "shop", {}) == ""
@@ -303,7 +307,9 @@ def test_services_without_a_task_here_are_not_waited_for() -> None:
     ],
     ids=["running", "stopping", "stopped", "assigned", "read-only"],
 )
-def test_a_writer_waits_until_an_orphan_has_stopped(mount, other, reason) -> None:
+def test_a_task_waits_for_an_orphan_or_predecessor_that_writes_the_same_data(
+    mount, other, reason
+) -> None:
     """Accepting an orphan's loss is not enough. Task 3 is assigned, as in a start-first update."""
     container = dataclasses.replace(ENTRY.template.container, mounts=(mount,))
     template = dataclasses.replace(ENTRY.template, container=container)

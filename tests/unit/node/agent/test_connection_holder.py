@@ -131,7 +131,7 @@ async def test_connections_are_held_from_the_stop_until_the_successor_listens():
         assert node.held == (set(), set())
 
 
-async def test_a_successor_on_another_node_is_waited_for():
+async def test_the_held_endpoint_stays_until_a_successor_on_another_node_is_published():
     """The name resolves even while no node has a task."""
     async with running_node() as node:
         await node.stop()

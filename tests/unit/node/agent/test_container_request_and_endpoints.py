@@ -117,7 +117,7 @@ def test_a_container_with_dockers_socket_keeps_the_default_hostname() -> None:
         assert request.hostname == ""
 
 
-def test_the_next_attempt_has_the_anonymous_volumes_of_the_last() -> None:
+def test_the_next_attempt_inherits_anonymous_volumes_through_volumes_from() -> None:
     """New ones in their place would be empty."""
     mounts = (Mount(MountKind.VOLUME, "", "/cache"), Mount(MountKind.VOLUME, "shop_db", "/data"))
     network = ContainerNetwork("dray")
@@ -176,7 +176,7 @@ def test_the_registry_host_is_parsed_from_an_image_reference(reference: str, hos
     assert registry_of(reference) == host
 
 
-def test_volumes_get_their_full_names_and_only_some_may_be_made() -> None:
+def test_only_creatable_non_external_volumes_are_created_and_the_rest_required() -> None:
     """What is not creatable, or external, must be there."""
     parts = ProjectParts(
         "shop",
@@ -283,7 +283,7 @@ def test_a_host_network_container_is_published_at_the_node_address() -> None:
         ),
     ],
 )
-def test_a_container_that_starts_again_keeps_its_endpoint(
+def test_an_exited_container_stays_published_only_if_it_restarts_at_once(
     changes: dict[str, Any], is_there: bool
 ) -> None:
     """It is published as starting: who has no other one waits for it."""

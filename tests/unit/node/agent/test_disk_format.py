@@ -116,7 +116,9 @@ def test_a_file_is_replaced_atomically_and_kept_private(tmp_path: Path) -> None:
     assert sorted(each.name for each in tmp_path.iterdir()) == ["keys"]
 
 
-def test_a_failed_write_leaves_nothing(tmp_path: Path) -> None:
+def test_a_failed_write_raises_a_retryable_error_and_leaves_no_temporary_file(
+    tmp_path: Path,
+) -> None:
     """What is half written would take the space that a full disk lacks."""
     path = tmp_path / "keys"
     path.mkdir()

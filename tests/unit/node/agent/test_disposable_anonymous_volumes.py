@@ -34,7 +34,7 @@ def build_inspector(directory, state=AttemptState.RUNNING, mounted="old"):
     return AnonymousVolumeInspector(runtime, lambda _: [task])
 
 
-def test_only_regular_files_are_data(tmp_path) -> None:
+def test_has_files_counts_regular_files_but_not_directories_pipes_or_symlinks(tmp_path) -> None:
     """Mount points and pipes are not, and links are not followed."""
     (tmp_path / "a/b").mkdir(parents=True)
     os.mkfifo(tmp_path / "pipe")
@@ -44,7 +44,7 @@ def test_only_regular_files_are_data(tmp_path) -> None:
     assert has_files(str(tmp_path))
 
 
-def test_an_uncheckable_directory_counts_as_data(tmp_path) -> None:
+def test_a_missing_or_too_large_directory_counts_as_having_files(tmp_path) -> None:
     """A directory that cannot be read, or a tree that is too large."""
     assert has_files(str(tmp_path / "missing"))
     for number in range(ENTRIES_MAX + 1):
@@ -63,7 +63,7 @@ async def test_an_empty_volume_is_dispensable_until_it_gets_a_file(tmp_path) -> 
 
 
 @pytest.mark.parametrize("directory", [None, ""])
-async def test_a_volume_without_a_known_directory_is_needed(directory) -> None:
+async def test_a_volume_without_a_known_directory_is_not_dispensable(directory) -> None:
     """The engine is away, or another driver stores it."""
     assert await build_inspector(directory).list_dispensable(VOLUMES) == set()
 

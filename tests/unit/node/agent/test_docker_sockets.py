@@ -37,7 +37,9 @@ def served(tmp_path: Path) -> Iterator[DockerSockets]:
         yield DockerSockets(tmp_path / "engine", tmp_path)
 
 
-def test_the_cluster_socket_has_the_engine_sockets_group(served: DockerSockets) -> None:
+def test_the_cluster_socket_is_mounted_with_the_engine_sockets_file_mode(
+    served: DockerSockets,
+) -> None:
     """Programs that are not root have the group of the engine's socket."""
     served.engine_socket.chmod(0o660)
     (mount,) = served.rewrite_mounts(SPEC, SPEC.mounts) or ()
@@ -52,14 +54,16 @@ def test_a_missing_engine_socket_raises_unavailable(served: DockerSockets) -> No
         served.rewrite_mounts(SPEC, SPEC.mounts)
 
 
-def test_without_a_cluster_socket_the_engine_socket_is_mounted(served: DockerSockets) -> None:
+def test_mounts_are_not_rewritten_if_a_cluster_socket_is_missing(served: DockerSockets) -> None:
     """Half of it is no service: somebody has typed `dray docker-api`."""
     (served.api_socket_directory / QUESTIONS).unlink()
     assert served.rewrite_mounts(SPEC, SPEC.mounts) is None
     assert served.rewrite_mounts(a_container(), ()) == ()
 
 
-async def test_a_tenants_task_never_gets_the_engine_socket(tmp_path: Path, monkeypatch) -> None:
+async def test_a_tenants_task_waits_instead_of_getting_the_engine_socket(
+    tmp_path: Path, monkeypatch
+) -> None:
     """It waits on a node that does not serve the cluster's API."""
     sockets = DockerSockets(tmp_path / "engine", tmp_path)
     monkeypatch.setattr(

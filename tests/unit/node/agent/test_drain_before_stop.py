@@ -181,7 +181,7 @@ async def stopped_after_s(
         "member",
     ],
 )
-async def test_the_signal_comes_after_withdrawal_and_drain(
+async def test_the_stop_signal_waits_for_withdrawal_and_open_connections_up_to_grace(
     tmp_path: Path, case: dict[str, object], least_s: float, most_s: float
 ) -> None:
     """Open connections are waited for, up to the grace period; of the last replica, busy ones."""

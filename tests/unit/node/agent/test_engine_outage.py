@@ -32,7 +32,7 @@ async def crash_under_hung_engine(rig):
     return rig.report()
 
 
-async def test_an_exit_is_reported_and_the_task_restarts_with_the_engine(rig):
+async def test_a_crash_under_a_hung_engine_reports_unhealthy_and_restarts_later(rig):
     """The task is unhealthy until the engine is back; its next attempt is reported as usual."""
     async with rig.daemon():
         report = await crash_under_hung_engine(rig)
@@ -43,7 +43,7 @@ async def test_an_exit_is_reported_and_the_task_restarts_with_the_engine(rig):
         assert (await rig.reached(AttemptState.RUNNING, attempt=2)).health is Health.NONE
 
 
-async def test_a_dead_task_stops_without_the_engine(rig):
+async def test_a_crashed_task_is_reported_stopped_on_order_while_the_engine_hangs(rig):
     """The leader learns of its end, so a singleton can start on another node."""
     async with rig.daemon():
         await crash_under_hung_engine(rig)
@@ -51,7 +51,7 @@ async def test_a_dead_task_stops_without_the_engine(rig):
         assert not (await rig.reached(AttemptState.STOPPED)).next_attempt_unix_s
 
 
-async def test_after_a_reboot_no_stored_task_is_reported_as_serving(rig, monkeypatch):
+async def test_after_a_reboot_tasks_report_starting_while_the_engine_is_down(rig, monkeypatch):
     """An engine that does not start with its node leaves the stored state unconfirmed."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -84,7 +84,9 @@ async def test_a_start_that_a_reboot_interrupted_ends_in_a_serving_task(rig, mon
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
-async def test_only_a_newer_start_revives_a_container_whose_process_exited(rig, is_restarted):
+async def test_a_recorded_process_exit_is_cleared_only_by_a_newer_container_start(
+    rig, is_restarted
+):
     """An engine that resumes lists the container as running until it has handled the exit."""
     async with rig.daemon() as agent:
         report = await crash_under_hung_engine(rig)

@@ -151,7 +151,7 @@ async def test_a_connection_during_the_idle_stop_wakes_the_container() -> None:
 
 
 @pytest.mark.parametrize("is_open", [True, False])
-async def test_a_used_container_does_not_sleep(is_open: bool) -> None:
+async def test_a_container_with_open_or_new_connections_does_not_sleep(is_open: bool) -> None:
     """Neither with an open connection, nor while new ones come."""
     world = IdleTask()
     async with world.watching():
@@ -162,7 +162,7 @@ async def test_a_used_container_does_not_sleep(is_open: bool) -> None:
         assert world.state.state is S.RUNNING
 
 
-async def test_a_service_that_may_not_sleep_any_more_wakes() -> None:
+async def test_a_sleeping_task_wakes_when_scale_to_zero_is_turned_off() -> None:
     """Its file asks for one replica at least."""
     world = IdleTask()
     async with world.watching():

@@ -59,7 +59,7 @@ async def test_only_missing_images_are_pulled() -> None:
         (Refused(RefusalKind.WRONG_PLATFORM, "no matching manifest"), FailedPrecondition, False),
     ],
 )
-async def test_a_failed_pull_names_the_image(
+async def test_pull_refusals_map_to_errors_that_name_the_image_unless_node_specific(
     refused: Refused, error: type[DrayError], *, is_named: bool
 ) -> None:
     """But for what is only not for this node."""
@@ -89,7 +89,7 @@ class Slow(FakeRuntime):
         raise AssertionError
 
 
-async def test_a_cancelled_request_cancels_the_pull() -> None:
+async def test_prefetch_passes_credentials_and_cancels_the_pull_when_closed() -> None:
     """Credentials are those of Docker's file; malformed ones are refused unsaid."""
     runtime = Slow(an_engine())
     auth = json.dumps({"username": "me", "password": "x"}).encode()

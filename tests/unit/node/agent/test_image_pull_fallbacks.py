@@ -60,7 +60,9 @@ async def break_off(error):
     raise error
 
 
-async def test_an_image_is_copied_once_and_runs_without_its_digest(tmp_path: Path) -> None:
+async def test_concurrent_tasks_share_one_peer_copy_of_a_digest_pinned_image(
+    tmp_path: Path,
+) -> None:
     """Tasks share the copy, and the node can pass it on."""
     source, runtime, asked = a_runtime(PINNED), a_runtime(), []
 
@@ -79,7 +81,9 @@ async def test_an_image_is_copied_once_and_runs_without_its_digest(tmp_path: Pat
 
 
 @pytest.mark.parametrize("policy", [PullPolicy.MISSING, PullPolicy.NEVER])
-async def test_a_tenants_task_does_not_get_a_cached_image(tmp_path: Path, policy) -> None:
+async def test_a_tenants_task_is_refused_a_cached_image_the_registry_does_not_confirm(
+    tmp_path: Path, policy
+) -> None:
     """Its registry does not confirm it to the project."""
     contents = ContentFileStore(Contents(), tmp_path, tmp_path)
     images, work = TaskImageProvider(a_runtime(PINNED), contents, None), a_work(policy)
@@ -100,7 +104,9 @@ async def test_an_image_export_times_out_on_a_hung_engine(monkeypatch) -> None:
         await anext(export_image(runtime, ImageLookup(PINNED)))
 
 
-async def test_a_task_runs_with_the_image_of_another_node(tmp_path: Path, monkeypatch) -> None:
+async def test_a_task_runs_with_a_peers_image_copy_if_the_registry_lacks_it(
+    tmp_path: Path, monkeypatch
+) -> None:
     """The agent falls back on a copy when the registry refuses."""
 
     async def peer(_task_id, _held_chains, load):
@@ -150,7 +156,9 @@ async def test_a_failed_copy_of_a_built_image_is_retryable_only_if_unavailable(
     assert refused.retryable == isinstance(error, Unavailable)
 
 
-async def test_a_built_image_under_another_name_is_not_copied(tmp_path: Path) -> None:
+async def test_a_built_image_present_under_another_services_name_needs_no_peer_copy(
+    tmp_path: Path,
+) -> None:
     """A prune may have left it only another service's name."""
     contents = ContentFileStore(Contents(), tmp_path, tmp_path)
     runtime = a_runtime("api:dray-ba9876543210", "worker:dray-0123456789ab")
@@ -159,7 +167,9 @@ async def test_a_built_image_under_another_name_is_not_copied(tmp_path: Path) ->
     assert isinstance(await images.ensure_image(work, lambda _: None), PullResult)
 
 
-async def test_a_lost_built_image_is_not_blamed_on_a_registry(tmp_path: Path) -> None:
+async def test_a_missing_built_image_is_reported_as_built_by_dray_up_not_as_pull_error(
+    tmp_path: Path,
+) -> None:
     """Docker Hub is unreachable, or denies access to a repository that does not exist."""
 
     class Offline(FakeRuntime):
@@ -251,7 +261,9 @@ async def test_the_nodes_own_login_is_tried_after_the_projects() -> None:
 
 @pytest.mark.parametrize("policy", [PullPolicy.MISSING, PullPolicy.NEVER, PullPolicy.ALWAYS])
 @pytest.mark.parametrize("owner", ["shop", "other"])
-async def test_a_task_runs_from_its_own_projects_spare_copy(tmp_path: Path, policy, owner) -> None:
+async def test_a_task_may_use_a_spare_image_copy_only_of_its_own_project(
+    tmp_path: Path, policy, owner
+) -> None:
     """No registry has the image, and the node that built it is lost."""
 
     async def no_peer(*_):

@@ -87,7 +87,7 @@ async def test_other_schedulers_are_asked_once_the_leader_is_silent() -> None:
     assert await looking == OTHER
 
 
-async def test_a_leader_that_was_already_silent_is_not_suspected() -> None:
+async def test_schedulers_are_asked_only_if_the_leader_turns_silent_after_responding() -> None:
     """Its gossip may be blocked, as that of every scheduler: each would be deposed in turn."""
     peers, clock = Peers(1), ManualClock()
     asked: list[HostPort] = []
@@ -118,7 +118,7 @@ async def test_a_leader_that_was_already_silent_is_not_suspected() -> None:
         (None, ReachKind.REFUSED, False),
     ],
 )
-def test_own_probes_override_gossip(
+def test_own_probe_results_override_gossip_on_whether_a_host_is_unresponsive(
     found: ReachKind | None, heard: ReachKind | None, silent: bool
 ) -> None:
     """A machine whose daemon alone is gone may still run the leader."""

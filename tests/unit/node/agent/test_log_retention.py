@@ -27,7 +27,7 @@ def test_log_metadata_round_trips_through_the_file_name() -> None:
         assert parse_file_name(name, 7, 1) is None
 
 
-def test_old_logs_expire_except_the_last_of_each_job() -> None:
+def test_old_logs_expire_except_the_latest_runs_of_each_job() -> None:
     """A monthly job keeps its output."""
     web = [a_log("shop/web", 1), a_log("shop/web", 95)]
     runs = [a_log(f"shop/dump-run-{n}", n) for n in range(1, core.JOB_LOGS_KEPT + 2)]
@@ -41,7 +41,9 @@ def test_logs_of_the_largest_service_of_the_largest_project_are_evicted_first() 
     assert select_expired([*quiet, *noisy], LogRetention(bytes_max=65), 20) == set(noisy[:3])
 
 
-def test_a_crash_loop_does_not_displace_other_logs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_file_count_limit_evicts_a_crash_loops_logs_before_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The number of files has a limit, too."""
     monkeypatch.setattr(core, "LOGS_MAX", 4)
     crashes = [a_log("shop/web", n) for n in range(10, 15)]

@@ -157,7 +157,7 @@ async def test_following_continues_across_a_restart_and_a_replacement(rig: Talki
             assert lines.empty()
 
 
-async def test_following_waits_for_an_engine_that_is_away(rig: Talking) -> None:
+async def test_following_resumes_after_an_engine_outage_without_losing_lines(rig: Talking) -> None:
     """Its containers write on, and what they wrote comes later."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -206,7 +206,7 @@ async def test_a_container_stays_until_its_last_line_was_read(rig: Talking) -> N
             assert not rig.engine.containers
 
 
-async def test_parts_of_a_long_line_are_not_lost_between_reading_and_following(
+async def test_follow_neither_loses_nor_repeats_lines_with_the_same_timestamp(
     rig: Talking,
 ) -> None:
     """They have one time: those that were read are left out, and only those."""
@@ -294,7 +294,7 @@ async def test_job_output_outlives_its_container(rig: Talking) -> None:
         assert not await rig.read(later)
 
 
-async def test_a_new_project_does_not_get_the_output_of_an_earlier_one(rig: Talking) -> None:
+async def test_a_recreated_project_cannot_read_job_logs_of_the_earlier_one(rig: Talking) -> None:
     """Not even if the node removes the old container after the name was taken again."""
     run = "dump-run-1"
     async with rig.daemon() as agent:
@@ -314,7 +314,9 @@ async def test_a_new_project_does_not_get_the_output_of_an_earlier_one(rig: Talk
         assert not await rig.read(later)
 
 
-async def test_removed_containers_are_read_after_a_daemon_restart(rig: Talking) -> None:
+async def test_logs_of_removed_containers_can_be_queried_after_a_daemon_restart(
+    rig: Talking,
+) -> None:
     """By revision, as the previous one, by pattern, and to fill up a tail."""
     async with rig.daemon():
         await rig.deploy(1, b"a1", b"b1")
@@ -388,7 +390,7 @@ async def test_grep_with_follow_returns_old_and_new_matches_once(rig: Talking) -
             assert await taken(lines, 1) == [(1, 1, b"error 3")]
 
 
-async def test_a_log_of_many_blocks_is_read_exactly(
+async def test_a_multi_block_archive_returns_the_same_lines_and_supports_tail_and_grep(
     rig: Talking, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With its streams and any bytes; `zstd -dc` prints its text."""
@@ -407,7 +409,7 @@ async def test_a_log_of_many_blocks_is_read_exactly(
     assert blocks.zstd.decompress(data) == b"\n".join([*texts, b"end\n"])
 
 
-async def test_a_log_beyond_the_limits_keeps_its_end(
+async def test_an_oversized_log_is_archived_with_its_start_and_end_and_a_gap_notice(
     rig: Talking, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A query that covers the gap reports it."""
@@ -423,7 +425,9 @@ async def test_a_log_beyond_the_limits_keeps_its_end(
         assert not await rig.notices(since_unix_s=lines[-1].unix_ns / 1e9)
 
 
-async def test_damage_in_a_log_is_reported(rig: Talking, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_corrupt_engine_log_gives_a_notice_before_and_after_archiving(
+    rig: Talking, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Also to a search that does not match the next line, and after archiving."""
     read_lines = FakeRuntime._lines
 
@@ -469,7 +473,7 @@ async def test_slow_archiving_does_not_hold_up_restarts(
         assert await rig.texts() == [b"1", b"2", b"3", b"4"]
 
 
-async def test_the_next_daemon_archives_a_log_under_its_revision(
+async def test_archiving_interrupted_by_a_daemon_restart_finishes_with_its_revision(
     rig: Talking, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The stored assignment no longer has the task whose archiving was interrupted."""
@@ -492,7 +496,7 @@ async def test_the_next_daemon_archives_a_log_under_its_revision(
         assert await rig.texts(services=("web",), revision=1) == [b"old"]
 
 
-async def test_expired_logs_are_reported(rig: Talking) -> None:
+async def test_a_query_covering_expired_logs_gets_a_notice(rig: Talking) -> None:
     """Also by the next daemon; not to a query of a later time, service or project."""
     async with rig.daemon() as agent:
         await rig.deploy(1, b"old")

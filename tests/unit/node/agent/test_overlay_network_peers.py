@@ -61,14 +61,14 @@ def test_stored_peers_stay_until_gossip_reports_them() -> None:
     assert [peer.subnet for peer in list_network_peers(store.view(), OWN)] == ["10.192.8.0/23"]
 
 
-def test_peers_that_left_or_were_removed_are_not_remembered() -> None:
+def test_stored_peers_that_left_or_were_removed_are_dropped() -> None:
     """What is known to be gone is gone."""
     store = FactStore()
     heard(store, PEER, MemberState.LEFT)
     assert list_stored_peers_to_keep(store.view(), BEFORE, (OTHER,)) == ()
 
 
-def test_of_two_nodes_at_one_address_the_living_one_has_keys() -> None:
+def test_of_two_peers_at_one_address_only_the_alive_one_gets_wireguard_keys() -> None:
     """A reinstalled host. A malformed key is left out, since it would reach `wg`."""
     store, key = FactStore(), "A" * 43 + "="
     for node, state, subnet in (
@@ -114,7 +114,7 @@ def test_an_ipv6_node_has_a_mesh_address_in_the_tunnel():
     ]
 
 
-def test_an_unencrypted_zone_is_shared_only_by_nodes_that_announce_it():
+def test_a_peer_skips_encryption_only_in_the_same_zone_and_without_nat():
     """A node behind NAT never does."""
     facts = [
         (node, f"10.0.0.{number}", encode_subnet_fact(a_node(number), (), zone))

@@ -91,7 +91,7 @@ def test_a_templated_volume_name_is_expanded_and_created_only_if_allowed(
     assert plan.required_names == (() if is_made else ("data-3",))
 
 
-def test_specs_of_an_older_release_are_not_expanded() -> None:
+def test_a_spec_without_the_placeholders_flag_is_not_expanded() -> None:
     """What a cluster has stored before placeholders were filled in has no mark."""
     entry = an_entry(hostname="{{.Task.Slot}}", environment=(EnvVar("A", "{{.Foo}}"),))
     assert filled(entry).spec_entry is entry

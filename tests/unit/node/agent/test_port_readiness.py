@@ -53,7 +53,7 @@ def check(opened=(), *, before=FIRST_CHECK, known=(), image=(), after_s=2.0, **o
         pytest.param({"routes": (80,), "has_health_check": True}, id="health check"),
     ],
 )
-def test_ports_that_no_client_needs_cause_no_wait(case):
+def test_a_container_is_ready_at_once_if_no_port_is_required(case):
     """Each of these files works without the check."""
     assert check(**case).status is PortStatus.OPEN
 
@@ -78,7 +78,7 @@ def test_a_container_serves_only_once_a_needed_port_is_open(case):
         ({"ipv6_only": (80,)}, "IPv6 only"),
     ],
 )
-def test_a_wrong_port_or_address_fails_early_and_is_named(case, text):
+def test_listening_on_the_wrong_port_loopback_or_only_ipv6_fails_early(case, text):
     """The program is up, so waiting longer would not help."""
     assert check(routes=(80,), **case).status is PortStatus.WAITING
     failed = check(routes=(80,), after_s=WRONG_PORT_TIMEOUT_S, **case)
@@ -119,7 +119,7 @@ def test_the_time_as_a_standby_does_not_count_as_start_time():
     assert check((80,), routes=(80,), before=loaded.ports, after_s=602).report.startup_s == 0
 
 
-def test_a_successor_that_stays_silent_is_told_about_locks():
+def test_a_successor_that_opens_no_port_gets_a_singleton_hint():
     """Its predecessor keeps running, and may hold one."""
     case = {"image": (80,), "known": (80,), "loopback": (41_234,)}  # Docker's DNS server
     assert "singleton" in check(after_s=20, **case).reason
@@ -137,7 +137,7 @@ def test_a_server_stops_serving_when_all_its_ports_stay_closed():
     assert check(before=served, **case).status is PortStatus.WAITING
 
 
-def test_ports_that_are_opened_on_demand_are_not_reported():
+def test_a_port_opened_long_after_the_start_is_not_reported_as_listening():
     """A successor would never open the passive port of an FTP transfer."""
     served = check((21,), image=(21, 30_000))
     assert check((21, 30_000), before=served, image=(21, 30_000), after_s=500).report.listening == (

@@ -12,7 +12,9 @@ from tests.support.clusters.node_agent import task_id
 
 
 @pytest.mark.parametrize(("timeout_s", "event"), [(60.0, StepFailed), (0.0, StepRejected)])
-async def test_a_start_waits_for_a_limited_time(monkeypatch, timeout_s, event):
+async def test_waiting_for_an_attach_is_retried_until_the_timeout_then_rejected(
+    monkeypatch, timeout_s, event
+):
     """It is retried until the timeout, and then rejected."""
     monkeypatch.setattr(attach_gate, "WAIT_STEP_S", 0.0)
     monkeypatch.setattr(attach_gate, "ATTACH_TIMEOUT_S", timeout_s)
@@ -21,7 +23,7 @@ async def test_a_start_waits_for_a_limited_time(monkeypatch, timeout_s, event):
     )
 
 
-async def test_a_run_has_one_client_and_fails_if_that_is_lost():
+async def test_a_second_attach_is_refused_and_a_lost_client_gives_exit_code_137():
     """Its program may exit with 0 when it is stopped."""
     gate = attach_gate.AttachGate(SystemClock())
     client = gate.claim(task_id(1))

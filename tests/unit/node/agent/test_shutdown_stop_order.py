@@ -78,7 +78,7 @@ class Engine:
     ],
     ids=["dependents first", "a circle"],
 )
-async def test_containers_stop_in_order_without_an_agent(
+async def test_without_an_agent_dependents_are_stopped_before_their_dependencies(
     needs: dict[str, str], said: list[str]
 ) -> None:
     """In the same order; those that do not run, or are of no task, are left alone."""

@@ -40,7 +40,7 @@ def test_a_wait_reply_grants_no_lease_and_renewals_keep_an_extension():
     assert renew(table, 106.0, Grant(TASK)) == extended
 
 
-def test_only_the_latest_requests_are_remembered():
+def test_a_reply_to_a_request_beyond_the_pending_limit_is_ignored():
     """A long partition must not fill the memory."""
     table = LeaseTable()
     table.add_claim(TASK, SLOT)

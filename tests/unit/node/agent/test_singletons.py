@@ -93,7 +93,7 @@ async def test_a_singleton_starts_only_with_a_lease(rig: Rig, guard: SeenGuard) 
         assert await granted(rig) == GrantRequest(3, is_complete=True)
 
 
-async def test_another_manager_renews_an_overdue_lease_but_revives_none(rig, monkeypatch):
+async def test_an_overdue_lease_can_be_extended_but_an_expired_one_cannot(rig, monkeypatch):
     """A response after the stop signal may come when the slot has another task."""
     async with rig.daemon() as agent:
         await rig.assign(a_task(), entries=(ONE,))
@@ -114,7 +114,9 @@ async def test_another_manager_renews_an_overdue_lease_but_revives_none(rig, mon
 
 
 @pytest.mark.parametrize("has_leader", [True, False])
-async def test_a_daemon_that_exits_leaves_a_fresh_lease(rig, guard, monkeypatch, has_leader):
+async def test_an_exiting_daemon_renews_its_leases_if_the_leader_responds(
+    rig, guard, monkeypatch, has_leader
+):
     """The guard knows it by then. Without a response the daemon exits all the same."""
     timeout_s = 60.0 if has_leader else 0.0
     monkeypatch.setattr("dray.node.agent.singletons.LAST_RENEWAL_TIMEOUT_S", timeout_s)
@@ -150,7 +152,7 @@ async def test_a_singleton_stopped_by_its_guard_restarts_with_a_new_lease(
         assert "its singleton lease expired" in describe_interruption(report)
 
 
-async def test_a_lease_that_expired_during_downtime_is_guarded_as_expiring_now(
+async def test_a_lease_that_expired_during_daemon_downtime_gets_a_deadline_of_now(
     rig: Rig, guard: SeenGuard
 ) -> None:
     """The guard's process takes no notice of what was over long ago: it is told that it is now."""
@@ -179,7 +181,7 @@ def test_non_utf8_process_names_are_tolerated() -> None:
         name.write_bytes(before)
 
 
-def test_a_lease_counts_from_its_request() -> None:
+def test_a_lease_expiry_counts_from_the_request_time_not_the_reply() -> None:
     """A late reply makes it no longer, an unknown one changes nothing, a refusal takes nothing."""
     grants = LeaseTable()
     grants.add_claim(task_id(1), SLOT)
@@ -193,7 +195,7 @@ def test_a_lease_counts_from_its_request() -> None:
     assert (claim.expires_at_s, claim.other_lease_expires_at_s) == (101.0 + GRANT_S, 107.0)
 
 
-def test_a_container_is_signalled_once_and_killed_in_time() -> None:
+def test_a_container_gets_its_stop_signal_before_lease_expiry_and_sigkill_at_it() -> None:
     """It gets its own stop signal first; a new grant in between starts that over."""
     told: set[str] = set()
 

@@ -24,7 +24,7 @@ def set_back(file: Path, state: str) -> None:
 
 
 @pytest.mark.parametrize(("stored", "call"), [("CREATING", "create"), ("STARTING", "start")])
-async def test_a_refused_repeat_of_a_step_leaves_only_the_next_attempt_running(
+async def test_a_create_or_start_refused_after_a_daemon_restart_leaves_one_container(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stored: str, call: str
 ) -> None:
     """The disk is behind the engine when a daemon is killed just after a start."""

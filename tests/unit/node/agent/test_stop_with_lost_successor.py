@@ -79,7 +79,7 @@ async def test_a_stop_with_a_possibly_lost_successor_waits_for_the_leader(tmp_pa
         assert not agent.tasks.reports[task_id(1)].awaits_successor
 
 
-async def test_a_task_that_is_stopped_before_its_node_sees_it_is_reported(tmp_path):
+async def test_a_task_first_seen_with_a_stop_order_is_reported_stopped_unstarted(tmp_path):
     """The leader keeps it assigned until then, and its service does not converge."""
     rig = await asyncio.to_thread(Machine, tmp_path / "node")
     async with rig.daemon(), asyncio.timeout(10):

@@ -214,7 +214,9 @@ def test_an_engine_outage_fails_nothing_and_resets_the_start_deadline() -> None:
 
 
 @pytest.mark.parametrize("at", [S.RUNNING, S.STOPPING])
-def test_an_engine_refusal_is_retried_later_while_the_container_may_run(at: AttemptState) -> None:
+def test_a_refusal_while_running_or_stopping_keeps_the_state_and_retries_later(
+    at: AttemptState,
+) -> None:
     """The step is repeated after a pause, not at once: the refusal may last."""
     after = run(a_state(at), NO_IMAGE)
     assert after.state is at
@@ -222,7 +224,9 @@ def test_an_engine_refusal_is_retried_later_while_the_container_may_run(at: Atte
 
 
 @pytest.mark.parametrize("at", [S.CREATING, S.STARTING])
-def test_a_start_that_takes_too_long_is_ended_before_it_fails(at: AttemptState) -> None:
+def test_a_missed_start_deadline_stops_the_container_and_fails_the_attempt(
+    at: AttemptState,
+) -> None:
     """The container may start any moment: it is stopped first, then the attempt has failed."""
     late = run(a_state(at, reason="port 80 is taken"), StartDeadlineExceeded())
     assert (late.state, late.stop_cause) == (S.STOPPING, StopCause.DEADLINE)
@@ -285,7 +289,7 @@ def test_an_unhealthy_service_without_restarts_keeps_running() -> None:
     ],
     ids=["reboot", "gone with it", "shutdown", "slow engine", "no registry"],
 )
-def test_transient_failures_do_not_end_a_service_without_restarts(
+def test_a_reboot_or_start_timeout_retries_a_no_restart_service_but_not_a_job(
     state: AttemptState, events: tuple[TaskEvent, ...]
 ) -> None:
     """Without a restart a service is done when its container ends, not when its machine does."""
@@ -294,7 +298,7 @@ def test_transient_failures_do_not_end_a_service_without_restarts(
     assert run(a_state(state), *events, rules=job).is_finished
 
 
-def test_a_permanent_failure_is_final_without_a_restart_policy() -> None:
+def test_a_missing_image_is_final_without_a_restart_policy() -> None:
     """An image that does not exist will not exist in a minute: whoever asked for it is told."""
     assert run(a_state(S.PULLING), NO_IMAGE, rules=NEVER).is_finished
 
@@ -336,7 +340,7 @@ def test_a_stable_task_restarts_at_once_and_a_crash_loop_backs_off() -> None:
     assert pauses_of(RestartPolicy(delay_s=0.0), loop) == grown
 
 
-def test_the_restart_window_defines_a_stable_run() -> None:
+def test_backoff_resets_only_after_a_run_longer_than_the_restart_window() -> None:
     """A minute is not enough for who asks for two."""
     assert pauses_of(RestartPolicy(window_s=120.0), (60.0, 60.0, 130.0)) == [0.1, 0.2, 0.0]
 
@@ -379,7 +383,7 @@ def test_an_attempt_limit_above_the_history_size_is_enforced() -> None:
     assert run(a_state(S.RUNNING, ends_unix_s=ends), ContainerExited(1), rules=rules).is_finished
 
 
-def test_a_task_that_is_unhealthy_after_its_start_hooks_is_stopped() -> None:
+def test_a_container_that_is_already_unhealthy_when_started_is_stopped() -> None:
     """Its health does not change any more, so nothing else would end it."""
     state = run(a_state(S.STARTING), ContainerStarted(NOW.unix_s, Health.UNHEALTHY))
     assert (state.state, state.stop_cause) == (S.STOPPING, StopCause.UNHEALTHY)
@@ -452,7 +456,9 @@ NO_MOUNT = StepRejected(Refused(RefusalKind.MOUNT_MISSING, "bind source path doe
         (S.RUNNING, [ContainerExited(137, is_fenced=True)], False),
     ],
 )
-def test_only_a_programs_own_exits_use_up_its_attempts(state, events, has_backoff) -> None:
+def test_pull_mount_and_start_failures_do_not_count_against_max_attempts(
+    state, events, has_backoff
+) -> None:
     """After any number of other ends, it still has its one restart."""
     task = a_state()
     for _ in range(3):
@@ -468,7 +474,7 @@ def test_only_a_programs_own_exits_use_up_its_attempts(state, events, has_backof
         assert task.is_finished == is_finished
 
 
-def test_a_service_without_a_policy_waits_for_what_it_has_had() -> None:
+def test_a_no_restart_service_retries_a_mount_or_image_only_if_it_had_it_before() -> None:
     """A mount may come late after a reboot. At the first start, `dray up` must fail at once."""
     assert run(a_state(S.CREATING), NO_MOUNT, rules=NEVER).is_finished
     assert not run(a_state(S.CREATING, attempt=2), NO_MOUNT, rules=NEVER).is_finished
@@ -477,7 +483,7 @@ def test_a_service_without_a_policy_waits_for_what_it_has_had() -> None:
     assert not run(a_state(S.PULLING), NO_IMAGE, rules=pinned).is_finished
 
 
-def test_a_job_outlasts_an_outage_but_not_a_missing_image() -> None:
+def test_a_job_is_retried_after_a_registry_outage_but_not_for_a_missing_image() -> None:
     """Whoever waits for it gets a result."""
     job, retried = replace(LIMITED, is_job=True), a_state(S.PULLING, ends_unix_s=(NOW.unix_s,))
     assert not run(retried, *[NO_REGISTRY] * PULL_TRIES_MAX, rules=job).is_finished

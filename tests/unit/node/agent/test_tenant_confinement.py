@@ -17,7 +17,7 @@ from tests.unit.node.agent.agent_harness import a_work
     ("confinement", "added", "dropped"),
     [(None, (), ()), (Confinement(), (), ("NET_RAW",)), (Confinement(), ("cap_net_raw",), ())],
 )
-def test_raw_sockets_need_cap_add(confinement, added, dropped):
+def test_net_raw_is_dropped_for_tenants_unless_in_cap_add(confinement, added, dropped):
     """Only in a tenant's project."""
     entry = an_entry(confinement=confinement, security=Security(cap_add=added))
     work = replace(a_work(), spec_entry=entry)
@@ -37,7 +37,7 @@ def test_raw_sockets_need_cap_add(confinement, added, dropped):
         ),
     ],
 )
-def test_default_limits_fill_what_a_service_leaves_open(own, applied):
+def test_tenant_default_limits_apply_only_to_limits_the_service_leaves_unset(own, applied):
     """Docker refuses `cpus` beside a CFS period or quota."""
     confinement = Confinement(default_limits=ContainerLimits(500, 2**30, 100))
     work = replace(a_work(), spec_entry=an_entry(confinement=confinement, limits=own))

@@ -14,7 +14,7 @@ from tests.support.clusters.node_agent import a_task, an_entry, task_id
 
 
 @pytest.mark.parametrize("has_data", [False, True])
-async def test_a_task_that_was_replaced_while_the_node_was_away_drains(
+async def test_an_unassigned_task_drains_before_stopping_unless_it_has_data(
     tmp_path, monkeypatch, has_data
 ):
     """It keeps its spec and a draining endpoint, unless its successor may write the same data."""

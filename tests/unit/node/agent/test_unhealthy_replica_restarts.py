@@ -110,7 +110,7 @@ async def test_replicas_that_fail_together_restart_one_at_a_time(layout):
     assert not any(cluster.facts.values())
 
 
-async def test_a_waiting_replica_says_why_and_may_recover():
+async def test_a_replica_waiting_to_restart_gives_a_reason_and_is_kept_if_it_recovers():
     """When the database is back, those that waited have never been stopped."""
     cluster = ReplicaNodes([1], [2])
     cluster.report(Health.UNHEALTHY)
@@ -154,7 +154,9 @@ async def test_the_only_replica_restarts_at_once_every_time():
 @pytest.mark.parametrize(
     ("health", "turn_s"), [(Health.UNHEALTHY, FAILED_TURN_S), (Health.STARTING, TURN_TIMEOUT_S)]
 )
-async def test_a_replica_that_never_recovers_gives_up_its_turn(health, turn_s):
+async def test_the_next_replica_restarts_after_a_timeout_if_the_first_never_recovers(
+    health, turn_s
+):
     """It must not block the repair of the others."""
     cluster = ReplicaNodes([1], [2])
     cluster.report(Health.UNHEALTHY)

@@ -83,7 +83,7 @@ async def test_a_foreign_container_with_copied_task_labels_is_ignored(
     assert "debug" in told
 
 
-async def test_a_container_with_incomplete_labels_is_reported(
+async def test_a_container_with_incomplete_labels_is_ignored_and_logged_once(
     rig: FakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Half written, or of another release of dray."""

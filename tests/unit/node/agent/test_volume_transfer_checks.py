@@ -82,7 +82,7 @@ async def test_a_volume_that_was_not_adopted_gets_a_hint() -> None:
     assert "only binds a directory, and a tenant's project adopts none" in refusal.value.hint
 
 
-def test_a_volume_has_readers_or_one_writer() -> None:
+def test_a_volume_lock_allows_several_readers_or_one_writer() -> None:
     """A restore would remove the files that a backup reads."""
     transfers = VolumeTransfers(FakeRuntime(FakeEngine(lambda: 0.0)), get_logger("test"))
     for first, second in ((True, True), (True, False), (False, True)):

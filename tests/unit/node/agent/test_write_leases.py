@@ -111,7 +111,7 @@ async def test_a_fenced_container_is_restarted(rig: Rig, engine: FakeEngine) -> 
         assert not (await rig.reached(AttemptState.COMPLETED, attempt=3)).next_attempt_unix_s
 
 
-async def test_a_start_that_the_fence_interrupts_is_repeated(
+async def test_a_start_killed_by_the_fence_is_retried_and_not_counted_as_a_restart(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Docker's error would otherwise reject the task."""

@@ -210,7 +210,9 @@ async def test_verification_is_refused_without_the_mount_health_check_or_task(no
             await node.check()
 
 
-async def test_failing_checks_are_tolerated_until_the_timeout(node: Node) -> None:
+async def test_an_unhealthy_trial_container_fails_verification_only_at_the_timeout(
+    node: Node,
+) -> None:
     """Crash recovery takes minutes. The error has the check's output."""
 
     def recover_after(duration_s: float):
@@ -227,7 +229,9 @@ async def test_failing_checks_are_tolerated_until_the_timeout(node: Node) -> Non
             await node.check(recover_after(601.0))
 
 
-async def test_an_exit_just_after_a_passed_check_fails(node: Node) -> None:
+async def test_verification_fails_if_the_container_exits_just_after_becoming_healthy(
+    node: Node,
+) -> None:
     """A weak check passes before the program has read its data."""
 
     async def crash(elapsed_s: float) -> None:
@@ -255,7 +259,9 @@ async def test_verification_secrets_survive_removal_of_the_task(node: Node) -> N
         await node.check(remove_task)
 
 
-async def test_cancellation_during_creation_leaves_nothing(node: Node, monkeypatch) -> None:
+async def test_cancelling_a_check_waits_for_the_container_creation_in_flight(
+    node: Node, monkeypatch
+) -> None:
     """The engine completes a request whose caller has gone."""
     create = FakeRuntime.create
     has_created = False
@@ -276,7 +282,7 @@ async def test_cancellation_during_creation_leaves_nothing(node: Node, monkeypat
         assert has_created
 
 
-async def test_a_new_daemon_ignores_a_leftover_container_until_it_is_removed(node: Node) -> None:
+async def test_a_leftover_trial_container_is_no_orphan_and_cleanup_removes_it(node: Node) -> None:
     """It is no orphan, and the task's own container stays."""
     async with node.run_service():
         await node.check()

@@ -120,7 +120,7 @@ def test_the_container_has_the_tasks_hostname_and_resolves_it(changes, hostname:
     ("service", "image"),
     [(None, None), (Healthcheck(retries=2), None), (DISABLED, CHECK), (None, DISABLED)],
 )
-def test_timings_without_a_test_are_no_health_check(service, image) -> None:
+def test_a_disabled_or_commandless_health_check_gives_no_trial_check(service, image) -> None:
     """Nor is one that is disabled."""
     assert plan_trial_check(service, image) is None
 

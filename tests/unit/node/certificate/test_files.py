@@ -40,7 +40,7 @@ def apart(files, tls):
     files.ca.write_bytes(tls.ca)
 
 
-def test_a_changed_file_is_read_again(files):
+def test_changed_files_are_reloaded_and_broken_ones_keep_the_last_certificate(files):
     """A broken one is not: what was there before counts, and why is said."""
     first, second = issued(), issued()
     apart(files, first)
@@ -65,7 +65,7 @@ def test_broken_certificate_files_at_startup_are_an_error(files):
         CertificateStore(files)
 
 
-def test_certificate_and_key_are_written_to_one_private_file(files):
+def test_certificate_and_key_are_hard_links_to_one_0600_file(files):
     """Three files become two, which only root reads."""
     for tls in (issued(), issued(), issued()):
         write_certificate(files, tls)

@@ -26,7 +26,7 @@ def refusal(own, *, clock_days=0.0, server=SERVER, is_accepted=False, is_issued=
     return diagnose_tls_failure(own, shown, NOW_S + clock_days * DAY_S, is_issued=is_issued)
 
 
-def test_a_valid_certificate_and_clock_give_no_diagnosis():
+def test_a_valid_certificate_and_tolerable_clock_skew_give_no_diagnosis():
     """Also while the clock is off by less than certificates bear."""
     assert refusal(GOOD, is_accepted=True) is None
     assert refusal(GOOD, is_accepted=True, clock_days=-1) is None
@@ -51,7 +51,9 @@ def test_an_expired_certificate_is_diagnosed_with_its_fix():
     ],
     ids=["slow", "fast", "slow with an ended certificate", "its certificate looks ended"],
 )
-def test_a_wrong_clock_is_diagnosed_first(own, clock_days, is_accepted, said):
+def test_clock_skew_is_diagnosed_in_preference_to_certificate_expiry(
+    own, clock_days, is_accepted, said
+):
     """It comes first: with a wrong clock joining again would fail, too."""
     found = refusal(own, clock_days=clock_days, is_accepted=is_accepted)
     assert found.is_clock_problem

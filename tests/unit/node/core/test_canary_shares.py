@@ -60,7 +60,7 @@ def test_zero_or_full_canary_traffic_uses_one_revision() -> None:
     assert select_endpoints([*old(2), *new(2, 100, health=Health.UNHEALTHY)]).used == tuple(old(2))
 
 
-def test_the_lowest_share_applies_until_all_nodes_know_the_new_one() -> None:
+def test_the_lowest_share_applies_while_canary_endpoints_disagree() -> None:
     """A step up is everywhere when the last node knows of it."""
     assert part_of_new([*old(3), *new(2, 25)[:1], *new(2, 5)[1:]]) == pytest.approx(5, abs=0.3)
 

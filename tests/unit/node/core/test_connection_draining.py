@@ -24,7 +24,9 @@ IDLE = TcpConnection(1, 2, 2, 9.0, 8.99, 8.95)
         pytest.param(TcpConnection(1, 1, 9, 9.0, 4.0, 4.0), False, id="stream that has ended"),
     ],
 )
-def test_only_a_running_request_is_waited_for(connection, is_running):
+def test_an_unanswered_request_counts_as_running_and_an_idle_connection_does_not(
+    connection, is_running
+):
     """The idle connections of a pool are not."""
     assert has_running_request([connection], {1: connection}, is_proxied=False) is is_running
 

@@ -153,7 +153,7 @@ def test_a_new_task_that_is_not_ready_displaces_nothing() -> None:
     assert select_endpoints((old, new)).used == (old,)
 
 
-def test_other_networks_are_not_served() -> None:
+def test_endpoints_on_a_network_not_shared_with_the_client_are_never_selected() -> None:
     """An asker gets only endpoints that share a network with it, not even as a last resort."""
     near, far = view(1), view(2, networks=("shop_back",))
     selection = select_endpoints((near, far), frozenset({"shop_default"}))

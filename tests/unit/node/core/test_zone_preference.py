@@ -60,7 +60,9 @@ def test_tasks_and_slot_names_resolve_replicas_in_every_zone() -> None:
         ("b", PREFERENCE, None, [NEAR, FAR]),
     ],
 )
-def test_a_changed_label_or_option_applies_at_once(node, name, value, expected) -> None:
+def test_changing_a_zone_label_or_preference_updates_the_targets_at_once(
+    node, name, value, expected
+) -> None:
     """Readers are told that the service has changed."""
     world = build_world()
     publish(world, node, name, value)

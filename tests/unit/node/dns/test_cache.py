@@ -20,7 +20,7 @@ def an_answer(
     )
 
 
-def test_cached_variants_rotate() -> None:
+def test_cached_response_variants_are_served_round_robin() -> None:
     """Each variant is sent in turn, without its id."""
     cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer(b"1", b"2"))
@@ -51,7 +51,7 @@ def test_a_changed_key_invalidates_only_dependent_answers() -> None:
     assert list(table) == [b"4"]
 
 
-def test_invalidation_reports_only_answers_that_were_requested() -> None:
+def test_invalidation_omits_precomputed_answers_that_nobody_has_fetched() -> None:
     """An answer that was made ahead counts from the first time that somebody gets it."""
     cache = ResponseCache()
     table = cache.get_response_table(SHOP)

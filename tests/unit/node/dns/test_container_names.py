@@ -103,7 +103,7 @@ def test_container_names_resolve_only_on_their_networks(hostname, name, expected
     ("hostname", "name"),
     [("bank.example",) * 2, ("bank_db",) * 2, ("x", "x.edge"), ("x", "web.edge")],
 )
-def test_a_tenant_shadows_no_qualified_name(hostname, name):
+def test_a_tenants_hostname_like_a_qualified_name_is_hidden_from_other_projects(hostname, name):
     """Other projects see only those of its names that it may also use as aliases."""
     world = publish(hostname=hostname, confinement=Confinement())
     assert world.addresses(name, SHOP)
@@ -115,7 +115,7 @@ def test_a_tenant_shadows_no_qualified_name(hostname, name):
 
 @pytest.mark.parametrize("network", ["edge", ""])
 @pytest.mark.parametrize("name", ["box", "shop-web-1"])
-def test_own_containers_come_before_other_projects(network, name):
+def test_own_container_names_win_over_another_projects_alias(network, name):
     """Neither an alias nor a host name on a shared network takes their names."""
     world, other = publish(hostname="box"), ServiceKey("blog", "app")
     aliases = (TENANT_ALIAS, (network, name))
@@ -125,13 +125,13 @@ def test_own_containers_come_before_other_projects(network, name):
     assert world.addresses(name, SHOP) == [FIRST]
 
 
-def test_a_run_does_not_get_its_services_hostname():
+def test_a_hostname_does_not_resolve_to_a_one_off_run():
     """Clients of a database must not reach the run that dumps it."""
     world = publish(hostname="box", service=ServiceKey("shop", "web-run-1"), is_job=True)
     assert world.addresses("box", SHOP) == []
 
 
-def test_templated_hostnames_cost_no_gossip_per_replica():
+def test_a_templated_hostname_adds_under_20_gossip_bytes_for_200_replicas():
     """A node's facts have a size limit, which an upgrade must not exceed."""
     plain, named = (
         len(encode_service_facts(build_service_facts(*assign(200, hostname=name), "")[WEB]))
@@ -141,7 +141,7 @@ def test_templated_hostnames_cost_no_gossip_per_replica():
 
 
 @pytest.mark.parametrize("name", ["web", "www", "web.edge", "web.shop.dray.internal"])
-def test_own_name_leads_to_the_container_first(name):
+def test_a_container_resolving_its_service_name_gets_its_own_address_first(name):
     """Replicas share a cache, yet each gets its own address, also before it is published."""
     server = a_server()
     server.set_clients(list_dns_clients(*assign()))
@@ -156,7 +156,7 @@ def test_own_name_leads_to_the_container_first(name):
     assert [ask(FIRST), ask(SECOND)] == [[FIRST], [SECOND, FIRST]]
 
 
-def test_internal_networks_forward_nothing():
+def test_external_names_get_servfail_on_an_internal_network():
     """A query could carry data out of them."""
     client = list_dns_clients(*assign(internal=True))[FIRST]
     assert publish().ask("example.com", "A", client).rcode() == dns.rcode.SERVFAIL

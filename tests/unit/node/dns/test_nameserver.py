@@ -55,7 +55,7 @@ def test_clients_are_identified_by_source_address(client: str, asker: DnsClient 
         ("192.0.2.7", "www.example.com", "REFUSED"),
     ],
 )
-def test_unknown_local_clients_must_retry_and_outsiders_are_refused(
+def test_unknown_local_clients_get_servfail_and_outside_clients_get_refused(
     client: str, name: str, code: str
 ) -> None:
     """One of this node that is not known yet is to ask again; strangers get nothing at all."""

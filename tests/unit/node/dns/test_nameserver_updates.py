@@ -27,7 +27,7 @@ class Rig:
         return [(key[0], update.changes[key]) for key in sorted(update.changes)]
 
 
-def test_each_endpoint_is_sent_once() -> None:
+def test_only_added_changed_or_removed_endpoints_are_sent() -> None:
     """Afterwards only its change or its removal is."""
     rig = Rig()
     rig.world.web(1, 2, 3)
@@ -42,7 +42,7 @@ def test_each_endpoint_is_sent_once() -> None:
     assert rig.tell() == [(1, *rig.world.view().endpoints(WEB)), (2, None), (3, None)]
 
 
-def test_a_changed_node_resends_its_endpoints() -> None:
+def test_a_nodes_endpoints_are_resent_when_its_member_state_changes() -> None:
     """What is known of the node is part of an endpoint: those of that node are sent anew."""
     rig = Rig()
     rig.world.publish(HOME, WEB, an_endpoint(1, "10.192.0.1"))

@@ -71,7 +71,7 @@ def as_glibc(text: str, option: str) -> int:
     return [int(value) for name, _, value in found if name == option][-1]
 
 
-def test_glibc_and_musl_wait_for_slow_answers() -> None:
+def test_timeout_options_make_glibc_and_musl_outwait_the_upstream_timeout() -> None:
     """Each waits as long as an answer may take, and asks again each second."""
     text = render_container_resolv_conf(SERVERS, "shop")
     total_s = as_musl(text, "timeout")
@@ -83,7 +83,7 @@ def test_glibc_and_musl_wait_for_slow_answers() -> None:
     assert (as_musl(own, "timeout"), as_glibc(own, "timeout")) == (3, 3)
 
 
-def test_service_dns_settings_follow_the_clusters() -> None:
+def test_service_dns_servers_and_domains_are_listed_after_the_clusters() -> None:
     """Its domains and servers come after ours, without rotation; "." means no domain."""
     assert render_container_resolv_conf(
         SERVERS,

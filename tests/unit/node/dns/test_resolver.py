@@ -68,7 +68,7 @@ def test_a_query_without_records_gets_the_matching_rcode(name: str, rtype: str, 
     assert answer.flags & dns.flags.QR
 
 
-def test_external_names_are_forwarded() -> None:
+def test_external_names_are_forwarded_unless_no_rd_or_the_client_has_own_servers() -> None:
     """Other names are forwarded; without leave to ask others (RD) they are refused.
 
     So they are to a container that has other servers: it asks those next.
@@ -156,7 +156,7 @@ def test_an_oversized_answer_is_truncated_and_flagged(payload: int | None, limit
     assert not whole.flags & dns.flags.TC
 
 
-def test_each_address_comes_first_equally() -> None:
+def test_response_variants_put_each_address_first_once() -> None:
     """The variants of an answer hold the same addresses, each of them first once."""
     world = World()
     world.web(*range(1, 11))

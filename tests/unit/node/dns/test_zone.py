@@ -310,7 +310,7 @@ def test_a_link_alias_resolves_only_for_its_client() -> None:
     assert world.addresses("database", SHOP) == []
 
 
-def test_own_services_come_before_others() -> None:
+def test_a_service_of_the_clients_project_wins_over_one_of_another_project() -> None:
     """A name in the asker's project is never taken over by a service of another project."""
     world = two_projects()
     theirs = ServiceKey("blog", "web")

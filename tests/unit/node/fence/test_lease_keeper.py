@@ -54,7 +54,7 @@ def renew(holder: LeaseKeeper, witnesses: str, now_s: int) -> None:
             assert holder.receive(response, now_s + 0.5) is None
 
 
-def test_a_lease_counts_from_the_requests_of_its_quorum() -> None:
+def test_a_lease_expiry_counts_from_the_oldest_renewal_in_its_quorum() -> None:
     """Before its first quorum the volume is not fenced; one witness counts only once."""
     holder = start("h", holding(OLD))
     renew(holder, "a", 1)
@@ -87,7 +87,9 @@ def test_a_newer_lease_counts_only_once_it_is_stored() -> None:
 @pytest.mark.parametrize(
     "assignment", [LeaseAssignment(1, 5), holding(NEW), holding(OLD, WriteLease(b"alone"))]
 )
-def test_the_leader_can_lift_the_fence(assignment: LeaseAssignment) -> None:
+def test_an_assignment_without_the_enforced_lease_stops_its_enforcement(
+    assignment: LeaseAssignment,
+) -> None:
     """By dropping the volume or its enforced lease, or with a lease that has no witnesses."""
     holder = start("h", holding(OLD))
     renew(holder, "ab", 1)
@@ -170,13 +172,15 @@ def test_damaged_and_misdirected_datagrams_are_ignored() -> None:
         ("/", "/volumes/db/data", set()),
     ],
 )
-def test_volumes_are_found_by_their_mount_root(root: str, mount_point: str, names: set) -> None:
+def test_list_mounted_volumes_finds_volume_names_in_mountinfo(
+    root: str, mount_point: str, names: set
+) -> None:
     """A view of the host's mount is no use of the volume."""
     assert list_mounted_volumes(f"36 35 0:9 {root} {mount_point} rw - btrfs /dev/x rw\n") == names
 
 
 @pytest.mark.parametrize("path", ["/docker/{}", "/system.slice/docker-{}.scope/init.scope"])
-def test_containers_are_found_by_their_cgroup(path: str) -> None:
+def test_the_container_id_is_parsed_from_a_cgroup_path_excluding_the_nodes_own(path: str) -> None:
     """The container in which the node itself runs is the host."""
     outer, inner = (path.format(digit * 64) for digit in "ab")
     assert find_container_id(f"0::{inner}\n", "0::/\n") == "b" * 64

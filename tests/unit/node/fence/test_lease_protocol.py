@@ -47,7 +47,7 @@ def confirm(holder, round_number, now_s):
         holder.mark_stored(state)
 
 
-def test_the_datagrams_do_not_change_between_releases():
+def test_request_response_and_probe_datagrams_keep_their_wire_format():
     """Old and new nodes witness each other's leases during an upgrade."""
     holder = start("h", replace(HOLDING, addresses=(WitnessAddress("a", "10.0.0.1"),)))
     assert send(holder, 9) == [
@@ -98,7 +98,7 @@ def test_assigning_another_lease_keeps_existing_expiry_and_silence_timers():
     assert [state.silent_s for state in witness.report(8.5)] == [8.5, 0.5]
 
 
-def test_a_new_revision_alone_is_not_written_to_the_disk():
+def test_a_new_epoch_is_stored_but_a_new_revision_or_revoke_request_is_not():
     """Nor is a request to revoke, which must not be repeated after a reboot."""
     witness = start("a", WITNESSING)
     witness.assign(replace(WITNESSING, revision=6, to_revoke=(LEASE.lease_id,)), 1.0)
@@ -125,7 +125,7 @@ def test_a_shared_lease_is_acquired_only_when_all_its_volumes_enforce_it():
         assert LeaseKeeper("h", disk, 0.0).report(5.0) == (state,)
 
 
-def test_a_keeper_is_needed_for_any_held_or_witnessed_lease():
+def test_has_leases_is_true_only_with_a_held_or_witnessed_lease():
     """A volume without leases needs none."""
     unfenced = HeldLeases("cache", ())
     assert start("a", WITNESSING).has_leases
@@ -134,7 +134,7 @@ def test_a_keeper_is_needed_for_any_held_or_witnessed_lease():
     assert not LeaseKeeper("h", DurableState(), 0.0).has_leases
 
 
-def test_any_listed_lease_is_acquired_with_its_first_quorum():
+def test_an_older_lease_is_acquired_although_newer_ones_have_no_quorum():
     """Also if the witnesses of several later ones do not respond."""
     later = (OTHER, WriteLease(b"t" * 32, ("d",)))
     holder = start("h", replace(HOLDING, held=(HeldLeases("db", (LEASE, *later)),)))

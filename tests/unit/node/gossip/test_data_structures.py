@@ -145,7 +145,7 @@ def test_incomplete_facts_are_limited_in_number() -> None:
     assert pieces.add(piece("x0", 1, 2)) is None
 
 
-def test_each_member_is_probed_once_in_every_turn() -> None:
+def test_in_each_turn_all_nodes_probe_different_members() -> None:
     """The nodes' targets of one turn are all different: the first, the second, and so on."""
     for count in range(2, 12):
         for turn in range(3 * count):
@@ -276,7 +276,7 @@ def test_rumours_are_ordered_by_boot_number_incarnation_and_state() -> None:
     assert len({rumour_precedence(rumour) for rumour in ordered}) == len(ordered)
 
 
-def test_a_restarted_member_counts_as_not_yet_seen() -> None:
+def test_a_rumour_of_a_new_boot_resets_probe_results_and_updates_the_address() -> None:
     """What was seen of the old life says nothing of the new one; what was heard is kept apart."""
     rumour = Rumour(node_id("a"), 2, 0, MemberState.ALIVE, "a", GossipAddress("127.0.0.2", 9))
     known = member("a", MemberState.DEAD)
@@ -374,7 +374,7 @@ def test_parameters_that_contradict_are_refused() -> None:
     ("confirmed", "needed", "timeout_s"),
     [(0, 3, 4.8), (1, 3, 3.0), (2, 3, 1.947), (3, 3, 1.2), (9, 3, 1.2), (0, 1, 4.8), (1, 1, 1.2)],
 )
-def test_a_suspicion_shrinks_as_witnesses_agree(
+def test_the_suspicion_timeout_shrinks_with_each_confirmation(
     confirmed: int, needed: int, timeout_s: float
 ) -> None:
     """From the longest to the shortest time, the first that agree counting most."""
@@ -387,7 +387,7 @@ def test_an_unconfirmable_suspicion_lasts_twice_the_minimum() -> None:
     assert suspicion_timeout_s(SwimParameters(), 0, 0) == 2.4
 
 
-def test_encoding_invalid_facts_returns_an_error() -> None:
+def test_encoding_more_than_508_endpoints_returns_malformed_data() -> None:
     """More endpoints than a node can have, and ids that are none, are returned as errors."""
     service = ServiceKey("shop", "web")
     many = tuple(endpoint(slot, service) for slot in range(1, 510))

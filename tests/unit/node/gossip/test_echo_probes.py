@@ -64,7 +64,9 @@ def silences(pulse: EchoMonitor, link: Link, replies: str, member: Member = NEXT
         (STEADY + "--" + STEADY + "---", [12, 24]),
     ],
 )
-def test_silence_is_reported_once_after_steady_replies(replies: str, expected: list[int]) -> None:
+def test_two_missed_replies_after_ten_good_ones_report_silence_once(
+    replies: str, expected: list[int]
+) -> None:
     """It takes ten replies, then two that are missing."""
     link = Link()
     assert silences(EchoMonitor(link), link, replies) == expected
@@ -81,7 +83,7 @@ def test_reply_history_resets_when_the_pinged_neighbour_changes(change: dict[str
     assert silences(pulse, link, "-" * 5, dataclasses.replace(NEXT, **change)) == []
 
 
-def test_a_firewalled_host_is_pinged_twice_a_minute() -> None:
+def test_a_host_that_never_answers_icmp_is_pinged_twice_a_minute() -> None:
     """Its log is not flooded."""
     link = Link()
     pulse = EchoMonitor(link)
@@ -115,7 +117,7 @@ def test_missed_echoes_start_one_probe_without_suspecting_the_member() -> None:
     assert bench.core.counter_values()["hastened"] == 1
 
 
-def test_the_neighbour_is_the_next_living_member() -> None:
+def test_the_ring_successor_skips_suspects() -> None:
     """A suspect is left to its witnesses."""
     bench = Bench()
     assert bench.core.ring_successor() is None

@@ -111,7 +111,7 @@ def test_messages_of_an_earlier_boot_count_as_replays() -> None:
     assert opened(receiver, late) == "replayed message"
 
 
-def test_keys_rotate_without_a_pause() -> None:
+def test_nodes_decrypt_each_others_messages_at_every_key_rotation_step() -> None:
     """Beside, first, alone: in every step of a rotation each node opens what each other sends."""
     a, b = GossipCipher(CLUSTER, [OLD]), GossipCipher(CLUSTER, [OLD])
     steps = ([OLD, BESIDE], [GossipKey(1, OLD.material), NEW], [NEW])

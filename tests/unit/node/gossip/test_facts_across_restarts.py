@@ -39,7 +39,7 @@ def slots(view: FactView) -> list[int]:
     return [found.endpoint.slot.slot for found in view.endpoints(WEB)]
 
 
-def test_a_restart_drops_nothing_before_its_facts_arrive() -> None:
+def test_a_restarted_members_facts_are_kept_until_it_publishes_new_ones() -> None:
     """Endpoints, the VIP and the subnet stay, also over two restarts; then the new facts count."""
     reader = Reader()
     before = reader.hear()
@@ -66,7 +66,7 @@ def test_old_facts_are_kept_when_a_new_boots_fact_precedes_its_rumour() -> None:
         assert between.fact(SUBNET) == before.fact(SUBNET)
 
 
-def test_carried_over_endpoints_do_not_become_ready() -> None:
+def test_carried_over_endpoints_of_a_dead_member_keep_their_status_on_restart() -> None:
     """A node that is back after a power cut does not make its old endpoints ready."""
     for seen, kept in (
         (ReachKind.SILENT, EndpointStatus.ON_DEAD_NODE),

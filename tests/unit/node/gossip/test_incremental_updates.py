@@ -30,7 +30,7 @@ def test_the_hash_of_a_fact_is_that_of_earlier_releases() -> None:
     assert fact_hash(fact) == 0x9B128EA17A02D8CE
 
 
-def test_a_gossiped_fact_is_passed_on_and_a_pulled_one_is_not() -> None:
+def test_a_gossiped_fact_is_rebroadcast_and_a_pulled_one_is_not() -> None:
     """A joining node would otherwise broadcast the whole cluster's state."""
     pulled, heard = (Fact(FactKey(A.node_id, name), FactVersion(1, 1), b"v") for name in "ph")
     bench = Bench()
@@ -112,7 +112,7 @@ def test_changed_services_are_exact_or_unknown_after_history_compaction(monkeypa
     assert views[-1].changed_since(views[0].sequence) is None
 
 
-def test_the_members_sequence_follows_nodes_and_not_endpoints() -> None:
+def test_members_sequence_rises_on_node_changes_but_not_on_endpoint_changes() -> None:
     """The overlay network and the nodes' DNS names are rebuilt only when it rises."""
     store, node = FactStore(), member("a")
 

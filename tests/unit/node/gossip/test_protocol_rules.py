@@ -58,7 +58,7 @@ def test_a_ping_is_acked_to_its_source() -> None:
     assert not any(isinstance(d.message, Ack) for _, d in sent)
 
 
-def test_every_datagram_introduces_its_sender() -> None:
+def test_a_datagram_from_an_unknown_sender_adds_it_as_an_alive_member() -> None:
     """Whoever speaks is a member from then on, where it says it is, and its contact is noted."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -194,7 +194,7 @@ def test_a_silent_member_becomes_suspect_then_dead() -> None:
     assert changes == [MemberState.ALIVE, MemberState.SUSPECT, MemberState.DEAD]
 
 
-def test_a_suspect_hears_of_it_and_refutes() -> None:
+def test_a_suspect_is_notified_and_a_higher_incarnation_makes_it_alive() -> None:
     """A suspect that speaks is told at once; its raised incarnation ends the suspicion."""
     bench = Bench()
     suspected(bench)
@@ -321,7 +321,7 @@ def test_dead_members_and_their_facts_expire() -> None:
     assert bench.core.view().member(A.node_id) is None
 
 
-def test_a_deleted_fact_that_turns_up_is_deleted_again() -> None:
+def test_a_stale_copy_of_an_own_deleted_fact_triggers_a_new_tombstone() -> None:
     """A copy that outlived its tombstone elsewhere is met by its owner with a new deletion."""
     bench = Bench()
     bench.publish("node:x", b"old")
@@ -357,7 +357,7 @@ def test_an_unencodable_identity_is_refused(name: str, host: str, life: int) -> 
         NodeIdentity(CLUSTER, ME.node_id, name, GossipAddress(host, 1), life)
 
 
-def test_every_seed_hears_the_facts_with_the_first_ping():
+def test_the_join_ping_to_every_seed_carries_the_nodes_facts():
     """Peers of commit 6a298c4b reset connections if a restart arrives ahead of its facts."""
     bench = Bench()
     bench.publish("one", b"first value")

@@ -89,7 +89,7 @@ def test_a_witness_probes_the_suspect_and_confirms_silence() -> None:
     assert any(isinstance(effect, EvidenceChanged) for effect in bench.told)
 
 
-def test_a_witness_that_gets_an_ack_does_not_confirm() -> None:
+def test_a_witness_that_hears_from_the_suspect_reports_it_as_answered() -> None:
     """Whoever answers its witness is no suspect to it for longer than it takes to refute."""
     bench = Bench()
     for other in (A, B, C):
@@ -104,7 +104,7 @@ def test_a_witness_that_gets_an_ack_does_not_confirm() -> None:
     assert found.last_contact_s == pytest.approx(PARAMETERS.verify_ping_interval_s)
 
 
-def test_agreement_shortens_a_suspicion() -> None:
+def test_each_distinct_accuser_shortens_the_suspicion_timeout() -> None:
     """Each witness that agrees brings the end nearer, down to the shortest time."""
     bench = Bench()
     others = [sender(name, 10 + index) for index, name in enumerate("defgh")]
@@ -141,7 +141,7 @@ def test_two_refused_connections_shorten_a_suspicion() -> None:
     assert bench.member("a").heard_reach is ReachKind.REFUSED
 
 
-def test_a_live_host_with_a_dead_daemon_is_reported() -> None:
+def test_a_dead_members_change_between_refused_and_silent_notifies_readers() -> None:
     """Readers are told when a dead member's machine answers without its daemon, and no more."""
     bench = Bench()
     suspected(bench)
@@ -256,7 +256,7 @@ def test_a_stalled_member_that_resumes_refutes_its_state() -> None:
     assert bench.state("a") is MemberState.ALIVE
 
 
-def test_recent_direct_contact_downgrades_a_reported_death() -> None:
+def test_a_death_rumour_is_only_a_suspicion_right_after_direct_contact() -> None:
     """The death of somebody who has just been heard is taken for a suspicion."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -269,7 +269,7 @@ def test_recent_direct_contact_downgrades_a_reported_death() -> None:
     assert bench.state("a") is MemberState.DEAD
 
 
-def test_an_unconfirmed_death_becomes_a_suspicion() -> None:
+def test_a_death_rumour_without_an_accuser_is_only_a_suspicion() -> None:
     """What a sync tells of the dead counts where the member is accused already, nowhere else."""
     bench = Bench()
     for other in (A, B, C):
@@ -308,7 +308,7 @@ def test_a_ping_for_another_node_gets_wrong_target_which_counts_as_refused() -> 
     assert [e.reach for e in bench.core.evidence(bench.now_s)] == [ReachKind.REFUSED]
 
 
-def test_a_tcp_ack_prevents_suspicion() -> None:
+def test_a_member_acking_only_over_tcp_stays_alive_with_a_udp_blocked_fault() -> None:
     """Who answers by TCP and not by UDP is no suspect; three times in a row it is a fault."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -390,7 +390,7 @@ def test_a_member_reached_only_indirectly_is_probed_again() -> None:
     assert len(bench.fire("probe")) == 1, "whose turn it is, and nobody beside"
 
 
-def test_a_clone_is_a_fault() -> None:
+def test_a_datagram_with_this_nodes_id_from_another_boot_is_a_clone_fault() -> None:
     """Another daemon that gossips with this node's id, in another life, is reported."""
     bench = Bench()
     bench.hear(
@@ -400,7 +400,7 @@ def test_a_clone_is_a_fault() -> None:
     assert bench.core.faults(bench.now_s + 100.0) == ()
 
 
-def test_a_removed_member_stays_removed() -> None:
+def test_a_removed_member_cannot_rejoin_with_a_later_boot_number() -> None:
     """No later life of a member that an operator removed comes back, not even an unknown one's."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())

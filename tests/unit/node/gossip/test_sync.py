@@ -218,7 +218,9 @@ def test_a_sync_of_equals_sends_nothing() -> None:
 
 
 @pytest.mark.parametrize("are_ours_dead", [True, False])
-def test_a_death_known_to_only_one_side_is_verified(are_ours_dead: bool) -> None:
+def test_sync_sends_a_one_sided_death_without_accuser_and_rechecks_the_member(
+    are_ours_dead: bool,
+) -> None:
     """Who is dead here and alive there is told there without an accuser, and asked itself."""
     here, there = Side(), Side()
     the_dead(here if are_ours_dead else there)

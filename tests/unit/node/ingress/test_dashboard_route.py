@@ -24,7 +24,7 @@ CONFIG = IngressConfig(
 )
 
 
-def test_the_dashboards_name_leads_only_to_its_socket():
+def test_the_dashboard_host_proxies_to_its_unix_socket_and_http_redirects():
     """On port 80 it redirects, ahead of a project's wildcard."""
     servers = build_caddy_config(CONFIG, "/run/x", "10.0.0.1:53")["apps"]["http"]["servers"]
     redirect, route = (servers[name]["routes"][0] for name in ("http", "https"))
@@ -34,7 +34,9 @@ def test_the_dashboards_name_leads_only_to_its_socket():
     assert "dynamic_upstreams" not in json.dumps(route)
 
 
-async def test_the_route_is_confirmed_only_with_a_working_server(tmp_path, monkeypatch):
+async def test_the_route_is_reported_as_served_only_once_the_web_server_works(
+    tmp_path, monkeypatch
+):
     """A proxy that has loaded it is not enough."""
 
     async def accept(*_):

@@ -46,7 +46,7 @@ async def test_a_rejected_config_is_not_saved_for_the_next_proxy_start(
     await asyncio.wait({running})
 
 
-async def test_an_older_proxy_gets_a_compatible_config(
+async def test_stream_close_delay_is_dropped_for_a_proxy_that_rejects_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is asked once whether it can keep WebSockets, until another one starts."""

@@ -61,7 +61,7 @@ def test_a_rejected_service_keeps_its_loaded_routes_for_unchanged_hosts(host, is
 
 
 @pytest.mark.parametrize(("owner", "is_kept"), [("shop", True), ("former", False)])
-def test_a_rejected_certificate_is_blamed_on_its_supplier(owner, is_kept):
+def test_a_rejected_certificate_is_reported_to_the_project_that_supplied_it(owner, is_kept):
     """The loaded one stays, unless it was another project's."""
     old, guest = IngressCertificate(b"old", b"", "a.test"), route("blog", host="a.test", path="/b")
     loaded = IngressConfig((route(owner, host="a.test", certificate="tls"),), (old,))

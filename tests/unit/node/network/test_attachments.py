@@ -65,7 +65,7 @@ def test_adopting_a_known_task_changes_nothing() -> None:
     assert state.tasks == {task_id(1): TASK}
 
 
-def test_an_adopted_unknown_task_has_no_networks() -> None:
+def test_adopting_an_address_takes_it_from_its_old_task_and_joins_no_network() -> None:
     """It is on no network until it is attached; one that was remembered there has lost it."""
     state = adopt_address(attached(), task_id(2), ADDRESS)
     assert set(state.tasks) == {task_id(2)}

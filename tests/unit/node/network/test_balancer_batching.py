@@ -104,7 +104,7 @@ def test_pending_removals_are_applied_after_failed_writes(monkeypatch: pytest.Mo
     assert OTHERS[0] not in firewall.nft.elements[network_set_name("shop_default")]
 
 
-def test_a_port_moves_to_its_current_publisher() -> None:
+def test_a_contested_port_passes_on_when_its_holder_withdraws_or_its_node_dies() -> None:
     """In the write that takes it from another one; what only a dead node has left holds no port."""
     balancer, firewall = started()
     balancer.end_handover()

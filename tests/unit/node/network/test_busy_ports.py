@@ -3,7 +3,7 @@
 from dray.node.network.core.busy_ports import BUSY_AFTER_S, FORGET_AFTER_S, BusyPortTracker
 
 
-def test_a_port_is_busy_after_a_while_and_until_it_is_freed():
+def test_a_port_is_reported_busy_only_after_continuous_refusals():
     """Further refusals do not restart the time, but a moment of being free does."""
     tracker = BusyPortTracker()
     assert tracker.advance([22], [], 0.0) == []
@@ -12,7 +12,7 @@ def test_a_port_is_busy_after_a_while_and_until_it_is_freed():
     assert tracker.advance([22], [], 11.0) == []
 
 
-def test_a_port_that_no_service_wants_is_not_probed_forever():
+def test_a_busy_port_that_is_no_longer_claimed_is_forgotten():
     """Its service was removed, so it is not claimed again."""
     tracker = BusyPortTracker()
     tracker.advance([22], [], 0.0)

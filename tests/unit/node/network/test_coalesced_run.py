@@ -37,7 +37,7 @@ class State:
         return value
 
 
-async def test_concurrent_callers_share_one_run() -> None:
+async def test_callers_arriving_during_a_run_share_the_next_run() -> None:
     """The first one runs, all who come meanwhile share the next."""
     state = State()
     async with asyncio.TaskGroup() as group:

@@ -38,7 +38,7 @@ def test_only_inbound_connections_are_counted() -> None:
     assert count_inbound_connections([HEAD]) == 0
 
 
-def test_connections_are_read_from_a_process_socket_table() -> None:
+def test_counting_reads_proc_ignores_self_connections_and_fails_for_a_dead_pid() -> None:
     """The kernel's own table is read; this process has no client but itself."""
     listening = socket.create_server(("127.0.0.1", 0))
     with listening, socket.create_connection(listening.getsockname()):

@@ -24,7 +24,7 @@ OTHERS = [
 ]
 
 
-def test_every_added_rule_is_recognized() -> None:
+def test_find_dray_rules_returns_exactly_the_rules_that_dray_adds() -> None:
     """Whichever chain it is for, and whatever other rules lie around it."""
     observed = ObservedNetwork({}, (), {}, docker_network=NETWORK, raw_prerouting_rules=())
     added = [

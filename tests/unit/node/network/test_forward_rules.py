@@ -37,7 +37,7 @@ def repair(rules, user_rules=(), **options):
     return [rule.removeprefix("-A FORWARD ") for rule in chain]
 
 
-def test_every_order_ends_with_outside_traffic_below_the_admins_rules() -> None:
+def test_repair_puts_inbound_accept_rules_after_docker_user_from_any_order() -> None:
     """A reload or a reboot can leave the rules in any order."""
     for order in itertools.permutations([USER, DOCKER, DROP, CLUSTER[0], *INBOUND]):
         chain = repair(order)
@@ -56,24 +56,24 @@ def test_every_order_ends_with_outside_traffic_below_the_admins_rules() -> None:
         ([*INBOUND, EGRESS, "-j ufw-forward"], ["-j ufw-forward", *INBOUND, EGRESS]),
     ],
 )
-def test_ports_open_where_dockers_do(before, after) -> None:
+def test_inbound_accept_rules_are_inserted_just_before_dockers_port_rules(before, after) -> None:
     """Rules that Docker's ports pass come first, and no others."""
     assert repair(before) == [*CLUSTER, *after]
 
 
-def test_the_admins_chain_applies_without_dockers_jump() -> None:
+def test_repair_adds_jumps_to_docker_user_if_dockers_own_jump_is_missing() -> None:
     """A reload of the whole table removes that jump."""
     jumps = [rule.replace("ACCEPT", "DOCKER-USER") for rule in (*INBOUND, EGRESS)]
     assert repair([], [f"-A DOCKER-USER {DROP}"]) == [*CLUSTER, *jumps, *INBOUND, EGRESS]
 
 
-def test_ipv6_egress_passes_the_admins_chain() -> None:
+def test_the_ipv6_egress_rule_is_moved_after_the_docker_user_jump() -> None:
     """Earlier releases accepted it at the top."""
     chain = repair([EGRESS, INBOUND[0], USER, DOCKER], is_ipv6=True)
     assert chain == [*CLUSTER, USER, *INBOUND, EGRESS, DOCKER]
 
 
-def test_proxy_ports_pass_the_admins_chain_only_where_that_opens_nothing() -> None:
+def test_proxy_ports_jump_to_docker_user_only_if_the_input_policy_is_accept() -> None:
     """The jumps stay last in INPUT, and go with the ports or the policy."""
     listeners = [("tcp", "::", port) for port in range(1, 17)] + [("udp", "2001:db8::1", 53)]
     assert plan_port_jumps("-P INPUT ACCEPT\n-A DOCKER-USER -j RETURN", listeners) == []

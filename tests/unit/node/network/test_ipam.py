@@ -58,7 +58,7 @@ def test_every_usable_address_is_given_out_once() -> None:
     assert "all addresses of 10.192.0.0/29 are in use" in outcome.message
 
 
-def test_a_task_keeps_its_address() -> None:
+def test_allocating_twice_for_a_task_returns_the_same_address() -> None:
     """Asking twice gives the same address: a new attempt of a task is found where it was."""
     first = given(empty_pool(SMALL), 1)
     assert given(first.pool, 1) == first
@@ -88,7 +88,7 @@ def test_allocation_is_round_robin() -> None:
     assert given(pool, 2, QUARANTINE_S * 2).address == "10.192.0.3"
 
 
-def test_an_adopted_address_overrides_the_stored_one() -> None:
+def test_adopting_a_containers_address_takes_it_from_the_task_that_had_it() -> None:
     """A running container's address is its task's, whatever was remembered."""
     pool = given(empty_pool(SMALL), 1).pool
     taken = pool.addresses_by_task[task(1)]

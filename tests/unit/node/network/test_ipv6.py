@@ -29,7 +29,7 @@ RANGE6 = "fd00:1::/96"
 MAC = "02:42:0a:c0:02:00"
 
 
-def test_addresses_end_in_the_ipv4_address():
+def test_ipv6_addresses_are_a_per_cluster_ula_prefix_plus_the_ipv4_address():
     """Each cluster has its own unique local prefix."""
     range6 = ipaddress.IPv6Network(derive_range6("a"))
     assert range6.subnet_of(ipaddress.IPv6Network("fd00::/8"))
@@ -61,7 +61,7 @@ def test_a_task_gets_ipv6_from_any_ipv6_network_unless_a_sysctl_disables_it():
     assert not wants_ipv6(replace(both, container=replace(container, security=security)), parts)
 
 
-def test_tunnel_entries_copy_those_of_ipv4():
+def test_ipv6_tunnel_routes_and_neighbours_mirror_the_ipv4_ones():
     """A path's MTU is copied too, but IPv6 cannot go below 1,280."""
     ipv4 = TunnelEntries(
         (Route("10.192.2.0/23", gateway="10.192.2.0", mtu=1200),), {"10.192.2.0": MAC}
@@ -88,7 +88,7 @@ def test_interfaces_that_accept_router_advertisements_are_listed():
     assert list_router_advertisement_users(settings) == ["eth0", "default"]
 
 
-def test_only_changed_members_are_written():
+def test_only_changed_ipv6_nftables_set_elements_are_written():
     """Without a change there is no transaction."""
     before = {"known": {"10.192.0.1", "10.192.0.2"}}
     assert render_member_changes(RANGE6, before, before) == ""

@@ -147,7 +147,7 @@ def test_local_tasks_that_share_a_host_mode_port_are_balanced() -> None:
     }
 
 
-def test_all_endpoints_are_known_but_only_local_networks_are_listed() -> None:
+def test_membership_sets_have_unhealthy_endpoints_but_only_this_nodes_networks() -> None:
     """All endpoints are known, also unhealthy ones; only networks of this node count."""
     views = [
         view(1, networks=("shop_a", "shop_b")),
@@ -178,7 +178,7 @@ def test_a_static_address_has_the_same_backends_as_the_vip() -> None:
     assert service_match_entries(known, []) == {NftEntry("vips", "10.5.0.9")}
 
 
-def test_only_endpoints_of_dead_nodes_lose_their_connections() -> None:
+def test_only_endpoints_of_dead_or_departed_nodes_lose_their_connections() -> None:
     """Draining and unhealthy endpoints keep theirs; those of dead nodes lose them.
 
     Containers outlive their node's daemon, and so do connections to them.

@@ -111,7 +111,7 @@ class Network:
         return self.endpoints[node.address][peer.address].host
 
 
-def test_a_pair_begins_relayed_and_goes_direct():
+def test_two_nodes_behind_nat_start_on_a_relay_and_switch_to_a_direct_path():
     """The relays tell each its public address, and it tells the other."""
     network = Network()
     assert network.run(0.5).host() == relayed(RELAY, OFFICE)
@@ -121,7 +121,7 @@ def test_a_pair_begins_relayed_and_goes_direct():
     assert network.paused == []
 
 
-def test_broken_paths_are_left_within_two_seconds():
+def test_a_broken_direct_or_relay_path_fails_over_within_two_seconds():
     """First the direct one, then the relay's; the direct one is taken again when it works."""
     network = Network().run(10)
     network.cut = {frozenset((HOME, OFFICE))}
@@ -142,14 +142,14 @@ def test_relays_and_peers_learn_a_new_public_address():
     assert {network.host(node) for node in (RELAY, SECOND_RELAY, HOME)} == {"203.0.113.9"}
 
 
-def test_an_overloaded_host_still_finds_paths():
+def test_a_direct_path_is_found_even_when_polling_only_every_3_seconds():
     """Replies are judged by the polls that have passed."""
     network = Network().run(30, step_s=3.0)
     assert network.host() == PUBLIC[OFFICE.address]
     assert not network.selectors[HOME.address].is_cut_off()
 
 
-def test_a_stopped_daemon_changes_no_path():
+def test_a_direct_path_is_kept_when_the_peers_daemon_stops():
     """Its kernel still carries the traffic."""
     network = Network().run(10)
     network.stopped = {OFFICE}
@@ -174,7 +174,7 @@ def test_one_percent_packet_loss_rarely_moves_a_direct_path_to_a_relay(seed):
     assert relayed_polls <= 20
 
 
-def test_a_node_without_any_relay_is_cut_off():
+def test_a_node_is_cut_off_only_if_it_reaches_no_relay():
     """One is enough."""
     network = Network()
     network.cut = {frozenset((HOME, RELAY)), frozenset((OFFICE, RELAY))}
@@ -227,7 +227,7 @@ def test_a_new_host_gets_its_addresses_before_the_routes_that_use_them():
     assert endpoints == ["192.0.2.1:7410", "192.0.2.2:7410", "244.0.0.3:7410"]
 
 
-def test_removal_leaves_other_addresses_alone():
+def test_wireguard_removal_deletes_only_mesh_addresses_from_loopback():
     """The loopback interface is shared."""
     links = {"lo": Link("lo", addresses=("127.0.0.1/8", "248.0.0.3/32", "203.0.113.5/32"))}
     steps = plan_wireguard_removal(ObservedWireGuard(links, rule_priorities=frozenset({79})))
@@ -237,7 +237,7 @@ def test_removal_leaves_other_addresses_alone():
     ]
 
 
-def test_the_stored_network_keeps_its_relays():
+def test_a_network_config_with_relays_round_trips_through_the_disk_format():
     """The doctor and the next daemon read it."""
     config = replace(config_of(HOME), peers=(replace(RELAY, hosts=("203.0.113.1",)), OFFICE))
     assert unpack_network(pack_network(config)) == config

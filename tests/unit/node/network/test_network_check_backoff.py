@@ -28,7 +28,7 @@ def test_a_repair_or_a_quiet_period_resets_the_interval() -> None:
         assert interval.next_delay_s(0.05, is_calm=is_calm, is_well=is_well) == INTERVAL_MIN_S
 
 
-def test_slow_checks_take_a_tenth_of_the_time() -> None:
+def test_the_check_interval_is_ten_times_the_check_duration_up_to_a_maximum() -> None:
     """A slow machine is checked less often, but at least every ten seconds."""
     interval = CheckBackoff()
     assert interval.next_delay_s(0.4, is_calm=True, is_well=False) == 4.0

@@ -76,7 +76,7 @@ def test_an_exited_local_container_is_removed_at_once() -> None:
     assert firewall.served() == sorted([REMOTE, UNHEARD])
 
 
-def test_local_publications_override_the_previous_table() -> None:
+def test_this_nodes_gossip_facts_remove_its_stale_backends_from_the_old_table() -> None:
     """One that runs no more but is still a task's is out when the node has said so."""
     balancer, firewall = started()
     store = FactStore()

@@ -78,7 +78,7 @@ def test_a_dead_peer_does_not_count_as_heard() -> None:
     assert seen(gossip, TableHandover(100.0), 101.0).ends_at_s == 100.0 + HANDOVER_MAX_S
 
 
-def test_a_node_alone_waits_for_its_own_services() -> None:
+def test_without_peers_the_handover_ends_shortly_after_own_services_appear() -> None:
     """Without peers to hear of, what it publishes itself is all there is."""
     gossip = Gossip()
     gossip.hear(1)

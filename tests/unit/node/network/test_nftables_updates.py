@@ -25,7 +25,7 @@ def written(tables: NftTableState, nft: Nft) -> str:
     return text
 
 
-def test_one_changed_endpoint_is_one_changed_element() -> None:
+def test_replacing_one_endpoint_rewrites_only_its_map_element() -> None:
     """Replacing one of three endpoints touches nothing else, and no chain."""
     tables, nft = started()
     first = build_service_entries(facts(), [view(1), view(2), view(3)], [], LAYOUT)
@@ -82,7 +82,7 @@ def test_a_conflicting_entry_goes_to_the_owner_that_sorts_first() -> None:
     assert tables.conflicting_entries() == {}
 
 
-def test_chains_of_networks_are_made_with_their_sets() -> None:
+def test_a_chain_for_two_networks_has_a_rule_for_each_and_ends_in_refuse() -> None:
     """The chain of a container on two networks names both sets, also while these are empty."""
     tables, nft = started()
     chain = tables.register_network_group("to", ("a", "b"))

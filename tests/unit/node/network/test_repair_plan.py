@@ -203,7 +203,7 @@ def test_a_lost_tunnel_is_made_again_with_all_its_entries() -> None:
     assert set(found) > PEER_COMMANDS
 
 
-def test_a_tunnel_that_was_down_keeps_its_forwarding_table() -> None:
+def test_a_down_tunnel_is_brought_up_and_gets_routes_but_no_fdb_entries_again() -> None:
     """The kernel drops routes and neighbours with a link that goes down, whatever was read."""
     found = commands(plan_network_repairs(CONFIG, with_link("dray-vx", is_up=False)))
     assert found[0] == "link set dray-vx mtu 1450 up"
@@ -339,7 +339,7 @@ def test_removing_a_peer_keeps_a_subnet_that_another_peer_also_claims() -> None:
     ]
 
 
-def test_a_low_path_mtu_is_in_the_route() -> None:
+def test_a_low_path_mtu_is_locked_on_the_route_to_that_peer() -> None:
     """Only in the route to that peer, in full plans and in changes of peers."""
     mtus = {"10.192.4.0/23": 1350}
     assert commands(plan_network_repairs(CONFIG, RIGHT, mtus)) == [f"{PEER_COMMAND} mtu lock 1350"]

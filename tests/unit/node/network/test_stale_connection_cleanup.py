@@ -120,7 +120,9 @@ async def test_a_table_write_does_not_wait_for_the_connection_scan(
         assert node.clock.sleeper_count == 0
 
 
-async def test_an_address_that_is_back_keeps_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_address_that_returns_before_the_scan_keeps_its_connections(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """They may be new ones."""
     async with following(monkeypatch) as node:
         for left in ((B, C, D), (C, D), (B, C, D)):

@@ -103,7 +103,7 @@ def test_veths_detached_from_the_bridge_are_found() -> None:
     )
 
 
-def test_the_hosts_own_veth_triggers_no_container_lookup() -> None:
+def test_find_unbridged_veths_skips_the_hosts_uplink_and_veths_being_attached() -> None:
     """The machine's own way out may be a veth too: it is no reason to look at all containers."""
     uplink = Link("eth0", kind="veth", index=3)
     port = Link("veth0", kind="veth", index=4, master="dray0")

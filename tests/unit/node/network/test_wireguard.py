@@ -52,7 +52,7 @@ def plan(observed=CORRECT, **changes):
     return plan_wireguard(replace(CONFIG, **changes), observed, 1500)
 
 
-def test_a_correct_host_needs_nothing():
+def test_a_correctly_configured_host_needs_no_wireguard_steps():
     """So sessions survive a restart of the daemon."""
     assert plan() == []
 
@@ -69,7 +69,7 @@ def test_the_unreachable_route_and_rules_are_added_before_the_interface():
 
 
 @pytest.mark.parametrize("keys", [(), ((1, "OWN"),), ((2, "OTHER"),)])
-def test_a_peer_without_a_usable_key_is_shut_out(keys):
+def test_a_peer_without_a_usable_key_is_removed_from_wireguard(keys):
     """WireGuard ignores a peer with the interface's own key."""
     (step,) = plan(peers=(replace(PEER, public_keys=keys),))
     assert (step.kind, step.text) == (WireGuardStepKind.REMOVE_PEERS, "PEER")
@@ -88,7 +88,7 @@ def test_testing_a_new_key_leaves_the_route_unchanged():
     assert not [step for step in steps if "route" in step.text or "dray-wg1" in step.problem]
 
 
-def test_plain_packets_are_dropped_only_while_no_node_may_send_them():
+def test_plaintext_drop_rules_and_routes_are_removed_when_disabling_encryption():
     """In both directions."""
     switching_off = replace(STABLE, phase=EncryptionPhase.SWITCHING, next_key_number=0)
     assert render_guard_table(CONFIG).count(" drop") == 3
@@ -98,7 +98,7 @@ def test_plain_packets_are_dropped_only_while_no_node_may_send_them():
     ] * 2
 
 
-def test_an_unencrypted_zone_is_accepted_before_it_is_routed():
+def test_a_plaintext_zone_is_accepted_when_testing_and_routed_when_switching():
     """And only between two nodes that both have it."""
     testing = replace(STABLE, phase=EncryptionPhase.TESTING, next_plain_zones=("dc1",))
     switching = replace(testing, phase=EncryptionPhase.SWITCHING)
@@ -147,7 +147,7 @@ async def test_reconciling_an_outdated_config_keeps_a_newly_announced_key(tmp_pa
     worker.close()
 
 
-async def test_keys_do_not_wait_for_a_repair(tmp_path):
+async def test_ensure_keys_does_not_wait_for_a_busy_repair_worker(tmp_path):
     """The node reads nothing else from the leader meanwhile, not even a singleton's lease."""
     log, worker, release = get_logger("test"), SerialThreadWorker("test"), threading.Event()
     faults = NetworkFaults(SystemClock(), log)

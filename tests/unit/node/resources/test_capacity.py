@@ -46,7 +46,7 @@ def test_capacity_is_the_hosts_total_minus_the_reserve() -> None:
     assert compute_system_reserve(a_reading(), 0) == SystemReserve(0, reserve.memory_bytes)
 
 
-def test_use_is_the_difference_of_two_readings() -> None:
+def test_cpu_usage_is_the_rounded_difference_of_two_readings() -> None:
     """The first reading says nothing of the CPU; noise below the steps is no news."""
     assert compute_node_usage(None, a_reading()).cpu_millis == 0
     usage = compute_node_usage(a_reading(10.0, 5.0), a_reading(15.0, 11.0))
@@ -56,7 +56,7 @@ def test_use_is_the_difference_of_two_readings() -> None:
     assert usage == compute_node_usage(a_reading(10.0, 5.0), a_reading(15.0, 11.01))
 
 
-def test_disks_that_run_short_are_faults_with_the_next_step() -> None:
+def test_low_disk_space_and_low_inodes_are_faults_with_a_prune_hint() -> None:
     """Bytes and inodes apart; a disk that cannot be read is none."""
     assert find_disk_faults((DISK, DiskReading("/x", 0, 0))) == {}
     full = find_disk_faults((DiskReading("/d", 100 * GIB, GIB, 100, 2),))
@@ -66,7 +66,7 @@ def test_disks_that_run_short_are_faults_with_the_next_step() -> None:
     assert find_disk_faults((small,)) == {}
 
 
-def test_the_machine_and_a_process_can_be_read() -> None:
+def test_real_host_and_process_counters_have_plausible_values() -> None:
     """Figures of this very machine and process are plausible; what is gone has none."""
     reading = read_host_counters("", 1.0)
     assert reading.memory_total_bytes == psutil.virtual_memory().total

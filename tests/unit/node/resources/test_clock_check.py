@@ -34,7 +34,7 @@ def test_a_slow_response_is_not_mistaken_for_clock_skew() -> None:
     )
 
 
-def test_a_clock_step_is_detected_without_a_message() -> None:
+def test_a_local_clock_step_is_detected_without_a_new_leader_sample() -> None:
     """The step is seen against the monotonic clock; setting it right ends the fault."""
     check = ClockSkewEstimator()
     check.add_sample(NOW_UNIX_S, at_s=100.0, asked_at_s=99.9)

@@ -39,7 +39,7 @@ class _Host:
         return usage
 
 
-def test_only_sustained_low_memory_is_a_fault_and_it_ends_after_a_minute():
+def test_sustained_low_memory_is_a_fault_that_clears_a_minute_after_recovery():
     """A short peak is none, and nothing has to move during the recovery."""
     host = _Host()
     assert not host.run(10, 100 * MIB).memory_fault
@@ -64,7 +64,7 @@ def test_an_oom_kill_is_a_fault_only_if_the_node_ran_out_of_memory(is_over_limit
     assert bool(usage.memory_fault) is not is_over_limit
 
 
-def test_stalls_are_a_fault_only_while_memory_is_scarce():
+def test_memory_pressure_stalls_are_a_fault_only_while_free_memory_is_low():
     """A container at its limit stalls too."""
     assert not _Host().run(60, 5 * GIB, stall=600).memory_fault
     assert _Host().run(60, 1500 * MIB, stall=600).memory_fault
@@ -86,7 +86,7 @@ def test_non_task_memory_excludes_the_reserve_and_ignores_brief_changes():
         (False, "total_rss 200\ntotal_rss_huge 0\ntotal_shmem 100\ntotal_inactive_file 300\n"),
     ],
 )
-def test_the_page_cache_is_reported_apart(tmp_path, is_v2, stat):
+def test_task_readings_report_page_cache_separately_from_memory(tmp_path, is_v2, stat):
     """Shared memory is needed; cached files are not."""
     for name, text in (("cpu", "0"), ("memory", "1000"), ("stat", stat)):
         (tmp_path / name).write_text(text)
@@ -126,7 +126,7 @@ def test_kernel_log_oom_kills_distinguish_cgroup_limits_from_a_full_node(
     assert parse_kills(records) == [KernelKill(7, CONTAINER, is_over_limit, 2 * MIB)]
 
 
-async def test_a_logged_kill_overrides_the_presumed_one_and_expires():
+async def test_a_kernel_logged_oom_kill_overrides_the_presumed_cause_and_expires():
     """A container with a limit can be the victim of a full node."""
     clock, logged = _Host(), [[KernelKill(1, CONTAINER, False, MIB), KernelKill(2, "other", False)]]
     kills = MemoryKills(clock, lambda: logged.pop() if logged else [])

@@ -24,7 +24,9 @@ def test_listening_ports_exclude_loopback_listeners(monkeypatch):
 @pytest.mark.parametrize(
     ("connections", "sent_bytes", "expected"), [(1, 400, True), (1, 272, False), (0, 400, False)]
 )
-def test_a_reply_is_data_after_an_accepted_connection(connections, sent_bytes, expected):
+def test_a_reply_needs_a_connection_and_more_sent_bytes_than_a_handshake(
+    connections, sent_bytes, expected
+):
     """Four packets of a handshake and acknowledgements have 272 bytes."""
     before = TaskReading(0.0, 0, 0, 0, 0, 0, 0, 0)
     now = replace(
@@ -33,7 +35,7 @@ def test_a_reply_is_data_after_an_accepted_connection(connections, sent_bytes, e
     assert _has_replied(before, now) is expected
 
 
-def test_ports_are_read_less_often_with_age():
+def test_older_containers_have_their_ports_polled_less_often():
     """A node with hundreds of containers reads only some at a time, new ones first."""
     schedule = PortPollSchedule()
     reads = [at_s for at_s in range(0, 7_200, 5) if schedule.pop_due_containers(["web"], at_s)]

@@ -59,7 +59,7 @@ def test_usage_of_an_exited_task_is_kept_for_an_hour() -> None:
     assert not recent.query_history(UsageQuery("shop")).slots
 
 
-def test_missed_samples_leave_gaps() -> None:
+def test_minutes_without_samples_are_zero_in_the_history() -> None:
     """The daemon may have been late, or the machine asleep."""
     recent = UsageRecorder()
     recent.record_sample(0.0, MACHINE, {})
@@ -68,7 +68,7 @@ def test_missed_samples_leave_gaps() -> None:
 
 
 @pytest.mark.parametrize("number", [0, 1, 2_047, 2_049, 123_456_789, 1 << 41])
-def test_numbers_are_exact_to_a_thousandth(number: int) -> None:
+def test_stored_usage_values_lose_at_most_0_1_percent_precision(number: int) -> None:
     """Small ones are exact."""
     recent = UsageRecorder()
     used_for(recent, 0, 1, {WEB: UsageSample(number)})
@@ -89,7 +89,7 @@ def test_out_of_range_readings_are_clamped() -> None:
     assert web.used.memory_bytes[0] > 1 << 41
 
 
-def test_an_hour_of_a_slot_takes_less_than_a_kilobyte() -> None:
+def test_tracked_slots_are_capped_and_take_under_1_kb_each() -> None:
     """However many jobs begin and end, there is a limit."""
     recent = UsageRecorder()
     slots = [SlotKey("shop", f"job-run-{number}", 1) for number in range(2 * TRACKED_SLOTS_MAX)]

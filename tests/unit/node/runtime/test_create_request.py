@@ -218,7 +218,7 @@ def test_the_image_entrypoint_is_needed_only_to_clear_the_command() -> None:
     assert not needs_image_entrypoint(ContainerSpec(IMAGE))
 
 
-def test_only_named_volumes_are_required_each_once() -> None:
+def test_required_volumes_are_the_named_ones_without_duplicates() -> None:
     """Anonymous volumes and other mounts need not exist."""
     mounts = (
         Mount(VOLUME, "b", "/1"),

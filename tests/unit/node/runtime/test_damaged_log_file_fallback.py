@@ -55,7 +55,7 @@ async def test_lines_that_the_engine_skips_are_read(engine: Engine, damage: byte
     assert [line.data for line in lines if line.follows_damage] == [b"9"]
 
 
-async def test_compressed_files_are_left_to_the_engine(engine: Engine) -> None:
+async def test_a_gap_in_compressed_log_files_is_marked_as_damage(engine: Engine) -> None:
     """If it stops within them, the gap is marked."""
     await engine.write(records(3, 4))
     await asyncio.to_thread(Path(f"{engine.path}.1.gz").touch)
@@ -64,7 +64,7 @@ async def test_compressed_files_are_left_to_the_engine(engine: Engine) -> None:
         assert [line.data for line in lines if line.follows_damage] == marked
 
 
-async def test_an_intact_log_gets_no_further_lines(engine: Engine) -> None:
+async def test_an_intact_log_returns_only_the_lines_that_the_engine_sent(engine: Engine) -> None:
     """Not even if stdout and stderr are out of order, or the engine is writing a record."""
     await engine.write(records(1, 2, 4, 3) + b'{"log":"5')
     assert await engine.numbers(frames(1, 2, 4, 3)) == [1, 2, 4, 3]

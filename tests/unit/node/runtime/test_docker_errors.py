@@ -162,7 +162,7 @@ def test_pull_errors_are_classified_by_their_message(
     assert (found.kind, found.retryable) == (refusal, retryable)
 
 
-def test_messages_are_one_short_line() -> None:
+def test_engine_error_messages_are_flattened_to_one_line_and_truncated() -> None:
     """People get the engine's words on one line, without runc's empty ending."""
     found = classify_engine_error(500, START + "a\n  b: unknown")
     assert found.message.endswith("process: a b")

@@ -26,7 +26,7 @@ async def body(found: EngineStream) -> bytes:
     return b"".join(parts)
 
 
-async def test_bodies_end_as_their_headers_say() -> None:
+async def test_bodies_are_read_chunked_by_content_length_or_until_eof() -> None:
     """By chunks, by length, and with the connection."""
     chunked = {"transfer-encoding": "chunked"}
     assert await body(stream(b"3\r\nabc\r\n2;x=y\r\nde\r\n0\r\n\r\n", headers=chunked)) == b"abcde"
@@ -73,7 +73,7 @@ async def test_exact_reads_peeks_and_line_reads_share_one_buffer() -> None:
     assert await found.read() == b""
 
 
-async def test_frames_become_lines_of_two_streams() -> None:
+async def test_multiplexed_frames_become_timestamped_stdout_and_stderr_lines() -> None:
     """Each frame is a line with its time; one without a newline is a part."""
     data = (
         frame(1, STAMPS[0] + b"out\n")
@@ -90,7 +90,7 @@ async def test_frames_become_lines_of_two_streams() -> None:
     ]
 
 
-async def test_a_huge_message_comes_in_parts() -> None:
+async def test_a_log_message_over_64_kib_is_split_into_partial_lines() -> None:
     """No chunk is larger than 64 KiB, and nothing is lost."""
     message = b"x" * (CHUNK_BYTES_MAX * 2 + 5)
     found = [
@@ -107,7 +107,7 @@ async def test_a_malformed_log_frame_is_a_protocol_error() -> None:
             assert [line async for line in read_multiplexed_log(stream(data))]
 
 
-async def test_terminal_output_is_cut_where_docker_cut_it() -> None:
+async def test_tty_logs_are_split_into_lines_and_16_kib_partial_chunks() -> None:
     """Lines of a terminal lose both their end bytes; parts of 16 KiB are told from whole lines."""
     data = (
         STAMPS[0] + b"one\r\n"
@@ -126,7 +126,7 @@ async def test_terminal_output_is_cut_where_docker_cut_it() -> None:
     ]
 
 
-async def test_a_longer_terminal_line_stays_whole() -> None:
+async def test_a_tty_line_over_16_kib_that_docker_did_not_split_stays_whole() -> None:
     """A log driver that does not cut at 16 KiB gets its line in one."""
     line = b"y" * 20000
     found = [each async for each in read_tty_log(stream(STAMPS[0] + line + b"\r\n"))]

@@ -131,7 +131,9 @@ def test_health_is_parsed_from_the_container_list_status(status: str, health: He
         ("removing", ContainerState.EXITED, 137),
     ],
 )
-def test_every_status_has_a_state(status: str, state: ContainerState, code: int | None) -> None:
+def test_docker_statuses_map_to_container_states_and_exit_codes(
+    status: str, state: ContainerState, code: int | None
+) -> None:
     """Only what has ended has an exit status; 127 of a failed start is no exit status."""
     found = container_from_inspect(inspected(Status=status, ExitCode=137, OOMKilled=True))
     assert (found.state, found.exit_code, found.oom_killed) == (state, code, True)
@@ -174,7 +176,9 @@ def test_times_keep_their_nanoseconds(text: str, unix_ns: int | None) -> None:
         ("attach", None),
     ],
 )
-def test_events_are_read_by_their_action(action: str, kind: RuntimeEventKind | None) -> None:
+def test_docker_event_actions_map_to_runtime_event_kinds(
+    action: str, kind: RuntimeEventKind | None
+) -> None:
     """Actions that say something of a container's life are events; others are not."""
     told = {
         "Type": "container",
@@ -192,7 +196,7 @@ def test_events_are_read_by_their_action(action: str, kind: RuntimeEventKind | N
 
 
 @pytest.mark.parametrize("cache_name", ["total_inactive_file", "inactive_file"])
-def test_usage_is_the_working_set(cache_name: str) -> None:
+def test_stats_exclude_inactive_file_memory_and_sum_network_and_block_io(cache_name: str) -> None:
     """Memory is without idle file pages, under either cgroup version; counters are summed."""
     told = {
         "read": "2024-01-01T00:00:00Z",

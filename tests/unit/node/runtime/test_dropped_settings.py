@@ -56,7 +56,7 @@ def test_a_warning_about_an_unrequested_setting_is_ignored(warning: str) -> None
     assert find_dropped_settings([warning], ResourceLimits(memory_bytes=2**30)) == ()
 
 
-def test_unsupported_limits_are_reported_as_host_properties() -> None:
+def test_engine_info_lists_the_limits_that_the_kernel_does_not_support() -> None:
     """As on a Raspberry Pi whose kernel starts without the memory controller."""
     told = {
         "ServerVersion": "28.5.2",

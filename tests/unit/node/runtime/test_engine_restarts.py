@@ -22,7 +22,7 @@ from dray.node.runtime.interface import Container, ContainerState
         (None, False, 143, False),
     ],
 )
-async def test_only_an_exit_that_the_restart_explains(
+async def test_an_exit_is_attributed_to_an_engine_restart_by_time_and_exit_code(
     tmp_path, engine_start_s, has_live_restore, exit_code, expected
 ):
     """The container ran from second 10 to 20."""

@@ -73,7 +73,7 @@ async def test_a_listener_gets_its_containers_events_and_global_ones() -> None:
     assert [e.container_id async for e in every] == ["a", "b", ""]
 
 
-async def test_a_slow_listener_gets_a_reconnected_event() -> None:
+async def test_a_full_listener_backlog_is_replaced_by_one_reconnected_event() -> None:
     """A full backlog is given up for one RECONNECTED; what comes after it is kept."""
     listener = EventListener("")
     for _ in range(BACKLOG_EVENTS_MAX + 1):

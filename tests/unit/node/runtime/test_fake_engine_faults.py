@@ -70,7 +70,7 @@ async def test_ids_and_times_are_the_same_in_every_run() -> None:
     assert found[0] == found[1]
 
 
-async def test_a_container_can_be_ended_and_killed_for_memory() -> None:
+async def test_a_scripted_oom_kill_emits_oom_and_died_events_and_exit_code_137() -> None:
     """An end that the script decides is seen by waits and events."""
     fake = engine()
     runtime = FakeRuntime(fake)
@@ -99,7 +99,7 @@ async def test_a_health_change_emits_an_event() -> None:
 
 
 @pytest.mark.parametrize("call", list(Call))
-async def test_the_next_call_can_be_refused(call: Call) -> None:
+async def test_a_scripted_refusal_fails_only_the_next_matching_call(call: Call) -> None:
     """A scripted refusal is given once, to the call that it is for."""
     fake = engine()
     runtime = FakeRuntime(fake)
@@ -118,7 +118,9 @@ async def test_the_next_call_can_be_refused(call: Call) -> None:
 
 
 @pytest.mark.parametrize(("silent", "error"), [(False, Unavailable), (True, DeadlineExceeded)])
-async def test_an_engine_can_be_away_or_silent(silent: bool, error: type[Exception]) -> None:
+async def test_calls_fail_while_the_engine_is_away_or_silent_and_work_on_its_return(
+    silent: bool, error: type[Exception]
+) -> None:
     """Calls fail in the port's way; containers run on, and end unheard."""
     fake = engine()
     runtime = FakeRuntime(fake)
@@ -136,7 +138,7 @@ async def test_an_engine_can_be_away_or_silent(silent: bool, error: type[Excepti
     assert (await seen(runtime, container_id)).exit_code == 1
 
 
-async def test_followed_logs_break_with_the_engine() -> None:
+async def test_following_logs_raises_unavailable_on_an_outage_and_can_resume() -> None:
     """Who follows output hears that the engine went away, and can go on where it stopped."""
     fake = engine()
     runtime = FakeRuntime(fake)
@@ -178,7 +180,7 @@ async def test_a_reboot_stops_containers_and_keeps_volumes() -> None:
     assert await runtime.volume_exists("data")
 
 
-async def test_an_address_serves_one_running_container() -> None:
+async def test_a_start_is_refused_while_another_running_container_has_the_address() -> None:
     """A second container with the address starts only when the first has ended."""
     fake = engine()
     runtime = FakeRuntime(fake)

@@ -60,7 +60,9 @@ def test_a_container_event_invalidates_its_cached_response(
 
 
 @pytest.mark.parametrize("kind", [K.CREATED, K.STARTED])
-def test_a_start_event_keeps_a_cached_running_state(kind: RuntimeEventKind) -> None:
+def test_a_start_event_invalidates_a_cached_created_but_not_a_running_state(
+    kind: RuntimeEventKind,
+) -> None:
     """The event of a start comes after the answer to it; of what does not run yet it is news."""
     cache = InspectCache()
     seen(cache, container())

@@ -102,7 +102,7 @@ def test_a_volume_starts_with_the_files_modes_and_links(rig):
     ]
 
 
-def test_edits_arrive_beside_what_containers_wrote(rig):
+def test_only_local_edits_are_sent_and_files_written_by_containers_are_kept(rig):
     """Only what has changed is sent."""
     write(rig.local, {"edited": "1", "theirs": "2", "removed": "3", "dropped": "4", "old/x": "5"})
     rig.up()
@@ -119,7 +119,7 @@ def test_edits_arrive_beside_what_containers_wrote(rig):
 
 
 @pytest.mark.parametrize("change", ["edit", "remove", "create", "link"])
-def test_a_conflict_changes_nothing(rig, tmp_path, change):
+def test_a_file_changed_on_both_sides_is_a_conflict_and_nothing_is_updated(rig, tmp_path, change):
     """Whatever the container did to the file; a planted link is not followed."""
     write(rig.local, {"other": "1"} | ({} if change == "create" else {"sub/both": "1"}))
     rig.up()
@@ -136,7 +136,7 @@ def test_a_conflict_changes_nothing(rig, tmp_path, change):
     assert (read(rig.volume), read(tmp_path / "host")) == before
 
 
-def test_equal_files_end_a_conflict(rig):
+def test_the_same_edit_on_both_sides_is_no_conflict(rig):
     """And later edits arrive again."""
     write(rig.local, {"a": "1"})
     rig.up()
@@ -166,7 +166,7 @@ def test_only_the_checkout_that_shipped_a_file_removes_it(rig):
     assert read(rig.volume) == expected  # an empty directory removes nothing
 
 
-def test_another_checkout_keeps_modes_unless_they_were_chosen(rig):
+def test_a_default_file_mode_from_another_checkout_does_not_change_the_mode(rig):
     """A fresh checkout must not make a key readable."""
     write(rig.local, {"key": "1"})
     (rig.local / "key").chmod(0o600)
@@ -177,7 +177,7 @@ def test_another_checkout_keeps_modes_unless_they_were_chosen(rig):
         assert (rig.volume / "key").stat().st_mode & 0o777 == expected
 
 
-def test_data_is_sent_only_on_request_and_replaces_nothing(rig):
+def test_database_files_are_sent_only_on_request_and_never_overwritten(rig):
     """A later deployment without the flag does not remove it."""
     data = {"pg/PG_VERSION": "17", "pg/base/1": "x", "app.db": SQLITE, "app.db-wal": "log"}
     write(rig.local, data | {"app.yml": "1"})
@@ -192,7 +192,7 @@ def test_data_is_sent_only_on_request_and_replaces_nothing(rig):
     assert read(rig.volume) == data | {"app.yml": "1"}
 
 
-def test_a_mounted_file_keeps_its_inode(rig):
+def test_a_mounted_file_is_updated_in_place(rig):
     """A container that mounts it would go on seeing the old one."""
     write(rig.local, {"a": "longer"})
     rig.up(parts=["a"])
@@ -246,7 +246,7 @@ def test_an_interrupted_update_is_completed_by_any_later_version(rig, monkeypatc
     assert read(rig.volume) == {"a": "edited", "b": "2"}
 
 
-def test_a_baseline_changes_nothing_but_lets_later_edits_in(rig):
+def test_a_baseline_upload_leaves_the_volume_unchanged_and_later_edits_apply(rig):
     """The server's files stay after a takeover."""
     write(rig.local, {"same": "1", "differs": "laptop", "extra": "x"})
     write(rig.volume, {"same": "1", "differs": "server"})
@@ -257,7 +257,7 @@ def test_a_baseline_changes_nothing_but_lets_later_edits_in(rig):
     assert read(rig.volume) == {"same": "2", "differs": "server"}
 
 
-def test_a_directory_that_was_the_volume_ships_only_later_edits(rig, monkeypatch):
+def test_with_edited_since_only_files_changed_after_that_time_are_sent(rig, monkeypatch):
     """Its other files are older than the volume's."""
     write(rig.local, {"conf": "edited", "stale": "old", "removed": "old"})
     write(rig.volume, {"conf": "old", "stale": "container"})
@@ -274,7 +274,7 @@ def test_a_directory_that_was_the_volume_ships_only_later_edits(rig, monkeypatch
     assert read(rig.volume) == {"conf": "edited", "stale": "container"}
 
 
-def test_a_part_is_created_but_never_reached_through_a_link(rig, tmp_path):
+def test_a_subpath_is_created_but_refused_via_a_symlink_or_parent_directory(rig, tmp_path):
     """A container may have planted the link."""
     assert os.path.isdir(rig.directory.resolve_subpath("a/b", is_file=False))
     (rig.volume / "out").symlink_to(tmp_path)
@@ -296,7 +296,7 @@ def test_unused_versions_are_removed_but_not_mounted_trees(rig):
         ensure_tree(rig.store, digest)
 
 
-def test_an_upload_takes_only_what_its_manifest_lists(rig):
+def test_an_upload_refuses_content_that_does_not_match_its_manifest(rig):
     """Neither other contents nor altered ones."""
     write(rig.local, {"a": "1"})
     version = rig.upload()
@@ -309,7 +309,7 @@ def test_an_upload_takes_only_what_its_manifest_lists(rig):
 
 
 @pytest.mark.parametrize("path", ["..", "/etc", "a/../b", "link/x", "missing/x", "a"])
-def test_a_manifest_cannot_leave_its_directory(path):
+def test_a_manifest_with_escaping_duplicate_or_parentless_paths_is_refused(path):
     """Neither by its names nor through a link."""
     entries = [Entry(name, EntryKind.DIRECTORY) for name in ("", "a", path)]
     entries.append(Entry("link", EntryKind.LINK, "/"))

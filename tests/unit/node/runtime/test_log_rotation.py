@@ -30,12 +30,14 @@ SIZE, FILES, TAG = ("max-size", "10m"), ("max-file", "5"), ("tag", "x")
         (Logging("none"), JSON, ()),
     ],
 )
-def test_only_an_unlimited_log_gets_limits(own: Logging, engine: Logging, options: tuple) -> None:
+def test_default_rotation_options_are_added_only_to_logs_without_limits(
+    own: Logging, engine: Logging, options: tuple
+) -> None:
     """The driver stays as it is."""
     assert add_default_rotation(own, engine, is_job=False) == Logging(own.driver, options)
 
 
-def test_a_job_gets_larger_files() -> None:
+def test_a_jobs_default_log_max_size_is_1g() -> None:
     """Its output may be a dump that `dray run` is still reading."""
     assert ("max-size", "1g") in add_default_rotation(Logging(), JSON, is_job=True).options
 
@@ -79,7 +81,7 @@ async def test_a_log_counts_as_rotated_once_its_oldest_file_exists(
         ({}, "2023-12-31T23:00:00Z", False),
     ],
 )
-async def test_a_single_file_that_begins_late_may_be_rotated(
+async def test_a_single_size_limited_log_counts_as_rotated_if_its_first_line_is_late(
     tmp_path: Path, options: dict, started_at: str, is_rotated: bool
 ) -> None:
     """Docker keeps one file if only `max-size` is set."""

@@ -46,7 +46,7 @@ def test_an_engine_health_message_keeps_its_beginning() -> None:
     assert describe_check_failure(-1, f"{missing}: unknown") == missing
 
 
-def test_a_check_without_output_has_an_exit_code() -> None:
+def test_a_failed_health_check_without_output_is_described_by_its_exit_code() -> None:
     """That is all that is known."""
     assert describe_check_failure(1, "\n") == "exit code 1"
 

@@ -54,7 +54,7 @@ def test_emulated_processors_are_read_from_the_kernels_patterns() -> None:
     assert parse_emulated_architectures(others) == frozenset()
 
 
-def test_missing_binfmt_data_does_not_mean_no_emulation(tmp_path: Path) -> None:
+def test_emulated_architectures_are_unknown_if_binfmt_misc_is_not_mounted(tmp_path: Path) -> None:
     """binfmt_misc may be mounted elsewhere only."""
     assert read_emulated_architectures(tmp_path / "absent") is None
     assert read_emulated_architectures(tmp_path) is None
@@ -65,13 +65,13 @@ def test_missing_binfmt_data_does_not_mean_no_emulation(tmp_path: Path) -> None:
     assert read_emulated_architectures(tmp_path) == frozenset({"arm64"})
 
 
-def test_a_probe_has_the_header_of_its_architecture() -> None:
+def test_each_probe_elf_header_is_parsed_as_its_architecture() -> None:
     """An emulator that is registered for it counts for that architecture."""
     for name, header in build_elf_headers().items():
         assert parse_emulated_architectures([f"enabled\nmagic {header[:20].hex()}"]) == {name}
 
 
-def test_a_probe_fails_only_for_a_format_that_the_kernel_lacks() -> None:
+def test_may_execute_accepts_a_failing_script_and_rejects_an_invalid_elf() -> None:
     """The exit status of an interpreter does not matter."""
     assert may_execute(b"#!/bin/false\n")
     assert not may_execute(b"\x7fELF" + bytes(60))

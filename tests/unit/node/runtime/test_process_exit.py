@@ -30,7 +30,9 @@ def own_group() -> str:
 
 
 @pytest.mark.parametrize("is_its", [True, False], ids=["its-group", "another-group"])
-async def test_the_exit_of_a_containers_process_is_detected(is_its: bool) -> None:
+async def test_a_process_exit_is_noticed_only_if_it_is_in_the_containers_cgroup(
+    is_its: bool,
+) -> None:
     """The kernel tells of a process in the container's group; another one is not believed."""
     group = await asyncio.to_thread(own_group) if is_its else "f" * 64
     process = await asyncio.create_subprocess_exec(
@@ -56,7 +58,7 @@ async def test_watching_a_missing_process_reports_no_exit(process_id: int) -> No
     assert not noticed.is_set()
 
 
-async def test_a_pidfd_signals_only_its_process() -> None:
+async def test_a_pidfd_signals_its_process_and_raises_after_it_has_exited() -> None:
     """After the process has exited, the descriptor reaches nothing."""
     process = await asyncio.create_subprocess_exec("cat", stdin=asyncio.subprocess.PIPE)
     descriptor = open_process(process.pid)
@@ -70,7 +72,7 @@ async def test_a_pidfd_signals_only_its_process() -> None:
 
 
 @pytest.mark.parametrize("has_pidfds", [True, False], ids=["pidfds", "old-kernel"])
-async def test_the_guard_signals_a_container(
+async def test_the_guard_signals_a_container_with_or_without_pidfd_support(
     monkeypatch: pytest.MonkeyPatch, has_pidfds: bool
 ) -> None:
     """Fencing depends on pidfds neither in Python nor in the kernel."""

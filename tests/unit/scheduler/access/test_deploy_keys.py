@@ -34,7 +34,7 @@ def build_store(*authority_ids, users=(USER,)):
     )
 
 
-def test_a_login_acts_as_the_keys_user_until_it_expires():
+def test_a_deploy_key_session_acts_as_the_keys_user_until_it_expires():
     """It carries the key and the job for the audit log."""
     identity = build_session_identity("k0", {"run": "1&2"})
     assert identity.kind is IdentityKind.DEPLOY_KEY
@@ -53,7 +53,7 @@ def test_a_login_acts_as_the_keys_user_until_it_expires():
         build_store("ca", users=[replace(USER, created_unix_s=6.0)]),
     ],
 )
-def test_a_login_ends_with_its_key_or_user(store):
+def test_a_session_is_denied_once_its_key_or_user_is_removed_or_recreated(store):
     """A new user of the same name does not inherit the key."""
     assert not list_valid_keys(store)
     with pytest.raises(PermissionDenied, match="revoked"):

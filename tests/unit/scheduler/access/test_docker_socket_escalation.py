@@ -64,7 +64,7 @@ def resolve(record, *users):
     return caller.user
 
 
-def test_only_users_of_a_service_with_the_socket_are_recorded():
+def test_deployers_are_recorded_only_for_services_that_mount_the_docker_socket():
     """With their roles, which are needed after they have been removed."""
     for record in (build_record(), replace(a_record(), by="root")):
         assert assign_socket_users(build_store(ADMIN), record, [], None) == record
@@ -85,7 +85,7 @@ def test_only_users_of_a_service_with_the_socket_are_recorded():
         ((WITH_BLOG, WITH_BANK, DEPLOYER), ["dev"]),
     ],
 )
-def test_a_change_never_raises_the_rights_of_a_service(writers, names):
+def test_redeploying_by_a_more_privileged_user_never_raises_a_services_rights(writers, names):
     """An earlier writer may have left code in it."""
     assert list_names(deploy(*writers)) == names
 
@@ -129,7 +129,7 @@ def test_services_created_by_a_task_inherit_its_socket_users():
     assert list_names(assign_socket_users(store, child, [], task_id(2))) == ["banker"]
 
 
-def test_the_socket_users_of_a_service_are_bounded():
+def test_more_than_100_socket_users_on_a_service_are_refused():
     """None is dropped, as that would raise the service's rights."""
     users = [User(f"u{n}", Role.DEPLOYER, ("shop", f"p{n}")) for n in range(101)]
     record = replace(build_record(), socket_users=tuple(SocketUser(u.name) for u in users[:99]))
@@ -147,7 +147,7 @@ def test_a_task_has_only_the_rights_that_all_its_users_have_now():
     assert resolve(record, WITH_BLOG, replace(WIDE, name="banker")) == WITH_BLOG
 
 
-def test_overlapping_patterns_keep_the_tasks_own_project():
+def test_users_with_overlapping_project_patterns_leave_a_task_its_own_project():
     """Although neither pattern covers the other."""
     users = (replace(WITH_BLOG, projects=("sh*",)), replace(WITH_BANK, projects=("*op",)))
     assert resolve(deploy(*users), *users).projects == ("shop",)
@@ -218,7 +218,9 @@ def test_a_user_cannot_exec_into_a_container_with_more_rights(record, name, is_a
         (TENANT, READ_ONLY, EngineAccess.NONE),
     ],
 )
-def test_only_those_who_can_deploy_anything_control_the_engine(user, task_access, expected):
+def test_engine_access_depends_on_the_callers_role_and_socket_mount_mode(
+    user, task_access, expected
+):
     """Control of the engine is root on the node; a task of an older version keeps it."""
     assert decide_engine_access(Caller(None, user, task_access)) is expected
 
@@ -228,7 +230,7 @@ def test_a_legacy_revisions_task_has_its_authors_rights():
     assert resolve(build_record("dev"), ADMIN, DEPLOYER) == DEPLOYER
 
 
-def test_a_tenant_cannot_enter_a_container_of_a_tenant_with_more_allowances():
+def test_a_tenant_cannot_exec_into_a_more_privileged_tenants_container():
     """It could deploy a privileged container through the socket."""
     trusted = replace(TENANT, name="tom", allowed=("privileged",))
     store = build_store(TENANT, trusted)

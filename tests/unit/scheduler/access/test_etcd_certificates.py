@@ -153,7 +153,7 @@ async def test_etcd_restarts_only_when_the_old_ca_is_retired(
         assert started.trusted == alone
 
 
-async def test_a_manager_that_rotates_late_is_cross_signed_by_the_old_ca(
+async def test_a_manager_that_missed_a_ca_rotation_gets_a_chain_to_the_old_ca(
     files: TlsFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was off while the authority was replaced: other servers may still trust the old one."""

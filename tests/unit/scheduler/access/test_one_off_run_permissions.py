@@ -61,7 +61,7 @@ def test_a_run_without_a_service_counts_towards_the_quota():
         run_service(store, "shop", "web", options, BY_ANN)
 
 
-def test_a_tenants_image_is_confined_although_an_admin_deployed_the_service():
+def test_a_tenants_run_of_an_admins_service_is_restricted_to_project_images():
     """Otherwise it could name an image that another project has pulled."""
     store = apply(EMPTY, BY_ROOT, build_service())
     image = replace(build_service().task.container.image, reference="bank:1")

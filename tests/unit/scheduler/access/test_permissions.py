@@ -65,7 +65,7 @@ def test_a_scheduler_starts_only_if_each_rpc_is_declared_once():
         ("Join", ""),
     ],
 )
-def test_a_role_has_only_its_rights(method, roles):
+def test_sample_rpcs_are_allowed_for_exactly_the_expected_roles(method, roles):
     """One call of each right."""
     assert [role.name for role in Role if not find_refusal(log_in(role), method)] == roles.split()
 
@@ -76,7 +76,7 @@ def test_schedulers_and_clusters_without_a_ca_are_unrestricted():
     assert list_allowed(Caller(Identity(IdentityKind.SCHEDULER, "s1"))) == RPCS
 
 
-def test_a_token_can_only_join():
+def test_a_join_token_may_call_only_the_join_rpcs():
     """A member that tries to join gets another reason."""
     token = Caller(Identity(IdentityKind.TOKEN, "t1"))
     assert list_allowed(token) == JOINING
@@ -84,7 +84,7 @@ def test_a_token_can_only_join():
     assert "already joined" in str(find_refusal(log_in(Role.ADMIN), "Join"))
 
 
-def test_a_node_can_upgrade_and_remove_only_itself():
+def test_a_node_can_update_and_remove_only_itself():
     """A compromised worker gains nothing from the API."""
     node = Caller(Identity(IdentityKind.NODE, "n1"))
     anywhere = {*MEMBERS, "DownloadBundle"}
@@ -93,7 +93,7 @@ def test_a_node_can_upgrade_and_remove_only_itself():
     assert list_allowed(node, node="n1") == anywhere | leaving
 
 
-def test_a_removed_user_can_do_nothing():
+def test_a_removed_user_is_denied_every_rpc():
     """Although the certificate is still valid."""
     assert not list_allowed(replace(log_in(Role.ADMIN), user=None))
 
@@ -112,7 +112,7 @@ def test_a_deploy_key_cannot_create_users_keys_tokens_or_certificates():
     }
 
 
-def test_a_task_makes_only_the_writes_of_the_docker_api():
+def test_a_task_may_call_only_the_write_rpcs_that_the_docker_api_needs():
     """None with `:ro`, or if nobody is known to have deployed it."""
     reads = list_allowed(log_in(Role.VIEWER)) - {"ListUsers", "RenewCertificate", *SESSIONS}
     task = log_in(Role.ADMIN, task_access=Access(is_read_only=False))

@@ -106,7 +106,7 @@ def test_a_scheduler_that_missed_rotations_decrypts_the_key_chain() -> None:
     assert resolve_keys(record, OLD) == NEWEST + NEW + OLD
 
 
-def test_a_key_rotation_waits_for_the_previous_one() -> None:
+def test_rotating_or_retiring_keys_is_refused_until_the_last_rotation_is_active() -> None:
     """Else a scheduler could be left without a key that is needed."""
     made = rotate_key(stored(OLD), sealer(OLD), NEW, CALL).snapshot_after
     for snapshot, said in (
@@ -119,7 +119,7 @@ def test_a_key_rotation_waits_for_the_previous_one() -> None:
             retire_old_keys(snapshot, sealer(OLD, NEW))
 
 
-def test_the_old_key_stays_while_a_manager_is_off() -> None:
+def test_retiring_the_old_key_is_refused_while_a_manager_is_offline() -> None:
     """It would come back with that one alone, and could open nothing."""
     made = rotate_key(stored(OLD), sealer(OLD), NEW, CALL).snapshot_after
     record = activate_newest_key(told(made, ONE, TWO))

@@ -53,7 +53,7 @@ def test_limits_above_the_maximum_are_refused_for_tenants_but_not_admins(limits,
     assert apply(limit(EMPTY), BY_ROOT, build_service(limits=limits)).services
 
 
-def test_a_service_above_a_new_maximum_can_only_shrink():
+def test_a_service_above_a_new_maximum_can_scale_down_but_not_up_or_run():
     """It blocks no other service of its project."""
     web = build_service(limits=ResourceLimits(pids=501)).scaled(2)
     store = limit(apply(EMPTY, BY_ANN, web))
@@ -65,7 +65,7 @@ def test_a_service_above_a_new_maximum_can_only_shrink():
         run_service(store, "shop", "web", RunOptions(), BY_ANN)
 
 
-def test_defaults_change_no_spec_and_come_with_the_next_revision():
+def test_tenant_default_limits_apply_from_the_next_revision_without_editing_specs():
     """The maximum stands in for a missing default."""
     store = limit(apply(EMPTY, BY_ANN, a_service()))
     assert apply(store, BY_ANN, a_service()).services == store.services
@@ -105,7 +105,7 @@ def test_omitted_user_limits_are_kept_and_empty_ones_are_cleared():
         {"default_limits": ContainerLimits(memory_bytes=512)},
     ],
 )
-def test_limits_that_cannot_work_are_refused(changes):
+def test_user_limits_for_a_non_tenant_or_out_of_range_are_refused(changes):
     """For another role, above the maximum, or below what Docker takes."""
     with pytest.raises(InvalidRequest):
         resolve_user_limits(replace(LIMITED, **changes), None)

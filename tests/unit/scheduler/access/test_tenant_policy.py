@@ -93,7 +93,9 @@ def test_each_unsafe_value_needs_an_allowance_or_is_forbidden(part, expected):
         ("sysctl=*", "sysctl=a", "privileged"),
     ],
 )
-def test_an_allowance_covers_no_more_than_it_says(allowance, covered, other):
+def test_an_allowance_matches_its_own_value_but_not_a_broader_or_different_one(
+    allowance, covered, other
+):
     """Spellings are normalized."""
     check_allowances(replace(ANN, allowed=(allowance,)))
     assert is_allowed(covered, [allowance])
@@ -120,7 +122,7 @@ def test_a_long_refusal_fits_the_grpc_error_detail_without_truncation(count):
     assert detail.message.endswith("/srv/24" if count == 25 else " more")
 
 
-def test_reserved_projects_match_no_pattern():
+def test_a_tenant_with_a_wildcard_pattern_cannot_change_reserved_projects():
     """Their services belong to the cluster or to everybody."""
     names = ("dray-ingress", "no-stack", "node", "shop")
     assert [name for name in names if may_change(replace(ANN, projects=("*",)), name)] == ["shop"]
@@ -190,7 +192,7 @@ def test_after_losing_an_allowance_a_service_can_only_stay_shrink_or_comply():
         {"member_set": model.SetOptions(primary_command=("id",))},
     ],
 )
-def test_a_queue_or_primary_command_does_not_run_in_older_privileged_tasks(extension):
+def test_a_tenant_cannot_add_a_queue_or_primary_command_while_privileged_tasks_run(extension):
     """They serve until the rollout ends, which the tenant can prevent."""
     store = allow(apply(allow(EMPTY, "privileged"), BY_ANN, build_service(security=PRIVILEGED)))
     web = a_service(dray=model.ServiceExtensions(**extension))
@@ -199,7 +201,7 @@ def test_a_queue_or_primary_command_does_not_run_in_older_privileged_tasks(exten
 
 
 @pytest.mark.parametrize("alias", ["db.bank", "bank_db", "api.example.com"])
-def test_qualified_aliases_are_refused_on_a_network_of_others(alias):
+def test_a_tenants_qualified_alias_is_refused_on_a_shared_network(alias):
     """On its own network they concern only the tenant."""
     edge, web = (model.NetworkSpec("edge", "shop_edge"),), a_service()
     web = replace(

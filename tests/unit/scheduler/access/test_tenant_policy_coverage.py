@@ -181,7 +181,7 @@ def test_every_compose_key_needs_exactly_its_expected_allowances():
     assert not wrong, str(wrong)
 
 
-def test_every_field_of_the_model_is_classified():
+def test_every_project_spec_field_has_a_tenant_policy_rule():
     """A new field fails here until somebody has decided whether it is safe."""
     fields, pending = set(), [ProjectSpec]
     while pending:

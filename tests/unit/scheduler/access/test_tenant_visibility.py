@@ -37,7 +37,7 @@ STORE = replace(
 )
 
 
-def test_only_a_tenant_has_a_scope():
+def test_only_tenants_get_a_visibility_scope_and_it_excludes_projectless_objects():
     """What belongs to no project is outside it, whatever its patterns are."""
     tina, dev, unknown = (
         find_tenant_scope(STORE, Identity(IdentityKind.USER, name).uri())

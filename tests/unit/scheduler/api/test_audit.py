@@ -6,7 +6,7 @@ from dray.api.v1 import cluster_pb2
 from dray.scheduler.api.authorization import extract_request_fields
 
 
-def test_a_users_new_rights_are_named():
+def test_set_user_audit_fields_list_the_role_projects_and_allowances():
     """The role, the projects and what is allowed."""
     user = cluster_pb2.User(
         name="eve", role=cluster_pb2.ROLE_TENANT, projects=["a", "b"], allowed=["image=x"]
@@ -19,7 +19,7 @@ def test_a_users_new_rights_are_named():
     }
 
 
-def test_removed_volumes_are_named():
+def test_remove_storage_audit_fields_list_the_node_and_volumes():
     """With their node."""
     request = cluster_pb2.RemoveStorageRequest(node="n1", removal={"volumes": ["shop_db", "x"]})
     assert extract_request_fields(request, "") == {"node": "n1", "volume": "shop_db,x"}
@@ -54,6 +54,6 @@ def test_removed_volumes_are_named():
         ),
     ],
 )
-def test_the_options_of_a_change_are_named_without_credentials(request_, details):
+def test_audit_details_list_request_options_without_credentials(request_, details):
     """The log distinguishes a dry run from a real one."""
     assert extract_request_fields(request_, "") == {"details": details}

@@ -158,7 +158,7 @@ async def _made() -> WatchedStore:
 @pytest.mark.unmeasured
 @pytest.mark.parametrize("is_applied", [False, True])
 @pytest.mark.parametrize("asked", [_applying("a:2", 30, SERVICES), _removing], ids=["up", "down"])
-async def test_a_writer_killed_at_any_step_leaves_the_old_or_the_new(
+async def test_a_large_write_killed_at_any_step_leaves_either_the_old_or_the_new_state(
     asked: Asked, is_applied: bool
 ) -> None:
     """Readers that follow, and those that start, see one of the two; the next writer goes on."""
@@ -239,7 +239,7 @@ async def test_a_change_that_would_fill_etcd_is_refused_before_any_write() -> No
         assert world.data.revision == before
 
 
-async def test_a_change_that_an_older_scheduler_cannot_read_is_refused() -> None:
+async def test_a_large_write_is_refused_while_an_older_scheduler_is_registered() -> None:
     """It says which one to upgrade; small changes go on."""
     world = await _made()
     old = SchedulerRecord(SchedulerId(an_id(3)), "10.0.0.3:7400", "0.1.0")

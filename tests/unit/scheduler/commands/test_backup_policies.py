@@ -79,7 +79,7 @@ def test_up_of_one_service_keeps_the_other_policies(shop):
     assert fresh.backups == (DATA,)
 
 
-def test_a_partial_apply_removes_a_policy_only_with_its_data(shop):
+def test_a_partial_apply_drops_a_policy_only_when_its_service_or_volume_is_removed(shop):
     """The Docker API and `dray down SERVICE` send no policies."""
 
     def remove(path):
@@ -92,7 +92,7 @@ def test_a_partial_apply_removes_a_policy_only_with_its_data(shop):
     assert remove("volumes.data") == ()
 
 
-def test_a_partial_apply_cannot_break_a_stored_policy(shop):
+def test_a_partial_apply_adding_a_global_writer_to_a_backed_up_volume_is_refused(shop):
     """Here a global service would write to the volume."""
     agent = load_project(FILE.replace("db: {", "agent: {deploy: {mode: global}, ").replace(
         "x-dray: {backup: {to: offsite, keep: 7, service: db, before: sync}}", ""
@@ -118,14 +118,14 @@ def test_a_revert_leaves_a_policy_that_was_changed_later(shop):
     assert shop.backups[1].target == "third"
 
 
-def test_reverting_a_service_drops_the_policy_of_a_path_that_it_leaves(shop):
+def test_a_service_revert_drops_the_policy_of_a_bind_path_no_longer_mounted(shop):
     """Other policies stay."""
     shop.apply(load_project(FILE.replace("/srv/app", "/srv/new")))
     draft = projects.revert_service(shop.snapshot, "shop", "app", 1, call_as("root"))
     assert draft.snapshot_after.projects["shop"].spec.backups == (DATA,)
 
 
-def test_a_changed_policy_is_drift(shop):
+def test_removing_a_backup_policy_is_reported_as_git_sync_drift(shop):
     """Although the service has no new revision. Other services keep their fingerprint."""
     names = ("app", "db", "web")
     synced = [record_service(shop.snapshot, ServiceKey("shop", name)) for name in names]
@@ -153,7 +153,7 @@ def test_a_tenant_may_back_up_only_named_volumes_without_privileges(shop, policy
 
 
 @pytest.mark.parametrize("keys", [{"before": Hook(("a",))}, {"verify": "@daily"}])
-def test_a_tenant_cannot_enter_a_privileged_service_through_a_policy(keys):
+def test_a_tenant_cannot_add_backup_hooks_or_verify_to_a_privileged_service(keys):
     """A policy that runs nothing in the container is allowed."""
     shop, plain = Shop(), BackupPolicy("data", "offsite")
     db = select_services(load_project(FILE.replace("db: {", "db: {privileged: true, ")), ["db"])
@@ -163,7 +163,7 @@ def test_a_tenant_cannot_enter_a_privileged_service_through_a_policy(keys):
         shop.apply(replace(db, backups=(replace(plain, **keys),)), "tenant")
 
 
-def test_a_tenant_cannot_choose_the_image_of_a_privileged_hook(shop):
+def test_a_tenant_cannot_change_the_image_of_a_service_with_a_privileged_hook(shop):
     """As with an admin's privileged `post_start`."""
     backups = (replace(DATA, before=Hook(("a",), privileged=True)),)
     shop.apply(replace(DB, backups=backups))

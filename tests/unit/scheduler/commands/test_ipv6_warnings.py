@@ -9,7 +9,7 @@ from dray.names import ClusterId
 from dray.scheduler.commands.core.rules.checks import list_ipv6_warnings
 
 
-def test_the_ipv6_warning_names_the_key():
+def test_enable_ipv6_on_a_network_warns_if_the_cluster_has_no_ipv6_range():
     """A stored cluster of an earlier release has no IPv6 range, so it is off."""
     cluster = ClusterRecord(ClusterId("a"))
     project = ProjectSpec("shop", (), networks=(NetworkSpec("back", "b", enable_ipv6=True),))

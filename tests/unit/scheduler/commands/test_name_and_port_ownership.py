@@ -117,7 +117,7 @@ def test_a_removed_projects_volume_stays_reserved_for_it(cluster, user):
 
 @pytest.mark.parametrize("kind", [NetworkSpec, VolumeSpec])
 @pytest.mark.parametrize("external", [True, False])
-def test_a_tenant_cannot_name_what_no_project_owns(cluster, kind, external):
+def test_a_tenant_cannot_use_a_network_or_volume_name_that_no_project_owns(cluster, kind, external):
     """It may exist on a node. The error is the same as for another project's."""
     wanted = kind("x", "pgdata", external)
     text = cluster.refuse("tenant", "shop", wanted)
@@ -210,7 +210,7 @@ def test_revert_and_partial_apply_cannot_regain_foreign_resources(cluster, owned
         (route(host="example.test", redirect_from=(HOST,)), route("/login")),
     ],
 )
-def test_a_host_name_has_one_owner(cluster, user, owned, wanted):
+def test_a_route_overlapping_another_projects_host_name_is_refused(cluster, user, owned, wanted):
     """Names that do not overlap with it stay free."""
     cluster.up("banker", "bank", owned)
     assert ("bank" in cluster.refuse(user, "shop", wanted)) is (user == "deployer")
@@ -235,7 +235,7 @@ def test_a_host_name_has_one_owner(cluster, user, owned, wanted):
         VolumeSpec("x", "shop_x", external=True, shared_with=SHOP),
     ],
 )
-def test_other_spellings_and_placeholders_are_invalid(cluster, wanted):
+def test_routes_with_unnormalized_or_placeholder_hosts_or_paths_are_invalid(cluster, wanted):
     """The API checks what the loader would have refused or normalized."""
     assert cluster.refuse("root", "shop", wanted, error=InvalidRequest)
 
@@ -272,7 +272,7 @@ def test_too_many_new_routes_on_a_shared_host_are_refused(cluster):
     cluster.up("banker", "bank", *owned)
 
 
-def test_a_wildcard_can_be_shared(cluster):
+def test_a_shared_wildcard_host_lets_another_project_route_a_name_under_it(cluster):
     """Its owner and the guest both deploy again."""
     for _ in range(2):
         cluster.up("banker", "bank", route(host="*.example.test", shared_with=("*",)))
@@ -280,7 +280,7 @@ def test_a_wildcard_can_be_shared(cluster):
     assert (cluster.list_owners("bank"), cluster.list_owners("shop")) == ([], ["bank"])
 
 
-def test_the_owner_of_a_wildcard_takes_no_name_that_was_there_first(cluster):
+def test_a_wildcard_owner_cannot_redirect_from_another_projects_earlier_host(cluster):
     """Its later routes are checked too."""
     wildcard = route("/a", host="*.example.test", shared_with=("bank",))
     cluster.up("banker", "bank", route())
@@ -289,7 +289,7 @@ def test_the_owner_of_a_wildcard_takes_no_name_that_was_there_first(cluster):
     cluster.refuse("tenant", "shop", route(host="shop.test", redirect_from=("*.example.test",)))
 
 
-def test_the_owner_of_a_wildcard_takes_no_name_that_came_later(cluster):
+def test_a_wildcard_owner_cannot_route_a_host_that_an_admin_deployed_later(cluster):
     """An admin needs no consent, and may not know of the wildcard."""
     cluster.up("tenant", "shop", route(host="*.example.test"))
     cluster.up("root", "bank", route())
@@ -352,7 +352,9 @@ def test_a_tenant_cannot_publish_a_port_used_by_another_project_or_the_proxy(clu
 @pytest.mark.parametrize(
     "wanted", [VolumeSpec("x", "ledger"), route(), PublishedPort(80, 81, mode=PublishMode.HOST)]
 )
-def test_concurrent_claims_conflict(cluster, wanted):
+def test_concurrent_claims_of_one_volume_host_or_port_have_conflicting_transactions(
+    cluster, wanted
+):
     """Each transaction writes a key that the other one compares."""
     drafts = [cluster.draft("root", build_project(name, wanted)) for name in ("bank", "shop")]
     for first, second in (drafts, drafts[::-1]):

@@ -34,7 +34,7 @@ def after(part: ProjectSpec, *removed: str) -> ProjectSpec:
     return apply_project(a_store(), wanted, CALL).snapshot_after.projects["shop"].spec
 
 
-def test_a_volume_is_removed_by_name() -> None:
+def test_a_partial_apply_removes_only_the_volume_in_its_removed_paths() -> None:
     """The services stay, and so does the other volume."""
     assert after(ProjectSpec("shop"), "volumes.old").volumes == (DATA,)
 

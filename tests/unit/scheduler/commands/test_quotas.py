@@ -168,7 +168,7 @@ def test_a_first_project_over_quota_gets_a_hint_to_raise_it() -> None:
     assert "`dray user set dan --cpus 3 --memory 3GiB`" in refused.value.hint
 
 
-def test_only_a_scale_up_is_conditional_on_the_users_record() -> None:
+def test_only_a_scale_up_guards_its_transaction_with_the_users_record() -> None:
     """What takes some of the quota holds only if its user has taken nothing since; others wait."""
     record = ProjectRecord(ProjectSpec("shop"))
     key = user_key("dan")
@@ -251,7 +251,7 @@ EVERYWHERE = ServiceMode(ServiceModeKind.GLOBAL, 0)
         "a job, two at once",
     ],
 )
-def test_a_service_counts_its_replicas_and_cpus_exactly(
+def test_quota_usage_counts_a_services_replicas_and_reserved_cpus_exactly(
     service: ServiceSpec, cpus: float, replicas: int
 ) -> None:
     """It fits exactly, and not into one replica or CPU less."""
@@ -290,7 +290,7 @@ FULL = Quota(8_000, 16 * GIB, 40)
         "a viewer needs none",
     ],
 )
-def test_a_quota_is_stored(
+def test_set_user_stores_the_resulting_quota_on_the_user_record(
     before: Quota | None, role: Role, given: Quota | None, after: Quota | None
 ) -> None:
     """It belongs to the user's record, and to their role."""
@@ -304,7 +304,9 @@ def test_a_quota_is_stored(
 @pytest.mark.parametrize(
     ("role", "quota"), [(Role.VIEWER, FULL), (Role.OPERATOR, FULL), (Role.ADMIN, Quota(-1))]
 )
-def test_a_meaningless_quota_is_refused(role: Role, quota: Quota) -> None:
+def test_a_negative_quota_or_one_for_a_viewer_or_operator_is_refused(
+    role: Role, quota: Quota
+) -> None:
     """It is refused, not stored."""
     with pytest.raises(InvalidRequest, match="quota"):
         set_user(a_snapshot(), User("dan", role, quota=quota), CALL)

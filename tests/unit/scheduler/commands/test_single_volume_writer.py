@@ -120,7 +120,7 @@ def test_existing_database_conflicts_are_reported_and_may_not_grow():
         check_database_servers(before, store(db=scaled(4), postgres=DB), "shop")
 
 
-def test_a_server_on_another_projects_volume_is_refused():
+def test_a_second_database_server_on_another_projects_volume_is_refused():
     """It names the volume as external."""
     before = store(db=DB)
     spec = replace(load("data: {name: shop_data, external: true}", db=DB), name="bank")
@@ -136,7 +136,7 @@ def test_a_server_on_another_projects_volume_is_refused():
         check_database_servers(before, after, "bank")
 
 
-def test_no_service_takes_over_the_volume_of_a_running_orphan(check_text):
+def test_a_new_service_on_the_volume_of_a_running_orphan_service_is_refused(check_text):
     """Unless they have shared it before, or the other one is only not selected, or stopped."""
     before, after = store(old=APP), store(old=APP, new=APP)
     with pytest.raises(FailedPrecondition) as caught:

@@ -91,7 +91,7 @@ def test_a_volume_may_be_redefined_under_a_new_name() -> None:
     assert name_after(a_store(PLAIN), replace(LABELLED, name="other")) == "other"
 
 
-def test_a_reused_name_does_not_reuse_a_dataless_volume() -> None:
+def test_a_tmpfs_volume_reusing_an_old_volumes_name_gets_a_generated_name() -> None:
     """It was made with other options, perhaps; a volume with data is wanted as it is."""
     store = a_store(MEMORY)
     pins = {**store.volume_pins, VolumeKey("shop", "old"): VolumePin("shop", "old", node_id(1))}
@@ -136,7 +136,7 @@ def _running(*replicas: int, volume: VolumeSpec) -> Snapshot:
 
 
 @pytest.mark.parametrize(("before", "after"), [(PLAIN, APART), (APART, PLAIN)])
-def test_a_change_cannot_separate_replicas_from_their_data(
+def test_a_volume_change_that_would_cut_replicas_off_from_their_data_is_refused(
     before: VolumeSpec, after: VolumeSpec
 ) -> None:
     """With `max_replicas_per_node` all but the first would find nothing, without it the first's."""

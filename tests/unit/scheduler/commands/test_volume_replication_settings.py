@@ -64,13 +64,13 @@ def test_a_partial_apply_validates_volumes_against_deployed_services(changes, fi
     assert caught.value.context["field"] == field
 
 
-def test_a_local_path_that_was_not_copied_is_refused():
+def test_replication_with_a_bind_mount_of_an_uncopied_local_path_is_refused():
     """The loader cannot know whether `dray up` copies it."""
     with pytest.raises(InvalidRequest, match="host path /shop/uploads"):
         deploy(build_project(mount="'./uploads:/b'"))
 
 
-def test_partial_applies_keep_the_settings():
+def test_partial_applies_keep_copies_interval_and_volume_loss():
     """`dray up SERVICE` sends the volumes; the Docker API leaves them out."""
     project = build_project("copies: 3, every: 20s")
     shop, app = deploy(project), select_services(project, ["app"])
@@ -109,7 +109,7 @@ def test_a_conflict_left_by_a_revert_blocks_only_its_own_service():
     shop.apply(old)
 
 
-def test_a_tenant_may_not_replicate():
+def test_a_tenant_cannot_deploy_a_replicated_volume():
     """Replicas take disk space on other nodes."""
     shop = Shop()
     with pytest.raises(PermissionDenied) as caught:

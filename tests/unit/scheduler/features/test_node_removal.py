@@ -21,7 +21,9 @@ from tests.support.builders import a_container, a_record, a_service, a_snapshot,
         (ServiceModeKind.REPLICATED, (), True),
     ],
 )
-def test_a_global_task_without_volumes_needs_no_force(kind, mounts, is_refused):
+def test_removing_a_node_needs_force_unless_its_tasks_are_global_without_volumes(
+    kind, mounts, is_refused
+):
     """It never moves, and with ingress every node has one."""
     service = a_service(container=replace(a_container(), mounts=mounts))
     service = replace(service, mode=ServiceMode(kind))

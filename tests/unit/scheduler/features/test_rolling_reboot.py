@@ -82,7 +82,7 @@ def test_workers_go_first_and_the_leader_last_with_one_node_down_at_a_time():
     assert (hosts.reboot.phase, hosts.drained, hosts.rebalancings) == (RebootPhase.DONE, set(), 1)
 
 
-def test_a_host_that_does_not_return_stops_the_reboot_and_stays_drained():
+def test_a_host_that_does_not_return_stays_drained_and_halts_the_rolling_reboot():
     """When it is resumed, that host is not rebooted again."""
     hosts = Hosts()
     hosts.advance()
@@ -94,7 +94,7 @@ def test_a_host_that_does_not_return_stops_the_reboot_and_stays_drained():
     assert (hosts.ordered, hosts.drained) == (["w", "b"], {"b"})
 
 
-def test_no_manager_gets_its_order_while_another_one_is_down():
+def test_no_manager_reboots_while_another_manager_is_down():
     """This also holds if that one fails after the step was stored."""
     hosts = Hosts()
     hosts.reboot = replace(
@@ -108,7 +108,7 @@ def test_no_manager_gets_its_order_while_another_one_is_down():
 
 
 @pytest.mark.parametrize("was_announced", [True, False])
-def test_only_an_announced_outage_is_accepted(was_announced):
+def test_a_node_whose_drain_causes_an_outage_reboots_only_if_that_was_announced(was_announced):
     """Otherwise the reboot stops, and the node takes tasks again."""
     hosts = Hosts([replace(OUTAGE, if_lost="c")] * was_announced)
     hosts.drain = replace(hosts.drain, risks=(OUTAGE,))
@@ -139,7 +139,7 @@ def test_a_node_that_was_drained_before_stays_drained():
     assert hosts.drained == {"w", "b"}
 
 
-def test_a_restored_backup_reboots_no_host():
+def test_restoring_a_cluster_backup_fails_a_running_reboot_and_reboots_no_host():
     """It may have been made during a reboot."""
     hosts = Hosts()
     hosts.generation = 2

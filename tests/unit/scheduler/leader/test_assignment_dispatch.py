@@ -54,7 +54,7 @@ async def test_only_new_assignments_are_dispatched() -> None:
     assert streams.taken() == [(node_id(2), 7)]
 
 
-async def test_a_commit_is_dispatched_before_the_mirror_has_it() -> None:
+async def test_a_committed_assignment_is_pushed_once_even_while_the_store_cache_lags() -> None:
     """And not again when the mirror shows it, nor taken back while it is behind."""
     streams = Streams()
     dispatch = Dispatcher(streams, SystemClock())

@@ -99,14 +99,14 @@ async def check(image, own, peer, transfer, fetched=HAS):
         (BUILT, LACKS, SILENT, [], ("waits", [])),
     ],
 )
-async def test_an_image_is_confirmed_only_by_a_responding_node(
+async def test_image_confirmation_succeeds_waits_or_fails_by_what_nodes_report(
     image, own, peer, transfer, expected
 ):
     """A node that could not be asked proves nothing."""
     assert await check(image, own, peer, transfer) == expected
 
 
-async def test_the_responses_of_many_slow_nodes_are_kept_until_all_are_there():
+async def test_image_check_results_do_not_expire_while_slow_nodes_are_still_being_asked():
     """An update would never proceed if the first expired before the last node was asked."""
     clock, asked = ManualClock(), []
 

@@ -203,7 +203,9 @@ async def leading(executor: ThreadPoolExecutor, *stored: Operation) -> AsyncIter
         await asyncio.wait(tasks)
 
 
-async def test_a_plan_is_committed_once_with_its_events(executor: ThreadPoolExecutor) -> None:
+async def test_a_round_spreads_three_replicas_and_records_their_events(
+    executor: ThreadPoolExecutor,
+) -> None:
     """Three replicas are assigned apart, the round counts them, and events say so."""
     async with leading(executor) as world:
         await world.ask(3)
@@ -272,7 +274,7 @@ async def test_events_whose_commit_is_unanswered_are_stored_once(
         assert len(messages) == len(set(messages))
 
 
-async def test_a_wait_is_remembered_until_its_project_is_replanned(
+async def test_a_dependency_wait_note_survives_rounds_that_plan_other_projects(
     executor: ThreadPoolExecutor,
 ) -> None:
     """A service waits for another; rounds about other projects leave that as it is."""
@@ -388,7 +390,7 @@ async def test_a_deposed_leader_removes_no_volume(executor: ThreadPoolExecutor) 
 
 
 @pytest.mark.parametrize(("planning_s", "pause_s"), [(0.5, 0.5), (30.0, PAUSE_MAX_S)])
-async def test_a_slow_plan_is_followed_by_a_pause_as_long(
+async def test_the_loop_pauses_as_long_as_planning_took_up_to_a_maximum(
     executor: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch, planning_s: float, pause_s: float
 ) -> None:
     """Reports of a large cluster would otherwise keep the leader planning all the time."""
@@ -410,7 +412,7 @@ async def test_a_slow_plan_is_followed_by_a_pause_as_long(
         assert await pauses_s.get() == pause_s
 
 
-async def test_a_held_project_is_planned_although_a_node_never_connects(
+async def test_deferred_planning_resumes_on_a_timer_if_a_node_never_reconnects(
     executor: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No report and no write ends the hold, so a timer does."""

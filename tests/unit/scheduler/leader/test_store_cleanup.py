@@ -43,13 +43,13 @@ def test_abandoned_staged_data_is_due_for_deletion_after_a_delay() -> None:
     assert _due(leftovers, again, 2 * UNUSED_KEY_RETENTION_S) == {ENVIRONMENT, CLAIM, STAGED}
 
 
-def test_an_unreferenced_environment_is_deleted_at_once() -> None:
+def test_an_unreferenced_environment_is_due_at_once_after_a_later_project_write() -> None:
     """Who wanted it from before that write must store it again."""
     assert _due(GarbageTracker(), _snapshot(shop=8), 0.0) == {ENVIRONMENT}
     assert _due(GarbageTracker(), _snapshot(shop=4), 0.0) == set()
 
 
-def test_referenced_records_are_kept() -> None:
+def test_referenced_environments_staged_parts_and_vips_are_not_garbage_collected() -> None:
     """A revision's environment, the parts of a change that holds, the address of a service."""
     snapshot = replace(
         _snapshot(shop=8),

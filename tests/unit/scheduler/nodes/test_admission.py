@@ -127,7 +127,7 @@ def test_nodes_that_join_together_ask_for_different_subnets() -> None:
     assert found.record.subnet == "10.192.8.0/23"
 
 
-def test_a_registered_node_is_found_and_gains_labels() -> None:
+def test_a_known_node_gains_new_hello_labels_but_keeps_its_stored_values() -> None:
     """The registry's labels win; new ones of the command line are added by compare-and-set."""
     snapshot = with_registered(1)
     assert find_or_register(HELLO, snapshot, 0.0) == Registration(a_node(1))

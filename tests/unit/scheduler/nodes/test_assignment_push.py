@@ -76,7 +76,7 @@ def parts(snapshot: Snapshot) -> ProjectParts:
     return found
 
 
-def test_a_node_that_was_never_assigned_is_sent_nothing() -> None:
+def test_no_assignment_is_pushed_to_a_node_that_never_had_one() -> None:
     """Unknown is not empty."""
     assert build_assignment_push(a_snapshot(), node_id(1)) is None
 
@@ -109,7 +109,7 @@ def test_an_assignment_includes_only_resources_that_its_tasks_use() -> None:
     ],
     ids=["pinned here", "made before", "pinned elsewhere", "another volume"],
 )
-def test_a_volume_is_made_once_and_where_it_is_pinned(
+def test_a_volume_is_creatable_only_on_its_pinned_node_and_only_until_created(
     pin: VolumePin, creatable: tuple[str, ...]
 ) -> None:
     """A volume that has been there is never made again, empty."""
@@ -154,7 +154,7 @@ def test_a_bind_volume_may_be_recreated_only_on_its_pinned_node() -> None:
         ("data-{{.Node.Hostname}}", ("data-{{.Node.Hostname}}",)),
     ],
 )
-def test_templated_volume_names_follow_the_nodes_tasks(
+def test_templated_volume_names_are_expanded_for_the_tasks_on_the_node(
     name: str, creatable: tuple[str, ...]
 ) -> None:
     """What is pinned is made once; what belongs to a node or a task is made wherever one is."""
@@ -186,7 +186,7 @@ def test_an_older_task_comes_with_the_revision_that_it_runs() -> None:
     assert share.projects == (ProjectParts("shop"),)
 
 
-def test_in_place_changes_apply_to_older_tasks() -> None:
+def test_a_new_vip_and_session_affinity_are_pushed_for_older_revisions_tasks() -> None:
     """Their revision's own address and affinity are out of date, though what runs is the same."""
     old = replace(a_record(a_service()), vip="10.224.0.1")
     sticky = ServiceExtensions(session_affinity=SessionAffinity.CLIENT_IP)

@@ -42,7 +42,7 @@ class Leader:
 
 
 @offsets
-def test_crash_loop_ages_use_the_leaders_clock(off_s: float) -> None:
+def test_attempt_times_from_a_skewed_node_are_converted_to_the_leaders_clock(off_s: float) -> None:
     """Each attempt's start is by the leader's clock: a node that is behind makes none older."""
     leader = Leader(off_s)
     for attempt in range(1, 4):
@@ -66,7 +66,7 @@ def test_crash_loop_ages_use_the_leaders_clock(off_s: float) -> None:
 
 
 @offsets
-def test_task_ages_survive_a_leader_change(off_s: float) -> None:
+def test_a_complete_report_keeps_the_age_of_old_attempts_despite_clock_skew(off_s: float) -> None:
     """A complete report brings ages with it: nothing begins again with a new leader."""
     leader = Leader(off_s)
     old = replace(RUNNING, since_unix_s=NOW_UNIX_S - 500.0, started_unix_s=NOW_UNIX_S - 500.0)

@@ -119,7 +119,7 @@ def test_stream_state_and_evidence_give_the_documented_condition(name: str) -> N
     ],
 )
 @pytest.mark.parametrize("reaches", [(), (S,), (S, S)])
-def test_a_node_that_nobody_has_seen_since_its_boot_is_absent_after_a_minute(
+def test_a_node_never_seen_by_any_peer_is_down_after_a_minute(
     half_for_s: float | None, has_met: bool, expected: NodeCondition, reaches: tuple[ReachKind, ...]
 ) -> None:
     """The last row needs half of the nodes connected for 60 s, and no peer that ever met it."""

@@ -22,7 +22,7 @@ def test_a_node_waits_for_a_copy_into_its_zone_unless_it_is_slow():
     assert tree.choose_source("b2", ["a1"], zones, 15.0 + SLOW_WINDOW_S) == "a1"
 
 
-def test_three_stuck_nodes_do_not_hold_up_a_fourth():
+def test_a_source_with_three_stalled_copies_accepts_a_fourth_but_not_a_fifth():
     """A fifth waits: the source itself may be what is slow."""
     tree = build_tree("n1")
     for node in ("n2", "n3", "n4"):

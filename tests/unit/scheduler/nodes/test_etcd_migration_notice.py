@@ -80,7 +80,7 @@ async def test_each_node_gets_the_migration_notice_once():
     ]
 
 
-async def test_a_manager_whose_scheduler_is_restarting_stays_one():
+async def test_a_manager_without_a_running_scheduler_is_told_to_rejoin_as_a_manager():
     """As a worker it would lose its scheduler for good."""
     assert await told([a_node(2, is_manager=True), a_node(3)], [str(HERE)]) == [
         (node_id(2), Rejoin(HERE, "manager's", is_manager=True)),

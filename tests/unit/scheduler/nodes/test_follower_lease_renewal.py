@@ -77,7 +77,7 @@ async def test_a_successor_waits_while_follower_leases_cannot_be_read(monkeypatc
     assert not await ask_leader(store, snapshot, clock, HELD)
 
 
-async def test_a_lease_is_renewed_during_an_election():
+async def test_a_follower_renews_a_singleton_lease_while_there_is_no_leader():
     """The next leader waits for it anyway."""
     store, snapshot = await create_cluster(ManualClock(), has_leader=False)
     await renew_as_deputy(store, snapshot, node_id(1), [HELD])

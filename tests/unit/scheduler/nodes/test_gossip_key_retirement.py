@@ -71,7 +71,7 @@ async def test_old_keys_retire_when_every_node_has_the_new_one(other):
     assert await ring_after(RETIREMENT_DELAY_S + 2.0, streams) == RING[:1]
 
 
-async def test_old_keys_stay_for_a_node_that_only_its_peers_reach():
+async def test_old_keys_stay_while_a_node_is_unreachable_or_has_not_been_seen():
     """Else they would take it for dead; also one that nobody has heard of yet."""
     for streams in (
         Streams(n1=NodeCondition.READY, n2=NodeCondition.UNREACHABLE),

@@ -44,7 +44,7 @@ def test_a_host_is_up_until_no_peer_gets_a_response(reach) -> None:
     assert (observe(term).is_host_up, observe(term).host_silent_since_unix_s) == (None, 0.0)
 
 
-def test_a_host_stays_up_while_its_peers_say_nothing() -> None:
+def test_a_host_stays_up_when_its_peers_reconnect_without_new_evidence() -> None:
     """They reconnect, or gossip forgets the member."""
     term = kill_daemon()
     term.open(2, 8)
@@ -78,7 +78,7 @@ def test_the_old_response_of_a_peer_that_no_longer_probes_does_not_count() -> No
     assert observe(term).is_host_up is False
 
 
-def test_a_node_that_has_left_is_not_judged_by_earlier_probes() -> None:
+def test_a_node_that_shut_down_cleanly_is_down_with_an_unknown_host_state() -> None:
     """Its peers stop probing it, so their last response would count forever."""
     term = settled()
     term.miss(2, 1, ReachKind.ANSWERED)

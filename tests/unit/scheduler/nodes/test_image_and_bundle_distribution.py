@@ -102,7 +102,7 @@ async def test_a_slow_source_is_replaced():
     assert (copying.result(), nodes.asked[0], nodes.sends["n3"]) == ("n2", ("n1", "n3"), DATA)
 
 
-async def test_only_an_image_that_no_source_has_is_missing():
+async def test_a_copy_raises_not_found_if_no_source_has_it_but_unavailable_if_they_fail():
     """A node that failed may have it; the attempts are limited."""
     nodes = Nodes({f"down{number}": [Unavailable("gone")] for number in range(9)})
     with pytest.raises(NotFound):
@@ -122,7 +122,9 @@ async def test_only_an_image_that_no_source_has_is_missing():
         (Unavailable("broken", context={BROKEN_PATH_KEY: "1"}), False, ["n1", "n1"]),
     ],
 )
-async def test_a_refusal_is_retried_only_if_that_can_help(refusal, is_partial, sources):
+async def test_a_copy_refused_by_its_target_tries_another_source_only_if_that_can_help(
+    refusal, is_partial, sources
+):
     """A node that has not confirmed its copy serves no other."""
     nodes = Nodes({"n1": DATA, "n2": DATA}, {"n3": [refusal]})
     is_final = len(sources) == 1

@@ -48,7 +48,7 @@ def sources(project: str, pin: ImagePin | None = None, node: int = 1, engines_aw
     return image_sources(snapshot, attempts, NODES, node_id(node), task_id(1), engines_away)
 
 
-def test_a_project_gets_the_image_of_its_own_tasks() -> None:
+def test_image_sources_include_same_architecture_nodes_running_the_projects_tasks() -> None:
     """From nodes of the same architecture."""
     assert sources("shop") == [(node_id(2), ImageLookup(TAG, "id2", "linux/amd64")), spare("shop")]
 
@@ -74,7 +74,7 @@ def test_a_registry_login_allows_copying_an_image_no_other_project_uses(is_share
     assert found[1:] == ([] if is_shared else [(node_id(2), ImageLookup(TAG, "", "linux/amd64"))])
 
 
-def test_a_tenants_pin_gives_it_only_its_own_images() -> None:
+def test_a_tenants_digest_pin_looks_up_only_project_scoped_image_names() -> None:
     """A tenant can send any digest as a pin."""
     record = a_record(replace(a_service(image=TAG), image_pin=ImagePin(DIGEST)))
     record = replace(record, confinement=Confinement(has_project_image=True))
@@ -91,7 +91,7 @@ def test_a_node_gets_only_images_of_its_own_tasks() -> None:
         sources("shop", node=2)
 
 
-def test_a_node_whose_engine_hangs_is_not_asked() -> None:
+def test_a_node_with_a_hung_docker_engine_is_not_an_image_source() -> None:
     """It has the image of the very task that is moved away from it."""
     assert sources("shop", ImagePin(DIGEST))
     assert sources("shop", ImagePin(DIGEST), engines_away={node_id(2)}) == []

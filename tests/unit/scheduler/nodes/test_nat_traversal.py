@@ -28,7 +28,7 @@ def list_changes(nodes, addresses):
     return {record.name: record.mesh for record in changed}
 
 
-def test_a_cluster_without_mesh_addresses_stores_nothing():
+def test_a_cluster_without_nat_nodes_stores_no_mesh_entries():
     """And it forgets the relays once the last such node is removed."""
     assert (
         list_changes([replace(MANAGER, labels=()), a_node(2)], {1: "10.0.0.1", 2: "10.0.0.2"}) == {}
@@ -37,24 +37,24 @@ def test_a_cluster_without_mesh_addresses_stores_nothing():
     assert MeshDirectory({RELAY.node_id: RELAY}).list_peers(RELAY) == ()
 
 
-def test_a_manager_with_a_public_address_has_an_entry_in_advance():
+def test_a_manager_with_a_public_address_gets_a_mesh_entry_before_any_nat_node():
     """A follower needs it to redirect the first node from outside."""
     assert list_changes([MANAGER], {1: "10.0.0.1"}) == {"n1": RELAY.mesh}
 
 
-def test_managers_and_mesh_nodes_get_entries():
+def test_managers_and_nat_nodes_get_mesh_entries_but_other_workers_do_not():
     """Other workers are known by gossip."""
     addresses = {1: "10.0.0.1", 2: "10.0.0.2", 3: "248.0.0.3"}
     changes = list_changes([MANAGER, a_node(2), a_node(3)], addresses)
     assert changes == {"n1": RELAY.mesh, "n3": HOME.mesh}
 
 
-def test_a_new_leader_keeps_the_entries_of_absent_nodes():
+def test_an_absent_node_keeps_its_mesh_entry_and_no_other_node_takes_its_address():
     """And no other node gets their address."""
     assert list_changes([RELAY, a_node(2), HOME], {1: "10.0.0.1", 2: "248.0.0.3"}) == {}
 
 
-def test_workers_are_introduced_only_to_relays():
+def test_a_nat_workers_mesh_peers_are_only_relays_while_a_relay_lists_all():
     """A relay needs every node that calls it."""
     directory = MeshDirectory({node.node_id: node for node in (RELAY, a_node(2), HOME)})
     (relay,) = directory.list_peers(HOME)
@@ -88,7 +88,7 @@ def test_nodes_behind_nat_do_not_isolate_a_node_with_a_fixed_address(witness_pre
     assert observations.condition_of(node_id(1)) is condition
 
 
-def test_a_lost_node_shows_no_paths():
+def test_a_nodes_mesh_paths_are_cleared_when_its_stream_is_lost():
     """Its last report says nothing about them now."""
     observations, paths = Observations(0.0), NodePaths(2, 1, 30)
     observations.record_connected(Hello(an_info(1)), 0.0)

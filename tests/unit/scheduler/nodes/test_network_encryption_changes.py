@@ -117,7 +117,7 @@ def test_an_unready_node_fails_the_encryption_test_after_a_timeout(node, cause):
     assert cause in ended.failure
 
 
-def test_a_switch_waits_for_a_lost_node_unless_forced():
+def test_a_key_switch_waits_for_a_disconnected_node_unless_forced():
     """Its containers may still send with the old key."""
     switching = list_states(ENCRYPTED, encrypt=True)[2]
     assert advance(switching, None, 1e6).phase is EncryptionPhase.SWITCHING
@@ -125,7 +125,7 @@ def test_a_switch_waits_for_a_lost_node_unless_forced():
 
 
 @pytest.mark.parametrize("encrypt", [True, False])
-def test_force_ignores_a_failed_test_only_to_switch_off(encrypt):
+def test_force_skips_a_failed_connectivity_test_only_when_disabling_encryption(encrypt):
     """That is the way out of blocked ports."""
     testing = request(ENCRYPTED, encrypt=encrypt, rotate_key=encrypt, force=True)
     assert (advance(testing, a_node(testing, test_problem="blocked")) == testing) is encrypt
@@ -157,7 +157,7 @@ def test_an_opposite_request_cancels_the_test_phase_but_not_the_switch():
         request(PLAIN, rotate_key=True)
 
 
-def test_a_network_that_requires_encryption_always_has_it():
+def test_an_encrypted_network_needs_cluster_encryption_and_blocks_disabling_it():
     """Also if it is applied at the moment that encryption is switched off."""
     cluster = a_snapshot([]).cluster
     switching_off = list_states(ENCRYPTED, encrypt=False)

@@ -44,7 +44,7 @@ def taken(outbox: Outbox) -> AssignmentPush:
     return message
 
 
-def test_the_latest_assignment_wins() -> None:
+def test_only_the_latest_of_several_queued_assignments_is_sent() -> None:
     """Of several unsent assignments one is sent, the last."""
     outbox = Outbox()
     for revision in (1, 2, 3):
@@ -100,7 +100,7 @@ def test_small_messages_come_first_and_are_bounded() -> None:
     assert outbox.pop_next() == Ping(0)
 
 
-def test_a_full_state_message_replaces_the_unsent_one() -> None:
+def test_a_new_node_config_or_resync_replaces_the_queued_one() -> None:
     """Two configurations or two requests to send everything again are one."""
     outbox = Outbox()
     config = NodeConfig(a_node())

@@ -44,7 +44,7 @@ def names(records):
 
 
 @pytest.mark.parametrize("address", ["127.0.0.2:7400", "n2:7400", "N2.example.org:7400"])
-def test_a_machine_with_a_scheduler_is_a_manager(address):
+def test_a_node_matching_a_schedulers_address_or_name_becomes_a_manager(address):
     """It is known by its address, or by the node's name."""
     nodes = a_node(1), a_node(2), a_node(3)
     found = RoleTracker().find_role_changes(

@@ -103,7 +103,7 @@ def test_a_reconnecting_node_gets_the_assignment_it_missed() -> None:
     assert term.sessions.handle(AssignmentCommitted(old), 0.0) == []
 
 
-def test_a_refused_assignment_is_known_until_one_is_accepted() -> None:
+def test_an_assignment_rejection_is_recorded_until_the_node_accepts_one() -> None:
     """Both wake a round, which tells the operator; the same answer again does not."""
     term = settled()
     refused = AssignmentResult(EPOCH, StoreRevision(5), False, "the disk is full")
@@ -120,7 +120,7 @@ def test_a_refused_assignment_is_known_until_one_is_accepted() -> None:
     assert term.say(1, accepted) == []
 
 
-def test_start_progress_triggers_no_round() -> None:
+def test_pending_pulling_and_starting_reports_trigger_no_scheduling_round() -> None:
     """Planning waits for it to run, to fail, or to say what is wrong."""
     term = settled()
 
@@ -168,7 +168,7 @@ def test_of_two_streams_the_higher_boot_number_wins() -> None:
     assert term.say(3, AttemptReports(True)) == []
 
 
-def test_a_lower_boot_number_connects_once_the_higher_is_gone() -> None:
+def test_a_lower_boot_number_is_accepted_once_the_higher_ones_stream_closes() -> None:
     """Only a stream that is up keeps another one out."""
     term = Term()
     term.open(1, 1, life=5)
@@ -196,7 +196,7 @@ def test_a_suspected_node_is_pinged_and_marked_down_without_a_pong() -> None:
     assert term.condition(1) is NodeCondition.READY
 
 
-def test_a_stopped_node_is_down_within_seconds() -> None:
+def test_a_node_silent_to_two_peers_and_to_pings_is_down_within_seconds() -> None:
     """Witnesses agree, the stream does not answer: down after a second, not after keep-alives."""
     term = settled()
     term.miss(2, 1)
@@ -268,7 +268,7 @@ def test_liveness_checks_idle_only_while_all_nodes_are_ready() -> None:
     assert not term.sessions.is_stable
 
 
-def test_a_stalled_leader_restarts_its_timeouts() -> None:
+def test_a_pause_of_the_leader_restarts_its_ping_timeouts_so_no_node_goes_down() -> None:
     """Answers may be waiting to be read when its own clock has jumped."""
     term = settled()
     term.miss(2, 1)
@@ -281,7 +281,7 @@ def test_a_stalled_leader_restarts_its_timeouts() -> None:
     assert term.condition(1) is NodeCondition.READY
 
 
-def test_a_new_leader_marks_no_node_down_at_first() -> None:
+def test_a_new_leader_with_few_connected_nodes_waits_15_s_to_mark_one_down() -> None:
     """Three seconds and half of the nodes, or fifteen."""
     term = Term(nodes=5)
     for number in (2, 3):
@@ -410,7 +410,7 @@ def test_a_delta_without_a_baseline_triggers_one_full_report_request() -> None:
     assert isinstance(term.say(2, part)[0], SendMessage), "another life says everything again"
 
 
-def test_stale_reports_are_dropped_and_complete_ones_replace() -> None:
+def test_stale_attempt_reports_are_dropped_and_a_complete_report_replaces_all() -> None:
     """A late report is dropped; what a complete one does not list does not exist."""
     term = settled()
     running = AttemptReport(task_id(1), 2, AttemptState.RUNNING)
@@ -442,7 +442,7 @@ def test_a_removed_node_is_notified_and_forgotten() -> None:
     assert EndStream(3) not in term.tick()
 
 
-def test_a_node_removed_right_after_joining_is_notified() -> None:
+def test_a_node_removed_right_after_joining_has_its_stream_ended_as_removed() -> None:
     """No tick has ever found it registered."""
     term = settled()
     term.open(4, 4)
@@ -462,7 +462,7 @@ def test_forgetting_a_node_drops_its_reports_and_probe_results() -> None:
     assert term.observations.failed_probe_evidence() == ()
 
 
-def test_a_node_silent_to_all_peers_is_flagged_before_the_verdict() -> None:
+def test_silent_nodes_lists_a_node_only_while_all_its_peers_find_it_silent() -> None:
     """All others have to say so, of an answer they say nothing, and a closed port is no silence."""
     term = Term()
     for number in (1, 2, 3):

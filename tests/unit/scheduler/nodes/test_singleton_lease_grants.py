@@ -58,7 +58,7 @@ def test_a_new_leader_renews_held_leases_and_delays_others() -> None:
     assert wait_s(book, 2, SINGLETON_FAILOVER_WAIT_S) == 0.0
 
 
-def test_an_extended_lease_outlasts_renewals_and_leaders() -> None:
+def test_other_tasks_wait_out_a_lease_extension_despite_renewals_or_a_new_leader() -> None:
     """Its node keeps the later expiry, so other tasks wait for that."""
     book, claim = SingletonLeaseTable(0.0), GrantClaim(task_id(1), SLOT, True)
     reply = book.handle_request(node_id(1), GrantRequest(1, True, (claim,)), LATER_S, 30.0)

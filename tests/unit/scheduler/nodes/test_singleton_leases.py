@@ -30,7 +30,7 @@ def test_an_extended_lease_outlasts_a_later_renewal(is_held):
     assert ask(table, 2, 102.0) == WAIT_S + 28.0
 
 
-def test_a_new_leader_allows_for_the_extended_leases_of_the_last():
+def test_a_new_leader_makes_other_tasks_wait_out_its_predecessors_extensions():
     """Also after it has renewed one of them without an extension."""
     table = SingletonLeaseTable(0.0)
     table.extend_earlier_leases(30.0)
@@ -39,7 +39,7 @@ def test_a_new_leader_allows_for_the_extended_leases_of_the_last():
     assert ask(table, 2, 0.0) == WAIT_S + 30.0
 
 
-def test_a_lease_passes_on_when_it_expires_and_not_before():
+def test_another_task_gets_the_lease_only_once_it_has_expired():
     """From then on, the former holder's node cannot release it."""
     table = SingletonLeaseTable(0.0)
     assert ask(table, 1, 100.0) == 0
@@ -51,7 +51,7 @@ def test_a_lease_passes_on_when_it_expires_and_not_before():
     assert ask(table, 3, expired_s) == WAIT_S
 
 
-def test_a_node_releases_its_slots_one_by_one():
+def test_a_node_can_release_one_slots_lease_and_keep_its_others():
     """Each is free at once, and the others stay taken."""
     table = SingletonLeaseTable(0.0)
     mine, theirs = (tuple(GrantClaim(task_id(n + i), a_slot(i)) for i in (1, 2)) for n in (0, 2))

@@ -66,7 +66,7 @@ async def test_task_and_node_ages_survive_a_jump_of_the_leaders_clock(step_s):
     assert (observed.clock_jump_count, observed.is_clock_set_back) == (1, step_s < 0)
 
 
-async def test_a_cloned_node_is_reported_until_it_is_gone():
+async def test_a_clone_of_a_connected_node_raises_a_fault_that_clears_later():
     """The original keeps its stream."""
     clock = ManualClock()
     streams, link = await connect(clock)
@@ -92,7 +92,7 @@ async def test_a_restart_or_reboot_is_not_taken_for_a_clone():
     assert faults(streams) == {}
 
 
-async def test_the_host_with_the_nodes_address_is_the_original():
+async def test_a_connected_clone_is_refused_when_the_host_with_the_nodes_address_returns():
     """A copy that connected while the original was off gives way."""
     streams, link = await connect(ManualClock(), host=ELSEWHERE)
     assert await streams.find_original_of_clone(NODE, "back", ADDRESS) == ""
@@ -119,7 +119,9 @@ async def test_the_host_with_the_nodes_address_is_the_original():
         ),
     ],
 )
-async def test_a_call_to_a_disconnected_node_names_it(goodbye, elapsed_s, message):
+async def test_a_call_to_a_disconnected_node_fails_with_its_name_and_last_seen_time(
+    goodbye, elapsed_s, message
+):
     """The error has the node's name, its condition and when it was last connected."""
     clock = ManualClock()
     streams, link = await connect(clock)

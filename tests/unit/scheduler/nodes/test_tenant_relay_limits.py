@@ -18,7 +18,7 @@ from dray.scheduler.nodes.relays import (
 from tests.support.builders import node_id
 
 
-async def test_a_tenant_gets_half_of_a_nodes_relays(monkeypatch):
+async def test_a_tenant_is_limited_to_32_open_relays_per_node(monkeypatch):
     """It can still reach another node, and other callers that one."""
 
     async def open_at_once(_):

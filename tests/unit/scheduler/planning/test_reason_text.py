@@ -50,7 +50,7 @@ def test_a_sentence_contains_every_name_and_count_of_its_reason(kind):
         ),
     ],
 )
-def test_a_lost_volume_suggests_the_newest_data_that_is_left(facts, ending):
+def test_a_lost_volume_message_prefers_a_replica_or_copy_to_a_backup(facts, ending):
     """A replica or a copy comes before a backup."""
     assert (
         describe(replace(LOST, **facts))
@@ -58,7 +58,7 @@ def test_a_lost_volume_suggests_the_newest_data_that_is_left(facts, ending):
     )
 
 
-def test_a_wait_for_a_stopped_member_of_a_presumed_set_names_both_remedies():
+def test_a_wait_for_a_stopped_presumed_member_suggests_dray_start_or_set_false():
     """The services may not be a set at all."""
     reason = reasons.MembersDown("db", "db2", ServiceKey("shop", "db2"), is_presumed=True)
     assert describe(reason) == (

@@ -160,7 +160,7 @@ async def test_migrated_assignments_are_newer_than_those_on_nodes():
     assert moved.tasks == ASSIGNMENT.tasks
 
 
-async def test_nodes_are_notified_before_the_migration_and_admitted_after():
+async def test_migration_gives_nodes_the_new_scheduler_and_a_token_for_the_new_ca():
     """The token that they get is of the authority that the cluster has then."""
     world = OldCluster()
     founded = await world.move()

@@ -128,7 +128,7 @@ async def test_a_restore_moves_assignments_to_the_new_generation() -> None:
     assert found == replace(old, epoch=Epoch(2, 0), mod_revision=item.mod_revision)
 
 
-async def test_a_run_under_way_at_the_backup_does_not_run_again() -> None:
+async def test_a_restore_marks_a_job_run_in_progress_as_stopped_and_unassigns_its_tasks() -> None:
     """Its tasks are taken from nodes that ended them long ago; other services keep theirs."""
     store = a_store()
     await store_new_cluster(store, *made())
@@ -166,13 +166,13 @@ async def test_a_run_under_way_at_the_backup_does_not_run_again() -> None:
     ],
     ids=range(9),
 )
-def test_ranges_that_cannot_work_are_refused(ranges: IpRanges, text: str) -> None:
+def test_invalid_or_too_small_ip_ranges_are_refused(ranges: IpRanges, text: str) -> None:
     """Every message names the range and what would do; all that is wrong is told at once."""
     with pytest.raises(InvalidRequest, match=text):
         made(ranges)
 
 
-def test_limits_follow_from_the_ranges() -> None:
+def test_node_and_task_limits_are_derived_from_the_ip_ranges() -> None:
     """A node has as many tasks as addresses, and the cluster as many nodes as shares."""
     assert made()[0].limits.tasks_per_node_max == 508
     assert made()[0].limits.nodes_max == 4_096
@@ -180,7 +180,7 @@ def test_limits_follow_from_the_ranges() -> None:
     assert (small.limits.nodes_max, small.limits.tasks_per_node_max) == (4, 252)
 
 
-async def test_independent_etcd_servers_are_refused() -> None:
+async def test_etcd_endpoints_that_belong_to_different_clusters_are_refused() -> None:
     """Each began alone; nothing stays of what was written to find out."""
     store, other = a_store(), a_store()
     await check_single_etcd_cluster(store, {"n1": store, "n2": store})

@@ -90,14 +90,16 @@ def view_web(*nodes, ports=PORTS, **options):
         pytest.param([replace(BUSY, condition=NodeCondition.DOWN)], False, False, 0, id="stale"),
     ],
 )
-def test_ports_are_judged_by_what_nodes_report(nodes, is_converged, is_blocked, lacking):
+def test_a_service_converges_once_nodes_confirm_its_published_ports(
+    nodes, is_converged, is_blocked, lacking
+):
     """Only a port that other programs keep on every node blocks."""
     service = view_web(*nodes)
     assert (service.is_converged, bool(service.blocked_reason)) == (is_converged, is_blocked)
     assert service.unpublished_nodes == lacking
 
 
-def test_a_slow_node_delays_a_deployment_only_for_a_while():
+def test_an_unconfirmed_port_becomes_a_warning_after_the_confirmation_timeout():
     """Then it is a warning, unless no node has confirmed."""
     late = {"now_unix_s": CONFIRMATION_TIMEOUT_S}
     service = view_web(reporting(), reporting(()), **late)
@@ -112,7 +114,7 @@ def test_convergence_waits_until_a_removed_port_is_closed():
     assert view_web(reporting(()), ports=()).is_converged
 
 
-def test_ports_on_the_addresses_of_different_nodes_are_published():
+def test_a_service_converges_when_each_node_refuses_the_others_host_ip_port():
     """Each node refuses one of them."""
     nodes = reporting(refused=["10.0.0.2:22/tcp"]), reporting(refused=["10.0.0.1:22/tcp"])
     assert view_web(*nodes).is_converged

@@ -170,7 +170,7 @@ def test_a_slow_crash_loop_shows_in_ps_explain_and_the_service_state(
         ((0.1, 0.1, 0.1, 500), 1, False, True),  # it had recovered
     ],
 )
-def test_a_task_is_stable_once_it_outlasts_its_crashes(
+def test_a_restarted_task_converges_only_after_running_longer_than_its_crashed_runs(
     runs_s: tuple[float, ...], later_s: float, is_looping: bool, is_converged: bool
 ) -> None:
     """Before that its service has not converged, whatever its health check says."""
@@ -207,7 +207,7 @@ def test_planned_exits_and_reboots_are_no_crashes() -> None:
     assert (recycled.ps()["RESTARTS"], rebooted.ps()["RESTARTS"]) == ("3", "0")
 
 
-def test_up_gives_up_on_a_crash_loop() -> None:
+def test_up_stops_waiting_with_a_crash_loop_outcome_after_the_timeout() -> None:
     """It never says converged, and ends after a minute."""
     worker, progress = Worker(), RolloutTracker({"web": 1})
     worker.crash(12, 12, 12)
@@ -221,7 +221,7 @@ def test_up_gives_up_on_a_crash_loop() -> None:
     assert lines == ["web: 1 crash-loop of 1; it keeps crashing: it failed with exit code 1"]
 
 
-def test_up_warns_of_crashes_that_were_overcome() -> None:
+def test_up_converges_with_a_warning_if_a_task_restarted_before_staying_up() -> None:
     """An application may exit until its database is there."""
     worker, progress = Worker(), RolloutTracker({"web": 1})
     progress.apply_changes([ObjectChange(service=worker.service())])
@@ -234,7 +234,7 @@ def test_up_warns_of_crashes_that_were_overcome() -> None:
     ]
 
 
-def test_a_crash_loop_is_an_event() -> None:
+def test_a_crash_loop_of_exit_code_0_emits_one_event() -> None:
     """Also one of exits with 0, which are no failures by themselves."""
     worker = Worker()
     worker.crash(12, 12, 12, by=(machine.ContainerExited(0),))
@@ -266,14 +266,14 @@ def test_a_task_is_unknown_until_its_restarted_node_has_reported_it() -> None:
     assert worker.explain()[0] == "shop/web: 1 unknown of 1"
 
 
-def test_a_task_on_an_isolated_node_is_marked() -> None:
+def test_explain_says_that_a_tasks_node_is_isolated() -> None:
     """It runs, but no other node reaches it."""
     worker = Worker()
     worker.node = replace(worker.node, condition=NodeCondition.ISOLATED)
     assert worker.explain()[1:] == ["node n1 is isolated: no other node reaches it"]
 
 
-def test_a_task_on_a_node_that_no_longer_suits_it_is_marked() -> None:
+def test_ps_and_explain_name_the_constraint_that_a_tasks_node_no_longer_meets() -> None:
     """The reason names the constraint."""
     constraint = PlacementConstraint("node.labels.disk", ConstraintOp.EQUAL, "ssd")
     worker = Worker(a_service(placement=Placement((constraint,))))

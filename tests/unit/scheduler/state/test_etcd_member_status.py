@@ -72,7 +72,7 @@ def test_a_scheduler_reports_its_own_disk_without_etcd(host: str) -> None:
     assert elsewhere.problems[0] == "no connection"
 
 
-def test_the_directory_of_managed_etcd_is_named() -> None:
+def test_disk_hints_for_managed_etcd_name_its_own_directory_and_unit() -> None:
     """It is another one than a package's, and so is its unit."""
     state = ClusterState(a_snapshot(), TaskIndex(), None, 9.0)
     store = StoreStatus((silent(),), StoreRevision(812))
@@ -107,7 +107,7 @@ def test_an_unreachable_member_without_a_known_cause_suggests_journalctl(
     assert "journalctl -u etcd" in hint
 
 
-def test_a_server_that_answers_is_warned_of_its_own_disk_only() -> None:
+def test_a_healthy_member_is_warned_of_a_full_etcd_disk_but_not_a_full_docker_disk() -> None:
     """It is healthy until it needs the room; a disk full of images may be another one."""
     well = StoreMember(f"{ADDRESS}:2379", healthy=True, version="3.5.1")
     warned = status(well, a_ready(FULL))

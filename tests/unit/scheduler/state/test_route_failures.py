@@ -76,7 +76,7 @@ class Site:
         return ingress_targets(self.snapshot)[0]
 
 
-def test_one_timed_out_request_marks_a_closed_port_as_dead_until_it_opens():
+def test_a_timed_out_request_to_a_closed_port_is_a_problem_until_the_port_opens():
     """The problem outlasts the traffic, and its failures open no second one afterwards."""
     site = Site((80,), Health.STARTING)
     site.run(5, requests=1, errors=1, waited=1)
@@ -88,7 +88,7 @@ def test_one_timed_out_request_marks_a_closed_port_as_dead_until_it_opens():
     assert len(site.snapshot.problem_log.problems) == 1
 
 
-def test_a_healthy_task_on_another_port_is_a_problem_without_requests():
+def test_a_healthy_task_not_on_the_routes_port_is_a_problem_even_without_requests():
     """Unless requests succeed: they outweigh the measured ports."""
     assert Site((80,), Health.HEALTHY).run(130) == [WRONG_PORT]
     assert not Site((80,), Health.HEALTHY).run(130, requests=1)

@@ -36,7 +36,7 @@ def test_counts_are_summed_by_revision_over_nodes_and_restarts() -> None:
     assert traffic.counts_by_revision() == {WEB: {7: RequestCounts(26, 4)}}
 
 
-def test_rates_are_of_the_last_minute_and_of_this_term() -> None:
+def test_rates_cover_the_last_minute_and_exclude_counts_from_before_the_first_report() -> None:
     """What a node had counted before the leader was elected is no traffic of now."""
     traffic = TrafficAggregator()
     traffic.add_report(node_id(1), [ONE], 0.0)

@@ -85,7 +85,7 @@ def test_rejected_routes_block_their_service_and_are_a_problem():
     assert messages["route"].endswith("bad hash")
 
 
-def test_a_certificate_from_a_secret_is_part_of_the_routes(monkeypatch):
+def test_a_route_with_a_secret_certificate_is_unconfirmed_until_the_proxy_loads_it(monkeypatch):
     """The leader must accept it, and then the proxy must load it."""
     monkeypatch.setattr(
         "dray.scheduler.state.core.ingress.routes.acme_settings", lambda _: object()
@@ -120,7 +120,7 @@ def test_later_configs_stopped_proxies_and_older_nodes_are_not_awaited():
     ],
     ids=["its daemon restarts", "it has reconnected", "an older node", "down"],
 )
-def test_a_proxy_that_outlives_its_daemon_is_waited_for(changes, waits):
+def test_route_confirmation_waits_for_a_proxy_whose_node_daemon_is_restarting(changes, waits):
     """It goes on serving the site without the new password."""
     snapshot, observed = make_snapshot(CLOSED), observe(LoadedRoutes(a_key(), digest_routes(OPEN)))
     nodes = {node_id(1): replace(observed.nodes[node_id(1)], **changes)}

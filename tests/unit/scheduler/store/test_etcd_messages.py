@@ -68,7 +68,7 @@ def test_range_holds_exactly_what_starts_with_the_prefix(prefix: bytes, key: byt
     assert is_inside == key.startswith(prefix)
 
 
-def test_range_of_everything_starts_at_the_first_key() -> None:
+def test_an_empty_prefix_gives_a_range_of_zero_bytes_for_all_keys() -> None:
     """Etcd refuses an empty key: a zero byte stands for the lowest one."""
     assert range_of_prefix("") == (b"\0", b"\0")
 
@@ -149,7 +149,7 @@ def test_member_shows_its_own_alarms_only() -> None:
         (Code.NOT_FOUND, "etcdserver: requested lease not found", FailureKind.REFUSED),
     ],
 )
-def test_only_a_failure_before_proposal_proves_nothing_was_written(
+def test_only_errors_before_the_raft_proposal_are_classified_as_not_applied(
     code: grpc.StatusCode, details: str, expected: FailureKind
 ) -> None:
     """Only what was turned away before it was proposed counts as not done."""

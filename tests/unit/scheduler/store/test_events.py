@@ -55,7 +55,7 @@ def test_events_are_numbered_and_the_oldest_are_evicted() -> None:
     assert len(events_newest_first(ring)) > LIMIT - EVENTS_PER_SLOT
 
 
-def test_a_few_events_are_one_write() -> None:
+def test_appending_events_writes_one_key_per_filled_ring_slot() -> None:
     """A round writes as many keys as it fills slots."""
     ring: Ring = {}
     assert add(ring, 1) == 1
@@ -97,7 +97,7 @@ def test_only_the_flooding_projects_events_are_dropped() -> None:
     assert limit_drafts([*flood, other, *flood])[-2] == other
 
 
-def test_a_retry_adds_only_what_is_not_stored() -> None:
+def test_retried_events_that_are_already_stored_are_not_duplicated() -> None:
     """Of three equal events two were stored. A new one with the same text counts again."""
     ring: Ring = {}
     draft = EventDraft(EventKind.TASK, EventLevel.INFO, "a", "failed")

@@ -65,7 +65,7 @@ async def test_a_lease_expires_exactly_at_its_ttl() -> None:
     assert data.item("/a") is None
 
 
-async def test_leases_end_in_the_order_of_their_time() -> None:
+async def test_leases_expire_in_the_order_of_their_deadlines() -> None:
     """Two that are over at one look have two revisions, the earlier one first."""
     hand = Hand()
     data = MemoryData(hand)
@@ -120,7 +120,7 @@ async def test_a_partitioned_client_catches_up_after_reconnecting() -> None:
         assert await reading == [2, 3]
 
 
-async def test_client_that_was_cut_off_too_long_must_list_again() -> None:
+async def test_a_watch_partitioned_during_a_compaction_raises_compacted() -> None:
     """What was compacted meanwhile is not skipped in silence."""
     data = MemoryData(Hand())
     store, other = MemoryStore(data), MemoryStore(data)
@@ -147,7 +147,7 @@ async def test_a_slow_watch_gets_a_bounded_backlog_after_compaction() -> None:
             await anext(watch)
 
 
-async def test_slow_watch_reads_on_where_nothing_was_compacted() -> None:
+async def test_a_slow_watch_gets_all_changes_if_nothing_was_compacted() -> None:
     """The bound is one of memory, not of history."""
     data = MemoryData(Hand())
     store = MemoryStore(data)

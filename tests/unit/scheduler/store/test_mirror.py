@@ -114,7 +114,7 @@ async def test_assignments_carry_the_revision_of_their_key() -> None:
         assert mirror.snapshot.assignments[node_id(1)].mod_revision == revision
 
 
-async def test_the_leader_is_seen_to_come_and_go() -> None:
+async def test_the_snapshots_leader_follows_the_creation_and_deletion_of_the_leader_key() -> None:
     """The leader's record comes with the create revision of its key, and goes with it."""
     world = StoreWriter()
     async with world.mirrored() as mirror:
@@ -128,7 +128,7 @@ async def test_the_leader_is_seen_to_come_and_go() -> None:
         assert mirror.snapshot.leader is None
 
 
-async def test_keys_of_a_newer_version_are_left_alone() -> None:
+async def test_the_mirror_ignores_unknown_keys() -> None:
     """A key that nobody here knows changes the revision and nothing else."""
     world = StoreWriter()
     async with world.mirrored() as mirror:
@@ -143,7 +143,7 @@ async def test_reading_the_mirror_before_its_first_listing_raises_unavailable() 
         _ = StoreWriter().mirror.snapshot
 
 
-async def test_an_empty_store_says_to_make_a_cluster() -> None:
+async def test_a_store_without_a_cluster_record_fails_with_a_dray_init_hint() -> None:
     """Without a cluster record the loop ends with what to do."""
     with pytest.raises(FailedPrecondition, match="dray init"):
         await StoreWriter().mirror.run()
@@ -165,7 +165,7 @@ async def test_schedulers_exit_when_their_cluster_migrates() -> None:
         await world.new_mirror().run()
 
 
-async def test_a_damaged_value_is_set_aside() -> None:
+async def test_an_undecodable_value_is_listed_as_damaged_until_it_is_rewritten() -> None:
     """It is in no table but that of the damaged; the next readable one mends it."""
     world = StoreWriter()
     key = keys.service_key(a_key())
@@ -184,7 +184,7 @@ async def test_a_damaged_value_is_set_aside() -> None:
         assert mirror.snapshot.damaged == {}
 
 
-async def test_a_node_with_a_damaged_entry_does_not_look_removed() -> None:
+async def test_a_node_with_a_damaged_record_appears_as_paused_instead_of_removed() -> None:
     """Its name and subnet are known from their own keys, and nothing new is placed there."""
     world = StoreWriter()
     node = a_node(1)
@@ -209,7 +209,7 @@ async def test_an_unreadable_cluster_record_is_fatal() -> None:
         await world.mirror.run()
 
 
-async def test_an_assignment_of_another_node_is_damaged() -> None:
+async def test_an_assignment_stored_under_another_nodes_key_is_listed_as_damaged() -> None:
     """A key that holds what belongs to another key is damage."""
     world = StoreWriter()
     key = keys.assignment_key(node_id(1))
@@ -221,7 +221,7 @@ async def test_an_assignment_of_another_node_is_damaged() -> None:
         assert len(mirror.snapshot.damaged) == 2
 
 
-async def test_a_compacted_history_is_listed_again() -> None:
+async def test_the_mirror_catches_up_after_missing_compacted_revisions() -> None:
     """A mirror that was away while history was forgotten catches up by listing."""
     world = StoreWriter()
     async with world.mirrored() as mirror:
@@ -255,7 +255,7 @@ async def test_the_mirror_reloads_after_the_store_is_restored() -> None:
         assert mirror.snapshot.nodes == {node.node_id: node}
 
 
-async def test_an_overtaken_response_is_not_taken_for_a_rollback() -> None:
+async def test_a_write_response_older_than_the_mirror_is_not_taken_for_a_restore() -> None:
     """The watch may show what was written during a call before the call's own reply is there."""
     world = StoreWriter()
     async with world.mirrored() as mirror:
@@ -267,7 +267,7 @@ async def test_an_overtaken_response_is_not_taken_for_a_rollback() -> None:
         assert mirror.revision == later
 
 
-async def test_a_value_announced_by_its_writer_is_reused() -> None:
+async def test_an_expected_assignment_write_is_reused_without_decoding() -> None:
     """The writer's own value comes back with the revision of its key; another one is read."""
     world = StoreWriter()
     async with world.mirrored() as mirror:

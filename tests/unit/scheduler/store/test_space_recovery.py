@@ -61,7 +61,7 @@ async def run(*, is_responsible, error=None):
 
 
 @pytest.mark.parametrize("error", [None, PermissionDenied("not root")])
-async def test_attempts_back_off_and_start_afresh_after_a_quiet_time(error):
+async def test_defragmentation_attempts_back_off_and_reset_after_a_quiet_period(error):
     """The pause doubles up to its limit, whether or not an attempt fails."""
     attempts_s = await run(is_responsible=True, error=error)
     for start_s in (0.0, 2 * HOUR_S):

@@ -9,13 +9,13 @@ from tests.unit.dray.compose.key_support.loader_samples import EFFECTS, _loaded
 
 
 @pytest.mark.parametrize("path", EFFECTS)
-def test_a_key_of_the_loader_changes_the_project(path: str) -> None:
+def test_each_loader_key_changes_the_project_spec(path: str) -> None:
     """With the key, the cluster is asked for something else than without it."""
     without, with_it = EFFECTS[path]
     assert _loaded(with_it).project != _loaded(without).project
 
 
-def test_builds_are_handed_to_the_client() -> None:
+def test_a_build_section_is_returned_with_the_image_name_its_service_runs() -> None:
     """What a service builds comes with the project, under the reference that its tasks run."""
     loaded = _loaded("services: {web: {build: {context: ./src, target: a}}, db: {image: x}}\n")
     [build] = loaded.builds

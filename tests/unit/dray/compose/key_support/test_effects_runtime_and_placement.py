@@ -158,7 +158,9 @@ def test_policy_and_preference_choose_the_node() -> None:
         ({"deploy": {"mode": "replicated", "replicas": 0}}, 0),
     ],
 )
-def test_a_reconciler_key_sets_the_task_count(service: dict[str, Any], slots: int) -> None:
+def test_scale_and_replicas_set_the_number_of_created_tasks(
+    service: dict[str, Any], slots: int
+) -> None:
     """The first plan makes a task for every slot that is asked for."""
     spec = _spec(service)
     snapshot = a_snapshot([a_record(spec)], {1: []})
@@ -167,7 +169,7 @@ def test_a_reconciler_key_sets_the_task_count(service: dict[str, Any], slots: in
     assert [type(each) for each in plan.actions] == [CreateTask] * slots
 
 
-def test_labels_of_a_service_are_kept_with_it() -> None:
+def test_service_and_project_labels_survive_a_protobuf_round_trip() -> None:
     """`deploy.labels` and the project's labels are in what the store keeps and the API shows."""
     result = project_of(
         a_config({"deploy": {"labels": {"a": "b"}}}, **{"x-dray": {"labels": {"c": "d"}}}),

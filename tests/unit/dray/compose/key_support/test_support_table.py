@@ -36,7 +36,7 @@ def test_unsupported_keys_have_a_reason_and_refused_keys_a_hint() -> None:
         assert bool(row.alternative) == (row.status is SupportStatus.UNSUPPORTED), row.path
 
 
-def test_every_key_finds_its_own_row() -> None:
+def test_support_lookup_returns_the_exact_row_for_every_key_path() -> None:
     """A key of a file is treated as its row says, not as one above it."""
     for path, _ in key_paths():
         steps: KeyPath = tuple(
@@ -110,7 +110,7 @@ def test_keys_without_effect_are_listed_with_their_reason(check_text) -> None:
     check_text(result.ignored_keys)
 
 
-def test_an_ignored_key_is_reported_once(check_text) -> None:
+def test_a_key_ignored_in_several_places_is_reported_once(check_text) -> None:
     """One line has its first place and the others, or how many they are."""
     networks = {f"n{number}": {"attachable": True} for number in range(6)}
     few = {"a": {"enable_ipv4": False}, "b": {"enable_ipv4": False}}
@@ -143,7 +143,7 @@ def test_an_unsupported_network_security_option_is_refused(
 
 
 @pytest.mark.parametrize("value", ["", "true", "false", None])
-def test_the_encrypted_network_option_reaches_the_cluster(value) -> None:
+def test_the_encrypted_network_option_is_kept_in_the_spec_with_any_value(value) -> None:
     """Any value turns it on; only the other options have no effect."""
     result = project_of(a_config({}, networks={"a": {"driver_opts": {"encrypted": value, "b": 1}}}))
     assert not result.unsupported_keys
@@ -162,7 +162,7 @@ def test_allow_ignored_drops_and_reports_each_network_security_option() -> None:
     assert result.project.networks[0].driver_opts == ()
 
 
-def test_other_options_of_a_network_have_no_effect() -> None:
+def test_non_security_network_driver_opts_are_reported_as_ignored() -> None:
     """They are told, and keep nobody from running."""
     options = {
         "com.docker.network.driver.mtu": "1400",
@@ -199,7 +199,7 @@ def test_allow_ignored_drops_refused_keys() -> None:
     assert [mount.target for mount in service.task.container.mounts] == ["/t"]
 
 
-def test_allow_ignored_still_refuses_essential_keys() -> None:
+def test_allow_ignored_still_refuses_a_provider_service() -> None:
     """A service without its provider would be no service: --allow-ignored does not help."""
     config = a_config({"image": None, "provider": {"type": "awesomecloud"}})
     result = project_of(config, allow_ignored=True)

@@ -147,7 +147,7 @@ def test_an_oversized_env_file_is_refused(check_text) -> None:
 
 
 @pytest.mark.parametrize("text", ["${A:-1}", "$A", "${B}"])
-def test_a_malformed_default_env_file_fails_only_if_needed(text) -> None:
+def test_a_malformed_default_env_file_fails_only_if_its_variables_are_used(text) -> None:
     """It is an error if the project needs a variable that it names: Swarm reads no `.env`."""
     files = {
         "compose.yaml": f'services: {{web: {{image: x, command: "{text}"}}}}\n',

@@ -168,7 +168,7 @@ def test_unset_variables_are_warnings(check_text) -> None:
     check_text(warnings)
 
 
-def test_the_environment_overrides_env_files(check_text) -> None:
+def test_interpolation_prefers_the_environment_and_named_env_files_to_dot_env(check_text) -> None:
     """The environment wins over .env; named env files stand in for .env; the name is a variable."""
     text = "services: {web: {image: '$A-$B-$COMPOSE_PROJECT_NAME'}}\n"
     files = {"compose.yaml": text, ".env": "A=dot\nB=dot\n", "one": "A=1\n", "two": "B=2$A\n"}

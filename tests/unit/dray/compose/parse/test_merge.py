@@ -207,13 +207,13 @@ def test_two_files_merge_by_each_rule_of_the_specification(
     assert {key: merged.get(key) for key in expected} == expected
 
 
-def test_documents_are_merged_like_files() -> None:
+def test_a_later_yaml_document_in_one_file_overrides_an_earlier_one() -> None:
     """Documents of one file are laid over one another."""
     text = _service("    hostname: a\n") + "---\n" + _service("    hostname: b\n")
     assert service_of(text)["hostname"] == "b"
 
 
-def test_networks_and_volumes_are_merged() -> None:
+def test_networks_merge_by_key_and_ipam_pools_by_subnet() -> None:
     """Top-level resources merge key by key; pools of one subnet are one pool."""
     first = "networks: {n: {labels: [a=1], ipam: {config: [{subnet: 10.0.0.0/8, gateway: g}]}}}\n"
     second = (

@@ -309,7 +309,7 @@ def test_the_obsolete_version_key_is_dropped() -> None:
     assert "version" not in config_of("version: '3'\nservices: {web: {image: x}}\n")
 
 
-def test_user_chosen_names_are_printed_unchanged() -> None:
+def test_yaml_output_keeps_variables_named_like_compose_keys() -> None:
     """Also those that are keys of Compose elsewhere."""
     variables: dict[str, Any] = {"Path": "/bin", "command": None, "resources": {}}
     config = {"services": {"web": {"command": None, "environment": variables}}}

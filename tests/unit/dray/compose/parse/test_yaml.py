@@ -192,7 +192,9 @@ _HOSTILE: list[tuple[str, str | bytes]] = [
 @pytest.mark.parametrize(
     "content", [each[1] for each in _HOSTILE], ids=[each[0] for each in _HOSTILE]
 )
-def test_hostile_input_is_refused_quickly(content: str | bytes, check_text) -> None:
+def test_malicious_yaml_is_refused_quickly_with_a_short_message(
+    content: str | bytes, check_text
+) -> None:
     """What is made to hurt ends in a clear message, soon."""
     started = time.process_time()
     problem = str(problems_of(content)[0])
@@ -201,7 +203,7 @@ def test_hostile_input_is_refused_quickly(content: str | bytes, check_text) -> N
     check_text(problem)
 
 
-def test_a_file_with_very_many_services_is_accepted() -> None:
+def test_a_file_over_1_mib_with_1000_services_and_env_files_loads() -> None:
     """Programs write them; each with an env file of its own, they are as many files again."""
     count = 1_000
     line = "  s{i}: {{image: x, env_file: e{i}, labels: {{text: " + "t" * 1_000 + "}}}}\n"
@@ -255,7 +257,9 @@ def test_invalid_utf16_is_reported_with_its_position() -> None:
         ("a: [b\n", "is not valid YAML"),
     ],
 )
-def test_syntax_errors_are_explained_in_terms_of_the_file(text: str, cause: str) -> None:
+def test_yaml_syntax_errors_name_the_cause_such_as_a_tab_or_markdown_fence(
+    text: str, cause: str
+) -> None:
     """YAML's own words are about its parser; they remain where nothing better is known."""
     problems = ProblemCollector()
     with pytest.raises(LoadAborted):

@@ -76,7 +76,7 @@ def test_volume_and_bind_mount_policies_load_into_one_sorted_list():
     )
 
 
-def test_an_export_loads_unchanged_and_can_hide_the_hooks_variables():
+def test_exported_policies_reload_unchanged_and_hook_variables_can_be_hidden():
     """As for `post_start`."""
     project = load_project(FULL)
     config = export_project(project)
@@ -164,7 +164,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("words", REFUSED)
-def test_a_mistake_is_refused_once_with_its_position(words):
+def test_an_invalid_backup_policy_gives_one_error_with_its_position(words):
     """The message or the hint names the cause."""
     loaded = load_text(REFUSED[words])
     (problem,) = loaded.refusals if isinstance(loaded, Loaded) else loaded.problems

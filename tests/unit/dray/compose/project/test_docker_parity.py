@@ -51,7 +51,7 @@ def test_pid_and_ipc_container_references_resolve_to_services() -> None:
     assert found.task.lenders == ("vpn",)
 
 
-def test_mutual_references_create_no_dependency_cycle() -> None:
+def test_a_container_reference_adds_no_dependency_that_would_form_a_cycle() -> None:
     """The order that the file gives stays."""
     text = VPN % "network_mode: 'container:pia'"
     result = loaded(text.replace("image: vpn,", "image: vpn, depends_on: [torrent],"))
@@ -69,7 +69,7 @@ def test_mutual_references_create_no_dependency_cycle() -> None:
     ],
     ids=["mode", "network", "older form"],
 )
-def test_an_external_host_network_means_host_mode(text: str) -> None:
+def test_host_mode_or_an_external_host_network_uses_host_mode_and_ignores_ports(text: str) -> None:
     """Stack files ask for it by an external network; ports beside it have no effect, as there."""
     result = loaded(text)
     found = service(result, "web")
@@ -89,7 +89,7 @@ def test_the_host_network_is_ignored_beside_other_networks() -> None:
     assert [each.path for each in result.ignored] == ["services.web.networks.host"]
 
 
-def test_dockers_bridge_is_a_network_of_the_project() -> None:
+def test_network_mode_bridge_becomes_a_project_network_named_bridge() -> None:
     """Its services reach each other, and not those of other networks."""
     result = loaded(
         "services: {a: {image: x, network_mode: bridge}, b: {image: x, network_mode: bridge},"
@@ -117,7 +117,7 @@ def test_an_external_bridge_network_equals_bridge_mode() -> None:
     assert (network.name, network.external) == ("my_shop_bridge", False)
 
 
-def test_a_network_name_resolves_to_a_project_or_external_network() -> None:
+def test_a_network_mode_name_resolves_to_a_project_or_external_network() -> None:
     """It is the file's own network of that name, or one that was made outside."""
     result = loaded(
         "services: {a: {image: x, network_mode: my_shop_back}, b: {image: x, network_mode: proxy},"
@@ -231,7 +231,7 @@ def test_a_reservation_above_the_limit_is_accepted() -> None:
 @pytest.mark.parametrize(
     ("told", "count"), [("count: all", 1), ("device_ids: ['0', '3']", 2), ("count: 2", 2)]
 )
-def test_gpu_device_ids_become_a_count(told: str, count: int) -> None:
+def test_gpu_device_ids_and_count_all_are_converted_to_a_gpu_count(told: str, count: int) -> None:
     """Nodes have different ones, so a container gets as many as the file names."""
     result = loaded(f"services: {{web: {{image: x, gpus: [{{{told}}}]}}}}")
     reservations = service(result, "web").task.reservations
@@ -251,7 +251,7 @@ def test_a_shell_health_check_uses_its_first_string_as_the_command() -> None:
     assert [each.path for each in result.ignored] == ["services.db.healthcheck.test[2]"]
 
 
-def test_a_seccomp_profile_is_read_by_the_client() -> None:
+def test_a_seccomp_profile_file_is_inlined_and_refused_if_missing_or_not_json() -> None:
     """The engine takes its text; nodes do not have the file."""
     text = "services: {web: {image: x, security_opt: ['seccomp=profile', 'seccomp:unconfined']}}"
     found = service(loaded(text, profile='{"defaultAction": "SCMP_ACT_LOG"}'), "web")

@@ -54,7 +54,7 @@ def _load(text: str, *, allow_ignored: bool = False) -> Loaded | Rejected:
     return load(request, _Files(text))
 
 
-def test_refusals_and_faults_have_positions() -> None:
+def test_refused_and_ignored_keys_have_file_line_and_column() -> None:
     """Each key that cannot be carried out is named where it stands."""
     result = _load(TEXT)
     assert isinstance(result, Loaded)
@@ -68,7 +68,7 @@ def test_refusals_and_faults_have_positions() -> None:
     assert [str(each.position) for each in result.ignored] == ["/p/compose.yaml:21:13"]
 
 
-def test_interpolated_values_reach_the_model() -> None:
+def test_interpolated_x_dray_values_reach_the_project_spec() -> None:
     """Interpolated x-dray words and all else arrive in the model."""
     result = _load(TEXT)
     assert isinstance(result, Loaded)
@@ -78,7 +78,7 @@ def test_interpolated_values_reach_the_model() -> None:
     assert web.dray.affinities == (Affinity(AffinityTarget.SERVICE, "db"),)
 
 
-def test_allow_ignored_does_not_suppress_errors() -> None:
+def test_allow_ignored_still_refuses_invalid_ports_constraints_and_missing_files() -> None:
     """What contradicts itself cannot be ignored: a constraint, a missing file."""
     result = _load(TEXT, allow_ignored=True)
     assert isinstance(result, Loaded)
@@ -95,7 +95,7 @@ def test_allow_ignored_does_not_suppress_errors() -> None:
     assert web.dray.singleton is True
 
 
-def test_a_mistake_below_x_dray_rejects_the_file(check_text) -> None:
+def test_an_x_dray_typo_rejects_the_file_and_is_listed_with_the_other_errors(check_text) -> None:
     """It is told with its place and what was meant, among the faults of the file."""
     result = _load(TEXT.replace("singleton: ${P:-true}", "singletn: true"))
     assert isinstance(result, Rejected)

@@ -56,7 +56,7 @@ def text_of(
     return TEXT.format(keys=keys, web=web, condition=condition)
 
 
-def test_a_job_stays_a_job_when_its_dependent_is_inactive() -> None:
+def test_a_job_stays_a_job_when_its_dependents_profile_is_inactive() -> None:
     """A migration does not become a service without end because a profile is off."""
     waits = text_of(web="profiles: [front]")
     on, off = loaded(("front",), compose=waits), loaded(compose=waits)
@@ -104,7 +104,7 @@ def test_other_depends_on_conditions_do_not_make_a_service_a_job(condition: str)
     assert spec.mode == ServiceMode()
 
 
-def test_a_dependent_in_another_file_also_makes_a_job() -> None:
+def test_an_override_file_awaiting_completion_turns_the_service_into_a_job() -> None:
     """Also one of a second file may wait for it."""
     first = text_of(condition="service_started")
     second = f"services: {{web: {{depends_on: {{migrate: {{condition: {COMPLETED}}}}}}}}}"
@@ -126,7 +126,7 @@ def test_a_dependent_in_another_file_also_makes_a_job() -> None:
     ],
     ids=["always", "unless-stopped", "any", "replicated", "global"],
 )
-def test_a_shared_restart_policy_does_not_rerun_a_successful_job(
+def test_restart_always_on_a_job_is_ignored_and_becomes_on_failure(
     keys: str, kind: ServiceModeKind, place: str, check_text
 ) -> None:
     """A run that succeeds is the last one, and the file's word for services is passed over."""

@@ -585,7 +585,7 @@ def test_a_project_round_trips_through_protobuf() -> None:
     assert from_proto(sent, ProjectSpec) == result.project
 
 
-def test_a_project_name_invalid_in_dns_is_mapped_and_reported() -> None:
+def test_a_project_name_with_a_dot_is_a_deploy_error_and_gets_a_dash() -> None:
     """A project's name with a dot cannot be a name in DNS."""
     result = project_of({**a_config({}), "name": "my.shop"})
     assert result.project.name == "my-shop"

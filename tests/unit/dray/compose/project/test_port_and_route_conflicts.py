@@ -54,7 +54,7 @@ def test_services_that_publish_the_same_port_and_address_conflict(
         assign_published_ports(a_snapshot(), "shop", project.services)  # also between projects
 
 
-def test_ingress_ports_cannot_be_shared_with_a_service() -> None:
+def test_the_ingress_proxy_and_a_service_cannot_both_publish_port_80() -> None:
     """Port 80 on all nodes is theirs, or that of whoever has published it before."""
     web = replace(a_service("web"), ports=(PublishedPort(80, 80),))
     proxy = proxy_project(IMAGE, Acme(), is_everywhere=True).services[0]
@@ -67,7 +67,7 @@ def test_ingress_ports_cannot_be_shared_with_a_service() -> None:
     assert assign_published_ports(a_snapshot(), PROXY.project, [proxy]) == [proxy]
 
 
-def test_no_two_projects_have_one_host_name_and_path() -> None:
+def test_a_route_already_used_by_another_project_is_refused() -> None:
     """The refusal names the field, for whoever has its line."""
     routes = ServiceExtensions(ingress=(IngressRoute("a.test", 80),))
     web = replace(a_service("web"), dray=routes)

@@ -23,7 +23,7 @@ def services(*files: str) -> dict[str, ServiceSpec]:
     return {each.name: each for each in result.project.services}
 
 
-def test_jobs_support_the_keys_of_services() -> None:
+def test_top_level_jobs_support_schedules_depends_on_and_extends() -> None:
     """Variables, networks, dependencies and `extends` work as in a service."""
     found = services(
         """

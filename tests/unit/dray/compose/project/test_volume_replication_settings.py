@@ -33,7 +33,7 @@ def test_copies_every_and_volume_loss_round_trip_through_export():
     assert not list(violations(config, compose_schema()))
 
 
-def test_defaults_are_not_encoded():
+def test_unset_replication_fields_are_not_serialized_but_explicit_zeros_are():
     """Stored bytes and their digests stay the same, and an older scheduler accepts the volume."""
     stored = spec_pb2.VolumeSpec(key="a", name="b").SerializeToString()
     assert to_bytes(VolumeSpec("a", "b")) == stored
@@ -120,7 +120,7 @@ def test_volumes_mounted_by_one_service_form_one_failover_group():
         assert [[volume.key for volume in group.volumes] for group in groups] == expected
 
 
-def test_the_diff_uses_the_keys_of_the_file():
+def test_the_diff_names_copies_every_and_volume_loss_by_their_compose_keys():
     """`volume_loss` is one key for two fields."""
     old = load_project(build_file("", "accept"))
     diff = diff_projects(old, load_project(build_file("copies: 2, every: 30s")))
@@ -143,7 +143,7 @@ def test_only_turning_replication_on_or_off_notes_a_service_stop(check_text):
     assert "has no backup" in list_backup_notes(None, two, ())[0]
 
 
-def test_opting_out_of_the_clusters_defaults_is_stored_and_replaces_nothing():
+def test_explicit_opt_outs_of_cluster_defaults_are_stored_and_replace_no_task():
     """`copies: 1`, `backup: false` and `volume_loss: wait` differ from leaving the keys out."""
     project = load_project(build_file("copies: 1, backup: false", "wait"))
     assert project.volumes[0].has_explicit_single_copy
@@ -164,7 +164,7 @@ def test_opting_out_of_the_clusters_defaults_is_stored_and_replaces_nothing():
     assert reverted.dray.has_explicit_wait
 
 
-def test_the_note_about_a_pause_follows_the_clusters_default():
+def test_the_service_stop_note_accounts_for_volumes_replicated_by_default():
     """A volume that the default replicates is converted by `copies: 1`, and not by `copies: 2`."""
     silent, one, two = (load_project(build_file(k, "wait")) for k in ("", "copies: 1", "copies: 2"))
 

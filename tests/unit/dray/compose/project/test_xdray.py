@@ -91,7 +91,7 @@ def test_a_schedule_makes_a_job() -> None:
     assert (short.dray.schedule, short.dray.schedule_timezone) == ("*/5 * * * *", "")
 
 
-def test_the_singleton_key_marks_a_service() -> None:
+def test_x_dray_singleton_true_sets_the_singleton_flag() -> None:
     """It is one copy, and takes no more."""
     assert service_of({"x-dray": {"singleton": True}}).dray.singleton
 
@@ -105,7 +105,7 @@ def test_project_policy_gang_and_labels_are_loaded() -> None:
     assert project_of(labelled).project.labels == (("n", "1"), ("team", "a"))
 
 
-def test_numbers_and_flags_may_come_from_variables() -> None:
+def test_numbers_and_booleans_given_as_strings_are_converted() -> None:
     """Numbers and flags may come from variables."""
     spec = service_of(
         {"x-dray": {"priority": "-5", "singleton": "true", "gpu": {"fraction": "0.5"}}}
@@ -114,7 +114,7 @@ def test_numbers_and_flags_may_come_from_variables() -> None:
     assert spec.task.reservations.gpu == GpuRequest(1, 500)
 
 
-def test_an_invalid_x_dray_leaves_the_defaults() -> None:
+def test_one_unknown_x_dray_key_is_an_error_and_leaves_all_keys_at_defaults() -> None:
     """One mistake leaves the defaults, and no exception."""
     result = project_of(a_config({"x-dray": {"priority": 3, "disk": "1g", "polcy": "spread"}}))
     assert result.project.services[0].dray == ServiceExtensions()

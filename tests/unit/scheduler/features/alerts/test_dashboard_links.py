@@ -27,7 +27,7 @@ def test_each_problem_links_to_its_page():
     assert "dray.test" not in repr(build_message(PROBLEMS, {}, "host1"))
 
 
-def test_only_drays_own_links_work_in_a_chat():
+def test_chat_escaping_defuses_every_url_except_dashboard_links():
     """A log line cannot extend one."""
     tails = {PROBLEMS[0]: [b"Open: https://dray.test/@other.test"]}
     text = defuse_markup(build_message(PROBLEMS, tails, "host1", "dray.test").text, URLS)

@@ -102,7 +102,7 @@ def test_a_flaky_alert_target_gets_every_recovery_exactly_once():
         assert sorted(map(repr, ends)) == sorted(repr(item.problem) for item in story.log.problems)
 
 
-def test_a_project_with_many_problems_hides_no_node():
+def test_a_project_over_the_open_problem_limit_does_not_crowd_out_node_problems():
     """The log stays small enough for the store."""
     story = Story()
     many = [
@@ -116,7 +116,7 @@ def test_a_project_with_many_problems_hides_no_node():
     assert len(encode(story.log)) < 200_000
 
 
-def test_a_project_with_many_problems_hides_no_other_project():
+def test_projects_over_the_open_problem_limit_do_not_crowd_out_other_projects():
     """Not even beside a second one with many."""
     story = Story()
     many = [
@@ -128,7 +128,7 @@ def test_a_project_with_many_problems_hides_no_other_project():
     assert WEB.problem.subject in {item.subject for item in story.poll(32, *many, WEB)}
 
 
-def test_a_problem_gives_no_advice_while_its_symptom_is_gone():
+def test_an_open_problem_no_longer_observed_is_shown_without_a_next_step():
     """It would tell the user to remove a node that is back."""
     story = Story()
     down = replace(NODE, problem=replace(NODE.problem, message="down", next_step="dray node rm n1"))

@@ -193,7 +193,7 @@ def test_a_check_that_crashes_stops_no_other(monkeypatch):
     assert find(node=DOWN).keys() == {"cluster", "node-down", "replicas"}
 
 
-def test_a_crash_loop_lasts_until_a_new_task_outlasts_its_runs():
+def test_a_crash_loop_resolves_once_a_task_runs_longer_than_the_crashed_runs():
     """A task that has moved has no history. Runs of 70 s call for 108 s."""
     tracker, watch, log, now_s = ProblemTracker(), RelapseWatch(), ProblemLog(), 0.0
 
@@ -224,7 +224,9 @@ def test_a_crash_loop_lasts_until_a_new_task_outlasts_its_runs():
         ("0 3 * * *", 2 * 86_400, True),
     ],
 )
-def test_a_hanging_run_that_blocks_ticks_is_a_symptom(schedule, age_s, is_reported):
+def test_a_hanging_cron_run_is_reported_once_scheduled_runs_are_missed(
+    schedule, age_s, is_reported
+):
     """One late run is what `overlap: wait` asks for."""
     job = replace(JOB, dray=ServiceExtensions(schedule=schedule))
     run = replace(JOB, name="web-run-1", dray=ServiceExtensions(run=JobRun("web", 1)))
@@ -240,7 +242,7 @@ def test_a_hanging_run_that_blocks_ticks_is_a_symptom(schedule, age_s, is_report
 
 
 @pytest.mark.parametrize("state", [RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK])
-def test_a_symptom_mentions_a_rollback(state):
+def test_a_failed_rollouts_message_says_that_it_was_rolled_back(state):
     """Before the colon, where a target without logs gets it too."""
     (symptom,) = list_symptoms(FEATURES, build_state(**roll_out(state)), ())
     assert symptom.problem.message.partition(": ")[0].endswith("rolled back")

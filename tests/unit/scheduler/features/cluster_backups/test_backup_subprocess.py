@@ -129,7 +129,7 @@ async def test_a_failed_backup_is_reported_and_retried_after_an_hour(plan):
         (("sh", "-c", "exit 3"), "status 3"),
     ],
 )
-async def test_a_backup_command_that_cannot_run_is_a_failure(plan, argv, told):
+async def test_a_missing_or_failing_backup_command_is_stored_as_a_problem(plan, argv, told):
     """Its last words are told, if it has any."""
     store = MemoryStore(MemoryData(ManualClock().monotonic_s))
     clock = Hurried(hours=1)
@@ -161,7 +161,7 @@ async def test_stopping_the_scheduler_interrupts_a_running_backup(plan, monkeypa
     assert await asyncio.to_thread(ended.exists)
 
 
-def test_the_backup_command_parses_and_has_no_prompt_or_secret(plan):
+def test_the_backup_command_line_parses_and_uses_a_key_file_not_a_passphrase(plan):
     """It has neither question nor secret."""
     argv = backup_command(plan)
     parser = argparse.ArgumentParser()

@@ -52,7 +52,7 @@ def test_a_backup_is_due_once_a_day(look: BackupState, expected: bool) -> None:
     assert is_backup_due(look, hour=2) is expected
 
 
-def test_the_first_backup_ignores_the_scheduled_hour() -> None:
+def test_the_first_backup_is_due_after_the_startup_delay_at_any_hour() -> None:
     """A new cluster is saved 15 minutes after its start."""
     new = BackupState(MIDNIGHT_S + 5 * HOUR_S, uptime_s=STARTUP_DELAY_S)
     assert is_backup_due(new, hour=23)

@@ -35,13 +35,13 @@ def test_a_token_is_valid_for_its_period_and_a_minute_of_clock_skew():
 
 
 @pytest.mark.parametrize("expiry", [None, "2000", -1, 2**40, math.inf, math.nan])
-def test_a_token_without_a_real_expiry_is_refused(expiry):
+def test_a_token_with_a_missing_or_invalid_exp_claim_is_refused(expiry):
     """It would be valid forever."""
     with pytest.raises(PermissionDenied, match="no valid expiry"):
         check_validity_period({"exp": expiry}, 1_000)
 
 
-def test_the_audit_log_gets_the_job_from_either_provider():
+def test_github_and_gitlab_claims_parse_to_the_same_ci_job():
     """A claim with control characters counts as missing, so that it cannot forge a line."""
     job = CiJob("acme/shop", "refs/heads/main", "push", "7", "ann", "abc")
     github = {**GITHUB_JOB, "run_id": "7", "actor": "ann", "sha": "abc"}
@@ -58,14 +58,14 @@ def test_the_audit_log_gets_the_job_from_either_provider():
         (GITLAB, "gitlab.com", "api pipeline push schedule trigger web"),
     ],
 )
-def test_a_rule_defaults_to_events_that_only_members_can_cause(rule, issuer, events):
+def test_a_rule_defaults_to_the_providers_public_issuer_and_trusted_events(rule, issuer, events):
     """And to the provider's public service."""
     completed = complete_rule(rule)
     assert (completed.issuer, completed.events) == (f"https://{issuer}", tuple(events.split()))
     assert complete_rule(replace(rule, issuer="https://ci.test/")).issuer == "https://ci.test"
 
 
-def test_a_required_claim_is_compared_as_in_json():
+def test_required_claims_match_json_booleans_and_values_with_an_equals_sign():
     """Its value may contain an equals sign."""
     rule = complete_rule(replace(GITHUB, claims=("protected=true", "aud=a=b")))
     check_job(rule, {**GITHUB_JOB, "protected": True, "aud": "a=b"})
@@ -73,7 +73,7 @@ def test_a_required_claim_is_compared_as_in_json():
         check_job(rule, {**GITHUB_JOB, "protected": False, "aud": "a=b"})
 
 
-def test_a_rule_may_reach_its_limits():
+def test_a_rule_with_16_events_of_255_bytes_is_accepted():
     """16 items of 255 bytes."""
     events = ("e" * 255,) * 16
     assert complete_rule(replace(GITHUB, events=events)).events == events

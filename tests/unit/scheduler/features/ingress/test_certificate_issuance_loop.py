@@ -75,7 +75,7 @@ class Full(MemoryStore):
         return await super().commit(txn)
 
 
-async def test_a_certificate_is_ordered_once_while_the_store_is_full(
+async def test_a_certificate_issued_while_the_store_is_full_is_stored_later_not_reordered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Authorities issue only so many for a name: it is kept until then."""
@@ -150,7 +150,7 @@ async def test_acme_registration_retries_reuse_the_account_key(
     assert len(set(keys)) == 1
 
 
-async def test_records_dated_by_a_wrong_clock_are_redone() -> None:
+async def test_certificates_dated_in_the_future_are_reissued_after_the_clock_is_fixed() -> None:
     """A certificate and its CA become valid, a failure is retried, and nothing is deleted."""
     clock = ManualClock()
     store = MemoryStore(MemoryData(clock.monotonic_s))

@@ -54,7 +54,7 @@ def test_a_failure_at_another_ca_is_forgotten_on_returning_to_the_first():
     )
 
 
-def test_a_renewal_request_stays_due_if_an_earlier_attempt_fails():
+def test_a_renewal_request_stays_due_if_an_attempt_begun_before_it_fails():
     """That attempt may have failed for what the user has just repaired."""
     requested = replace(VALID, requested_unix_s=5.0)
     failed, _ = record_failure(requested, Attempt(PRODUCTION, 0.0, 6.0), ERROR)
@@ -73,7 +73,7 @@ def test_a_renewal_request_stays_due_if_an_earlier_attempt_fails():
     ],
     ids=["failure", "certificate", "expired certificate", "expiring"],
 )
-def test_a_change_that_is_applied_twice_counts_once(change):
+def test_recording_the_same_attempt_twice_changes_nothing_and_emits_one_event(change):
     """The response to a write may be lost."""
     record, events = change(replace(VALID, public=b"older"))
     assert len(events) == 1
@@ -89,7 +89,7 @@ def test_a_failure_that_is_retried_every_few_seconds_is_one_event():
 
 
 @pytest.mark.parametrize(("validity_days", "warning_days"), [(365, 14), (90, 14), (6, 1)])
-def test_a_certificate_that_is_renewed_in_time_is_never_expiring(validity_days, warning_days):
+def test_the_expiry_warning_begins_only_after_the_chosen_renewal_time(validity_days, warning_days):
     """Even if the CA suggests a time after its expiry."""
     key = replace(VALID, ends_unix_s=validity_days * DAY_S)
     assert is_expiring(key, key.ends_unix_s - warning_days * DAY_S + 1)

@@ -5,7 +5,7 @@ from dray.scheduler.state.core.ingress.routes import RequiredCertificate, order_
 from tests.support.builders import a_record, a_service, a_snapshot
 
 
-def test_a_project_with_many_names_delays_no_other():
+def test_certificate_orders_take_turns_between_projects():
     """Its ongoing orders count, and its own order stays."""
     hosts = {"mall": ["a.test", "b.test", "c.test"], "shop": ["shop.test"]}
     records = [

@@ -17,7 +17,7 @@ from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from tests.unit.scheduler.features.ingress.builders import ROUTES, with_routes
 
 
-async def test_proxies_keep_their_config_until_the_leader_has_planned() -> None:
+async def test_no_config_is_pushed_before_the_first_plan_and_a_damaged_key_is_skipped() -> None:
     """One that has not planned yet says nothing; one damaged key leaves the others alone."""
     sealer = Sealer(secrets.token_bytes(KEY_BYTES), secrets.token_bytes)
     whole, other = (

@@ -28,7 +28,7 @@ def test_the_thumbprint_follows_rfc_7638() -> None:
     assert jwk_thumbprint(key) == encode_b64jose(JWKEC(key=key).thumbprint())
 
 
-def test_a_secret_may_have_certificate_and_key_in_any_order() -> None:
+def test_a_tls_secret_parses_in_any_order_but_a_wrong_key_host_or_date_is_refused() -> None:
     """What does not belong together, or to the name, is refused."""
     authority = CertificateAuthority.new(NOW_S)
     chain, key = issue_local_certificate(authority, "*.example.com", NOW_S)

@@ -22,7 +22,7 @@ from tests.unit.scheduler.features.ingress.builders import with_routes
         (10.0, Healthcheck(start_period_s=3_600.0), 300),
     ],
 )
-def test_the_wait_covers_a_stop_and_a_start(
+def test_the_request_hold_timeout_is_the_stop_grace_period_plus_the_startup_time(
     stop_grace_s: float, check: Healthcheck | None, wait_s: int
 ) -> None:
     """A start may take until the health check gives up, and at least 30 s."""
@@ -35,6 +35,6 @@ def test_a_stopped_service_has_a_shorter_request_timeout() -> None:
     assert [request_wait_s(a_service(replicas=count)) for count in (0, 1, 9)] == [10, 40, 40]
 
 
-def test_the_proxies_get_the_wait_with_each_route() -> None:
+def test_every_ingress_target_carries_the_request_hold_timeout() -> None:
     """The leader computes it, since nodes know only their own tasks' specs."""
     assert {target.wait_s for target in ingress_targets(with_routes())} == {40}

@@ -27,7 +27,7 @@ from tests.support.builders import a_key
 from tests.unit.scheduler.features.ingress.builders import ROUTES, SECRET, with_routes
 
 
-def test_each_name_has_one_certificate_of_the_right_issuer() -> None:
+def test_each_host_requires_one_certificate_from_acme_the_local_ca_or_a_secret() -> None:
     """Public ones the authority's, others the cluster's, and one's own from its secret."""
     found = required_certificates(with_routes())
     project = a_key("web").project

@@ -82,7 +82,7 @@ def read(state, problems=()):
         ({"spec": replace(WEB, mode=ServiceMode(ServiceModeKind.GLOBAL))}, (1, 1, 0)),
     ],
 )
-def test_replicas_are_desired_ready_or_unknown(changes, expected):
+def test_replica_gauges_count_desired_ready_and_unknown_tasks(changes, expected):
     """A replica that is scaled to zero is not missing, and an unknown one is not ready."""
     values = read(build_state(**changes))
     names = (f"dray_service_replicas_{name}" for name in ("desired", "ready", "unknown"))
@@ -101,7 +101,7 @@ def test_only_open_problems_are_exported_and_only_by_the_leader():
     assert read(replace(build_state(), leader_state=None), problems) == {}
 
 
-def test_a_scheduled_job_has_its_last_run_and_last_success():
+def test_a_scheduled_job_exports_last_run_and_last_success_metrics():
     """It has no replicas."""
     job = replace(WEB, dray=ServiceExtensions(schedule="0 3 * * *"))
     runs = {
@@ -117,7 +117,7 @@ def test_a_scheduled_job_has_its_last_run_and_last_success():
     }
 
 
-def test_a_volume_has_its_last_backup_and_its_failures():
+def test_a_volume_exports_last_backup_failure_count_and_verification_metrics():
     """A verification that never ran has the time 0."""
     key, history = VolumeKey("shop", "shop_data"), RunHistory(50.0, 60.0, 2, "no space")
     volumes, policies = (VolumeSpec("data", "shop_data"),), (BackupPolicy("data", "s3", "@daily"),)
@@ -135,7 +135,7 @@ def test_a_volume_has_its_last_backup_and_its_failures():
     }
 
 
-def test_a_job_without_a_schedule_has_its_tasks_by_state():
+def test_an_unscheduled_job_exports_task_counts_by_state():
     """States without a task are zero."""
     job = replace(WEB, mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1))
     values = read(build_state(job))
@@ -159,7 +159,7 @@ def test_a_job_without_a_schedule_has_its_tasks_by_state():
         ),
     ],
 )
-def test_labels_choose_a_port_of_the_tasks_own_address(changes, expected):
+def test_prometheus_labels_select_the_scrape_port_on_the_tasks_own_address(changes, expected):
     """A label cannot lead Prometheus to another host."""
     groups = list_service_targets(build_state(replace(WEB, **changes)))
     assert [target for group in groups for target in group["targets"]] == expected
@@ -170,7 +170,7 @@ def test_a_task_that_is_scaled_to_zero_is_not_scraped():
     assert list_service_targets(build_state(replace(WEB, labels=(SCRAPE,)), ASLEEP)) == []
 
 
-def test_a_node_that_is_down_stays_a_target():
+def test_a_down_node_stays_a_scrape_target_and_reports_ready_0():
     """Its `up` becomes 0 instead of vanishing."""
     state = build_state(condition=NodeCondition.DOWN)
     name = state.snapshot.nodes[node_id(1)].name
@@ -180,7 +180,7 @@ def test_a_node_that_is_down_stays_a_target():
     assert read(state)["dray_cluster_node_ready", name] == 0
 
 
-def test_reading_metrics_needs_opt_in_the_tasks_node_and_no_tenant():
+def test_a_task_reads_metrics_only_if_opted_in_from_its_node_and_not_a_tenants():
     """Another node cannot ask in its name, and a tenant in its project ends the access."""
     container = replace(WEB.task.container, read_metrics=True)
     snapshot = build_state(replace(WEB, task=replace(WEB.task, container=container))).snapshot

@@ -72,13 +72,13 @@ def test_loading_a_bundle_never_reads_the_disk(tmp_path, keys, top):
 
 
 @pytest.mark.parametrize("path", ["", ".", "/a", "../a", "a\0", "./compose.yaml", "compose.yaml/a"])
-def test_files_must_form_a_tree(path):
+def test_empty_absolute_escaping_or_conflicting_bundle_paths_are_refused(path):
     """Two spellings of one path would make the result depend on their order."""
     with pytest.raises(InvalidRequest, match=r"^files: "):
         convert_service("image: web", {path: ""})
 
 
-def test_a_project_needs_a_name():
+def test_a_bundle_without_a_project_name_is_refused():
     """All nameless projects would otherwise replace each other."""
     with pytest.raises(InvalidRequest, match="has no name"):
         convert({"compose.yaml": WEB})
@@ -105,7 +105,7 @@ def test_a_new_mount_that_cannot_be_copied_is_refused(mount, cause):
 
 
 @pytest.mark.parametrize("files", [{}, {"data": "a"}, {"data/a": "a"}])
-def test_a_deployed_mount_keeps_its_path_on_the_node(files):
+def test_a_relative_bind_mount_keeps_the_host_path_of_the_deployed_service(files):
     """A copy would hide what the service has written."""
     deployed = convert_service("image: web, volumes: ['/srv/shop/data:/x']").project
     loaded = convert_service("image: web, volumes: ['./data:/x']", files, deployed)
@@ -113,7 +113,7 @@ def test_a_deployed_mount_keeps_its_path_on_the_node(files):
     assert bool(loaded.warnings) is bool(files)
 
 
-def test_a_build_needs_an_image():
+def test_a_service_with_build_but_no_image_is_refused():
     """Its default name could be a stranger's image in a registry."""
     with pytest.raises(InvalidCompose, match=r"^compose.yaml:3:.*does not build images"):
         convert_service("build: .")

@@ -83,7 +83,7 @@ def summarize(data):
     return data.copies, data.volume_loss_max_s, data.backup_target
 
 
-def test_nothing_is_protected_without_defaults():
+def test_without_defaults_no_volume_is_replicated_or_backed_up():
     """An upgrade switches nothing on."""
     snapshot = plain().snapshot
     assert (list_groups(snapshot), list_policy_volumes(snapshot)) == ([], [])
@@ -97,7 +97,7 @@ def test_defaults_protect_a_plain_volume_and_name_the_services_that_pause():
     assert data.paused_services == ("shop/db", "shop/web")
 
 
-def test_a_volume_fails_over_only_once_it_is_converted_and_also_with_readers_alone():
+def test_default_volume_failover_starts_after_conversion_even_for_read_only_mounts():
     """Until then it has no replica to wait for."""
     reader = also_mounting(service("web", (), 0.0), Mount(MountKind.VOLUME, "data", "/d", True))
     for user in (DB, reader):
@@ -105,14 +105,14 @@ def test_a_volume_fails_over_only_once_it_is_converted_and_also_with_readers_alo
         assert (group_of(view).loss_max_s, group_of(converted(view)).loss_max_s) == (0.0, 60.0)
 
 
-def test_a_node_creates_a_new_volume_as_a_replicated_one():
+def test_with_default_copies_a_new_volume_is_pushed_to_its_node_as_replicated():
     """So a later project never pauses."""
     view = protect(plain(tasks={1: [a_task(1, a_slot(1, "db"))]}), **ALL)
     [parts] = build_assignment_push(view.snapshot, N1).projects
     assert [volume.copies for volume in parts.volumes] == [2]
 
 
-def test_the_keys_of_a_file_win():
+def test_explicit_compose_settings_override_the_protection_defaults():
     """Also those that ask for less."""
     single = replace(PLAIN, has_explicit_single_copy=True)
     assert summarize(preview(plain(volumes=(single,)))["data"]) == (1, 0.0, "s3")
@@ -154,7 +154,7 @@ def test_a_default_that_does_not_suit_a_volume_is_skipped_with_a_reason(reason):
 
 
 @pytest.mark.parametrize("node", [N1, N2])
-def test_no_service_pauses_unless_two_nodes_have_btrfs(node):
+def test_conversion_to_a_replicated_volume_waits_until_two_nodes_have_btrfs(node):
     """The conversion would give it no replica."""
     view = protect(plain(zones="aa"), **ALL)
     assert not explain_premature_conversion(view, group_of(view))
@@ -179,7 +179,7 @@ def test_written_host_directories_and_external_volumes_are_backed_up():
     assert [volume.label for volume in list_policy_volumes(view.snapshot)] == ["data"]
 
 
-def test_a_tenant_gets_only_what_its_file_could_ask_for_unless_its_project_is_named():
+def test_tenant_volumes_get_only_backups_from_cluster_defaults_all_from_project_ones():
     """That is the backup of its named volumes."""
     view = plain(DB, also_mounting(service("web", (), 0.0), HOST_PATH))
     view = with_store(view, users={"ann": User("ann", Role.TENANT, ("sh*",))})
@@ -203,7 +203,7 @@ def test_a_replicated_volume_is_converted_back_only_when_an_admin_or_its_file_as
     assert is_converted_back(protect(view, "shop", copies=1))
 
 
-def test_a_project_inherits_what_it_does_not_set():
+def test_project_defaults_inherit_unset_values_from_the_cluster_defaults():
     """Resetting it leaves the other defaults."""
     view = protect(protect(plain(), **ALL), "shop", "blog", copies=3, backup_target="")
     assert summarize(preview(view, backup_keep=3)["data"]) == (3, 60.0, "")
@@ -232,7 +232,7 @@ def test_invalid_defaults_are_refused(values):
         protect(plain(), **values)
 
 
-def test_defaults_wait_for_the_end_of_an_upgrade():
+def test_setting_defaults_is_refused_while_schedulers_run_different_releases():
     """An older leader would not know them."""
     schedulers = {an_id(n): SchedulerRecord(an_id(n), "a:1", f"1.{n}") for n in (1, 2)}
     with pytest.raises(FailedPrecondition, match="different releases"):

@@ -29,7 +29,7 @@ CASES = {
 
 
 @pytest.mark.parametrize(("report", "usage", "expected"), CASES.values(), ids=CASES)
-def test_only_a_moved_task_in_trouble_holds_up_a_drain(report, usage, expected):
+def test_only_an_unhealthy_task_moved_by_the_drain_blocks_the_safe_verdict(report, usage, expected):
     """A drain of an earlier release has recorded no slots."""
     cluster = Cluster().run("web", 2)
     cluster.attempts[TASK_ID] = replace(cluster.attempts[TASK_ID], **report)

@@ -102,19 +102,21 @@ def test_a_replica_prevents_an_outage_only_if_recent_and_in_another_zone(zones, 
         ({N1, N2, N3}, (), "interruption replicas"),
     ],
 )
-def test_an_image_missing_on_other_nodes_is_a_risk(holders, unknown, expected):
+def test_an_image_on_only_one_node_is_an_outage_risk_if_that_node_is_lost(
+    holders, unknown, expected
+):
     """A node that did not respond may lack the image."""
     images = {"web:1": ImageCopies(frozenset(holders), frozenset(unknown))}
     assert set(Cluster().run("web", 1).predict(images=images)) == {f"n1 {expected}"}
 
 
-def test_the_leaders_copy_of_a_local_image_serves_every_node():
+def test_a_spare_image_copy_on_another_node_removes_the_image_outage_risk():
     """A tag that a user has loaded serves only its own node."""
     images = {"web:1": ImageCopies(frozenset({N1, N3}), spares=frozenset({N3}))}
     assert set(Cluster().run("web", 1).predict(images=images)) == {"n1 interruption replicas"}
 
 
-def test_a_pulled_image_without_a_copy_relies_on_its_registry():
+def test_a_failed_image_copy_is_reported_as_a_risk_with_its_reason():
     """The reason for the missing copy is shown."""
     risks = Cluster().run("web", 1).predict(missing_copies={a_key(): ({N1}, "n2: it is full")})
     assert [fix for key, fix in risks.items() if "image" in key] == [
@@ -122,7 +124,7 @@ def test_a_pulled_image_without_a_copy_relies_on_its_registry():
     ]
 
 
-def test_services_that_only_share_an_image_are_not_judged_as_a_set():
+def test_services_sharing_only_an_image_are_not_treated_as_a_replica_set():
     """Nothing suggests that they replicate each other."""
     cluster = Cluster()
     for number, name in enumerate(("cache", "queue", "sessions"), 1):
@@ -164,7 +166,7 @@ def test_a_host_name_with_one_dns_record_is_a_risk(addresses, expected):
 
 
 @pytest.mark.parametrize(("members", "managers"), [((1, 2, 3), Managers()), ((), THREE_MANAGERS)])
-def test_only_the_first_of_two_drained_nodes_is_safe_to_stop(members, managers):
+def test_of_two_drained_quorum_members_only_the_first_is_safe_to_stop(members, managers):
     """Of two drained nodes, only the first may go down."""
     cluster = Cluster().run_set(*members)
     cluster.drained = [2, 1]
@@ -172,7 +174,7 @@ def test_only_the_first_of_two_drained_nodes_is_safe_to_stop(members, managers):
     assert verdicts == ["safe", "wait", "refused"]
 
 
-def test_a_drain_waits_for_temporary_obstacles():
+def test_the_drain_verdict_is_wait_for_temporary_obstacles_and_refused_otherwise():
     """That is a member or manager that is down, and a task that has yet to move."""
     members, moving, pinned, empty = (
         Cluster().run_set(1, 2, 3),

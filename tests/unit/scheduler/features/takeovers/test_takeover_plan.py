@@ -38,7 +38,7 @@ def plan_web(keys, *containers, built=(), rest=""):
     return plan_takeover(project, containers, built, (), 5.0)
 
 
-def test_each_service_continues_as_it_is():
+def test_the_plan_keeps_each_services_replica_count_and_completed_jobs():
     """Scaled, stopped, completed, failed, never started, or no longer in the file."""
     project = load_project("""
 services:
@@ -81,7 +81,7 @@ services:
         ("", {"image": "host:5000/old:1"}, (), "host:5000/old:1-compose-dray-aaaaaaaaaaaa"),
     ],
 )
-def test_a_service_gets_the_image_that_runs(keys, setup, built, reference):
+def test_a_service_is_pinned_to_the_image_of_its_running_container(keys, setup, built, reference):
     """Whatever its tag means by now."""
     plan = plan_web(keys, a_container(**setup), built=built)
     image = plan.project.services[0].pinned_image.reference
@@ -121,7 +121,7 @@ def test_slots_inherit_anonymous_volumes_and_chosen_ports():
         ("", [a_container(), a_container("")], "docker compose run"),
     ],
 )
-def test_data_is_never_left_behind_or_shared_with_a_running_container(keys, containers, text):
+def test_a_mount_mismatch_or_a_volume_still_in_use_is_a_takeover_obstacle(keys, containers, text):
     """No flag accepts these."""
     (obstacle,) = plan_web(keys, *containers, rest="volumes: {data: {}}").obstacles
     assert text in obstacle
@@ -148,7 +148,9 @@ def test_data_is_never_left_behind_or_shared_with_a_running_container(keys, cont
         ),
     ],
 )
-def test_a_file_that_has_drifted_is_noticed(keys, container, text):
+def test_a_file_that_differs_from_its_container_is_a_difference_not_an_obstacle(
+    keys, container, text
+):
     """A user may accept these."""
     plan = plan_web(keys, container, rest="secrets: {key: {file: key.txt}}")
     (difference,) = plan.differences
@@ -156,7 +158,7 @@ def test_a_file_that_has_drifted_is_noticed(keys, container, text):
     assert not plan.obstacles
 
 
-def test_what_a_container_has_from_its_image_is_no_difference():
+def test_image_defaults_and_port_ranges_are_not_reported_as_differences():
     """Nor is a range of ports."""
     process = ComposeProcess((("A", "b"),), ("/entry",), ("serve",), "www")
     ports = tuple(PublishedPort(n, n + 1000, host_ip="::") for n in range(7000, 7200))

@@ -32,7 +32,7 @@ def test_etcd_goes_through_each_minor_version_after_dray():
     assert model.restarts[3:] == ["m2:3.5.30", "m1:3.5.30", "m2:3.6.9", "m3:3.6.9", "m1:3.6.9"]
 
 
-def test_an_external_etcd_is_left_alone():
+def test_an_external_etcd_is_not_upgraded():
     """However old it is."""
     model = Model(1, 0, etcd="3.4.23")
     model.is_etcd_managed = False
@@ -108,7 +108,7 @@ def test_a_crash_after_the_switch_stops_an_upgrade_but_not_a_rollback():
     assert model.restarts == ["m1", "m1"]
 
 
-def test_a_restored_backup_does_not_continue_the_upgrade():
+def test_restoring_a_cluster_backup_stops_a_running_upgrade():
     """Its own backup contains the running upgrade."""
     model = Model().start()
     model.generation += 1
@@ -148,7 +148,7 @@ def test_the_previous_bundles_are_kept_for_a_rollback():
     assert (model.start("").upgrade.version, model.upgrade.bundles) == (NEW, (BUNDLE,))
 
 
-def test_absent_and_late_nodes_catch_up_but_newer_ones_stay():
+def test_absent_and_newly_joined_nodes_are_upgraded_later_but_none_is_downgraded():
     """One that fails is reported, and holds up no other."""
     model = Model(1, 2)
     model.absent = {"w01"}
@@ -198,7 +198,7 @@ def test_a_running_upgrade_allows_only_a_repeat_or_a_rollback():
         (lambda model: set_fields(model, is_too_old=True, report=None), "too old.*w01"),
     ],
 )
-def test_a_cluster_that_is_not_ready_is_refused(change, message):
+def test_an_upgrade_is_refused_if_a_manager_is_absent_unhealthy_or_newer(change, message):
     """The message names the nodes."""
     model = Model()
     change(model)

@@ -50,7 +50,7 @@ def test_a_rollback_needs_a_known_previous_release(last):
         start_upgrade(last, ROLLBACK, FACTS)
 
 
-def test_extended_leases_of_the_last_upgrade_are_not_forgotten():
+def test_a_new_upgrade_inherits_the_extended_leases_flag_of_the_last_one():
     """Nodes may still hold them."""
     assert not start_upgrade(LAST, REQUEST, FACTS).has_extended_leases
     extended = replace(LAST, has_extended_leases=True)
@@ -125,7 +125,7 @@ def test_a_request_is_refused_just_beyond_each_limit(allowed, refused):
         start_upgrade(LAST, replace(REQUEST, **refused), FACTS)
 
 
-def test_a_bundle_is_compared_only_with_one_of_its_version_and_architecture():
+def test_a_bundle_of_another_version_or_architecture_is_no_conflicting_build():
     """A node that was upgraded by hand does not make it another build."""
     model = Model(1, 0)
     model.add("w1", NEW)

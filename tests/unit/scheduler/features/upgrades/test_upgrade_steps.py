@@ -58,7 +58,7 @@ def observe(etcd="3.6.9", *, is_healthy=True, **states):
     return ClusterFacts(nodes, members, True, (NEW,) * len(managers), NEW, 1)
 
 
-def test_a_node_is_judged_by_its_report_about_this_upgrade():
+def test_a_nodes_upgrade_state_ignores_reports_about_an_earlier_upgrade():
     """The failure of an earlier upgrade does not count."""
     for state in ("absent", "pending", "working", "staged", "failed", "upgraded"):
         assert build_node("w1", state).judge(STAGING).name.lower() == state
@@ -79,7 +79,7 @@ def test_unhealthy_etcd_or_a_missing_scheduler_is_a_health_problem():
     assert replace(facts, is_etcd_managed=False).find_health_problem() == ""
 
 
-def test_an_upgrade_is_announced_and_backed_up_before_any_order():
+def test_nodes_get_no_commands_during_the_backup_or_after_the_upgrade_stops():
     """A stopped one gives no orders either."""
     backup, facts = replace(DONE, phase=UpgradePhase.BACKUP), observe(m1="pending")
     assert advance(replace(backup, is_announced=False), facts, 0.0) == backup
@@ -111,7 +111,7 @@ def test_managers_stage_one_at_a_time():
     assert list_orders(STAGING, observe(m1="pending", w1="working")) == {"m1": STAGE}
 
 
-def test_only_chosen_nodes_restart_and_only_once():
+def test_restart_commands_go_only_to_nodes_in_the_current_batch_that_need_one():
     """Dray restarts after staging, and etcd after dray."""
     facts = observe(w1="staged", w2="staged")
     assert list_orders(replace(SWITCHING, switching=("m1", "w2")), facts) == {"w2": SWITCH}
@@ -120,7 +120,7 @@ def test_only_chosen_nodes_restart_and_only_once():
     assert list_orders(ETCD_ON_M1, observe(m1="pending")) == {"m1": STAGE}
 
 
-def test_a_node_gets_no_bundle_of_another_architecture():
+def test_a_node_without_a_matching_bundle_gets_a_stage_command_without_a_digest():
     """It may still have the release on its disk."""
     facts = replace(observe(), nodes=(build_node("w1", "pending", architecture="arm64"),))
     assert list_orders(STAGING, facts) == {"w1": replace(STAGE, sha256="", size_bytes=0)}
@@ -246,7 +246,7 @@ def test_a_finished_upgrade_applies_only_to_missed_and_new_nodes():
         assert list_orders(DONE, replace(facts, nodes=(node,))) == orders
 
 
-def test_a_late_node_never_stops_a_finished_upgrade():
+def test_a_failed_catch_up_node_is_reported_but_the_upgrade_stays_done():
     """Its failure is shown until it is upgraded, and holds up no other node."""
     behind = replace(DONE, behind=("w1",))
     failed = replace(behind, failure="w1: it broke", log_tail="Traceback")
@@ -261,7 +261,7 @@ def test_a_late_node_never_stops_a_finished_upgrade():
     assert advance(both, observe(w1="failed", w2="staged"), 5.0).switching == ("w2",)
 
 
-def test_only_a_late_manager_waits_for_a_healthy_cluster():
+def test_catching_up_waits_for_a_healthy_cluster_for_managers_but_not_workers():
     """A late worker's restart does not endanger the quorum."""
     behind = replace(DONE, behind=("m2", "w1"), extends_leases=True)
     assert advance(behind, observe(w1="staged", is_healthy=False), 5.0).switching == ("w1",)

@@ -30,7 +30,7 @@ def _list_moved(cluster):
     return [move.slot.service for move in cluster.moves]
 
 
-def test_the_smallest_sufficient_task_leaves_and_nothing_else_moves():
+def test_under_memory_pressure_only_the_smallest_sufficient_task_moves():
     """Its successor starts before it stops."""
     cluster = _crowd({"large": 7, "medium": 2, "small": 0.3})
     cluster.run(1200)
@@ -41,7 +41,7 @@ def test_the_smallest_sufficient_task_leaves_and_nothing_else_moves():
     assert [e.reason for e in cluster.events].count("its node ran out of memory") == 2
 
 
-def test_a_shortage_names_the_killed_service_first():
+def test_a_memory_shortage_problem_names_the_oom_killed_service_first():
     """The smaller one could move, but it is not the cause."""
     cluster = _crowd({"leak": 9.7, "worker": 0.19})
     cluster.killed = {"leak"}
@@ -83,7 +83,7 @@ def test_a_failover_uses_a_recovering_node_rather_than_overfill_another():
     assert [len(cluster.list_tasks(n)) for n in (2, 3)] == [3, 1]
 
 
-def test_an_old_peak_does_not_keep_a_killed_task_from_an_empty_node():
+def test_an_oom_killed_task_moves_to_an_empty_node_despite_a_too_high_past_peak():
     """Its estimate exceeds every node."""
     cluster = _crowd({"victim": 8.9})
     cluster.run(80)
@@ -132,7 +132,7 @@ def test_tasks_that_must_stay_are_not_moved_and_the_shortage_is_reported(options
     assert shortage.missing_bytes == 512 * MIB
 
 
-def test_a_leak_moves_once_in_three_days_and_displaces_no_small_task():
+def test_a_leaking_task_moves_only_once_in_three_days_and_a_small_task_stays():
     """It starts small after each move or kill, and leaders change."""
     cluster = _crowd({"leak": 0, "small": 0.05})
     cluster.other[1] = 5 * GIB
@@ -160,7 +160,7 @@ def test_without_room_anywhere_nothing_moves_and_a_node_is_requested():
 
 
 @pytest.mark.parametrize(("large", "moved"), [(8.8, []), (9.4, ["small"])])
-def test_a_nearly_full_target_is_used_only_when_a_kill_is_near(large, moved):
+def test_a_task_moves_to_a_nearly_full_node_only_when_an_oom_kill_is_imminent(large, moved):
     """The target is then under pressure itself, and passes nothing on."""
     cluster = _crowd({"large": large, "small": 0.5})
     cluster.other[2] = cluster.other[3] = int(8.7 * GIB)

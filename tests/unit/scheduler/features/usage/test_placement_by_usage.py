@@ -97,7 +97,7 @@ def test_failover_uses_stored_estimates_and_overfills_only_as_a_last_resort():
 
 
 @pytest.mark.parametrize(("size", "nodes"), [(None, [1, 2]), (GIB, [1, 1])])
-def test_replicas_share_a_node_only_for_a_measured_need(size, nodes):
+def test_replicas_share_a_node_only_if_measured_memory_does_not_fit_the_other(size, nodes):
     """A guess is no reason to give up availability."""
     cluster = UsageCluster(8 * GIB, 300 * MIB)
     cluster.deploy(a_service())
@@ -116,7 +116,7 @@ def test_a_stop_first_update_stays_on_the_node_that_has_the_image():
     assert [t.service_revision for t in cluster.list_tasks(1) if t.slot.service == "a"] == [2]
 
 
-def test_the_data_of_a_project_stays_together_and_apart_from_other_projects():
+def test_services_with_volumes_share_a_node_per_project_and_projects_are_spread():
     """Two caches that only share their image are no set."""
     cluster = UsageCluster(64 * GIB, 4 * GIB, 4 * GIB)
     for project in "abc":
@@ -129,7 +129,7 @@ def test_the_data_of_a_project_stays_together_and_apart_from_other_projects():
     assert len({node for _, node in homes}) == 3
 
 
-def test_new_data_leaves_its_project_if_the_services_that_share_it_lack_room():
+def test_new_services_sharing_a_path_go_to_another_node_if_both_do_not_fit():
     """One of them alone would still fit."""
     cluster = UsageCluster(2 * GIB, 2 * GIB)
     cluster.deploy(_with_data("db"))
@@ -139,7 +139,7 @@ def test_new_data_leaves_its_project_if_the_services_that_share_it_lack_room():
 
 
 @pytest.mark.parametrize(("size", "emptied"), [(100 * MIB, 2), (700 * MIB, 1), (GIB, 0)])
-def test_compaction_packs_by_the_estimates(size, emptied):
+def test_compaction_empties_as_many_nodes_as_memory_estimates_allow(size, emptied):
     """It never plans a node that is too full."""
     cluster = UsageCluster(*[2 * GIB] * 3)
     cluster.deploy(*map(a_service, "abc"))
@@ -147,7 +147,7 @@ def test_compaction_packs_by_the_estimates(size, emptied):
     assert len(_plan(cluster, RebalanceGoal.COMPACT).emptied_nodes) == emptied
 
 
-def test_rebalancing_evens_out_memory_although_the_counts_are_equal():
+def test_a_memory_imbalance_with_equal_task_counts_gets_one_rebalancing_suggestion():
     """After an upgrade, that is suggested once, and nothing moves."""
     cluster = UsageCluster(8 * GIB, 8 * GIB)
     cluster.deploy(*map(a_service, "abcd"))

@@ -59,7 +59,7 @@ def test_repeated_oom_kills_raise_the_estimate_only_once():
 
 
 @pytest.mark.parametrize("size", [-1, 9 * GIB, 2**62])
-def test_an_impossible_measurement_is_not_stored(size):
+def test_a_negative_or_larger_than_node_memory_measurement_is_not_stored(size):
     """The node has 8 GiB."""
     cluster = _start(size)
     cluster.run(100)

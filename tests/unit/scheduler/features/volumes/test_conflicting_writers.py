@@ -114,7 +114,7 @@ SCALED = with_extensions(db(), autoscale=Autoscale(1, 3))
         (store(db("a", "/srv/db", "a"), db("b", "/srv/db", "b")), {"/srv/db": 2}),
     ],
 )
-def test_servers_conflict_unless_each_has_its_own_files(snapshot, expected):
+def test_database_servers_conflict_unless_each_has_its_own_files(snapshot, expected):
     """Other nodes separate them only if the data is local, and does not pin both to one node."""
     conflicts = list_server_conflicts(snapshot, snapshot.services.values(), with_autoscaling=False)
     assert {conflict.name: count for conflict, count in conflicts.items()} == expected
@@ -149,7 +149,9 @@ def test_conflicting_database_servers_are_reported_without_a_grace_period():
         (store(db()), store(db(), run()), "this run would be.*`dray exec shop/db`", None),
     ],
 )
-def test_a_refusal_blames_the_server_that_is_added(before, after, cause, field):
+def test_a_database_conflict_error_names_the_field_of_the_added_service(
+    before, after, cause, field
+):
     """Only one of the same file may have been renamed."""
     with pytest.raises(FailedPrecondition, match=cause) as caught:
         writers.check_database_servers(before, after, "shop")
@@ -157,7 +159,7 @@ def test_a_refusal_blames_the_server_that_is_added(before, after, cause, field):
     writers.check_database_servers(after, after, "shop")
 
 
-def test_only_a_job_may_share_the_volume_of_an_orphans_first_replica():
+def test_a_job_but_not_a_service_may_write_to_a_running_orphans_volume():
     """A job may share it."""
     old, new = db("old", "apart", image="app"), db("new", image="app")
     with pytest.raises(FailedPrecondition, match="new would write to volume pg beside old"):
@@ -186,7 +188,7 @@ def test_system_paths_and_per_task_volumes_do_not_count_as_written_data(spec, is
     assert item.is_written is is_written
 
 
-def test_an_older_revision_also_has_the_earlier_name_of_a_volume():
+def test_an_older_revisions_mounts_include_the_previous_name_of_a_renamed_volume():
     """A key that is not declared has the name that Compose would give it."""
     spec = also_mounting(db(), mount("gone", "/gone"))
     undo = SimpleNamespace(parts=ProjectSpec("shop", volumes=(VolumeSpec("data", "old"),)))
@@ -211,7 +213,9 @@ def test_an_older_revision_also_has_the_earlier_name_of_a_volume():
         ("theirs", on(1, "theirs"), on(2, "theirs"), True),
     ],
 )
-def test_another_project_uses_the_same_data_unless_it_has_its_own(source, ours, theirs, is_shared):
+def test_another_project_counts_as_a_volume_user_only_if_it_shares_the_same_copy(
+    source, ours, theirs, is_shared
+):
     """The same name on another node is other data."""
     pins = [ours, *([replace(theirs, project="bank")] if theirs else ())]
     snapshot = store(db(source=source), bank=[db(source=source)], pins=pins)
@@ -230,7 +234,7 @@ def test_another_project_uses_the_same_data_unless_it_has_its_own(source, ours, 
         ("/srv/db//3", {3}),
     ],
 )
-def test_the_volume_of_one_replica_has_an_owner(volume, slots):
+def test_a_per_replica_volume_maps_to_its_slot_unless_another_service_mounts_it(volume, slots):
     """Also after a scale-down; but not if another service mounts it by its name."""
     snapshot = store(db(source="slot"), db("b", "second"), db("c"))
     assert users.find_owner_slots(snapshot, VolumeKey("shop", volume)) == slots
@@ -301,7 +305,7 @@ NFS = "{name: pg, driver_opts: {type: nfs, device: ':/pg', o: addr=files}}"
         (NFS, None, NodeCondition.DOWN, True),
     ],
 )
-def test_a_successor_waits_only_for_a_task_that_can_reach_its_data(
+def test_a_new_writer_waits_only_for_an_old_task_that_can_reach_the_same_data(
     volume, pin, condition, is_started
 ):
     """Not for one on another node's copy, nor for one on a lost node."""
@@ -333,7 +337,9 @@ def test_services_that_swap_their_data_update_stop_first():
         (volume_handover.POSTGRES, False, False),
     ],
 )
-def test_a_start_first_predecessor_is_waited_for_once_it_stops(service, is_stopping, is_started):
+def test_a_new_writer_waits_for_a_start_first_task_only_if_stopping_or_a_database(
+    service, is_stopping, is_started
+):
     """A database server always is."""
     old = f"image: app, {volume_handover.START_FIRST}"
     snapshot = volume_handover.deploy({"old": service}, {"old": old, "new": service})
@@ -373,7 +379,7 @@ def test_a_host_is_probed_by_its_seven_ring_successors():
         (HostStatus(True, 4.0), (), (3.0, 4.0), HostStatus(True, 4.0)),
     ],
 )
-def test_a_host_is_up_until_a_silence_that_is_later_than_its_response(
+def test_a_host_is_up_if_any_peer_gets_a_response_and_down_after_a_later_silence(
     before, responses_s, silences_s, expected
 ):
     """One response outweighs any silence."""

@@ -108,7 +108,7 @@ def test_replica_placement_respects_zone_anti_affinity():
     assert next_holders(view, N2) == (N2, node_id(4))
 
 
-def test_overcommitted_capacity_counts_as_free():
+def test_volume_placement_counts_overcommitted_cpu_as_free_capacity():
     """The trial has the operator's rules."""
     view = with_web_on_holder(service(**LARGE), service("web", (), **LARGE))
     trials = TrialPlacement(PlacementRules(classes=(NodeClass(cpu_overcommit_percent=200),)))
@@ -122,7 +122,7 @@ def test_overcommitted_capacity_counts_as_free():
         {"node_id": N2, "generation": 2},
     ],
 )
-def test_two_groups_are_not_promised_the_same_capacity(changes):
+def test_a_volume_group_moving_to_a_node_uses_up_its_capacity_for_other_groups(changes):
     """The first has no task on the node yet."""
     view = cluster(service(**LARGE), service("queue", ("wal",), **LARGE))
     assert not view.explain_unsuitable(group_of(view), N2)
@@ -146,7 +146,7 @@ def test_a_sidecar_that_does_not_fit_prevents_a_move_but_no_failover():
     assert (move.slot.service, move.to_node) == ("exporter", "n3")
 
 
-async def test_a_holder_without_an_image_that_is_never_pulled_is_replaced():
+async def test_a_node_lacking_a_never_pulled_image_is_ineligible_and_a_holder_is_added():
     """Only the node knows its images."""
     spec = service()
     image = replace(spec.task.container.image, pull_policy=PullPolicy.NEVER)

@@ -93,7 +93,7 @@ def test_a_lease_is_revoked_when_the_other_witnesses_cannot_renew_it(count, need
     assert measure(needed) == measure(count) == 21.0 - needed
 
 
-def test_every_lease_that_may_be_enforced_must_be_revoked() -> None:
+def test_the_writer_counts_as_stopped_only_once_all_its_leases_are_revoked() -> None:
     """One that was never acquired, or that has no witnesses, stops nothing."""
     later = WriteLease(b"b", (N4,))
     reports = {n: {LEASE.lease_id: LeaseState("", False, True, 30.0)} for n in (N2, N3)}
@@ -173,7 +173,7 @@ def test_a_host_that_powers_off_after_its_daemon_fails_over_at_once(away_s, is_h
     assert is_failover_due(view, group_of(view))
 
 
-def test_a_host_that_was_never_found_up_fails_over_without_evidence() -> None:
+def test_a_down_node_fails_over_despite_a_stale_host_outlived_daemon_flag() -> None:
     """All nodes have rebooted, and it has not; what was stored ends when it connects."""
     view = with_state(protected(), has_host_outlived_daemon=True)
     view = lose(store_remains(view))
@@ -181,7 +181,7 @@ def test_a_host_that_was_never_found_up_fails_over_without_evidence() -> None:
 
 
 @pytest.mark.parametrize(("silent_s", "loss_s"), [(3.0, 297.0), (290.0, 20.0)])
-def test_the_loss_counts_until_the_host_fell_silent(silent_s, loss_s) -> None:
+def test_the_data_loss_bound_extends_until_the_host_went_silent(silent_s, loss_s) -> None:
     """If its fence was dead, it wrote beyond the end of its lease."""
     view = lose(protected(), is_host_up=False, host_silent_since_unix_s=NOW_S - silent_s)
     assert take_over(view, 280.0, n2=300.0).loss_max_s == loss_s
@@ -232,7 +232,7 @@ def test_another_mount_at_its_path_resolves_an_anonymous_volume_problem(mount, i
 
 
 @pytest.mark.parametrize("slot", [SlotKey("shop", "web", 1), SlotKey("shop", "db", 2)])
-def test_the_anonymous_volumes_of_other_slots_are_harmless(slot) -> None:
+def test_anonymous_volumes_of_other_slots_do_not_block_failover(slot) -> None:
     """Those of another service, and those that a scale-down has left."""
     view = with_node(protected(), N1, anonymous_data=frozenset({(slot, "/cache")}))
     assert (describe(view).is_failover_armed, problem_of(view)) == (True, "")
@@ -254,7 +254,7 @@ def test_the_anonymous_volumes_of_other_slots_are_harmless(slot) -> None:
         (protected(service(sources=("data", "cache"))), "also need shop/cache"),
     ],
 )
-def test_whatever_would_prevent_a_failover_is_a_problem_now(view, cause) -> None:
+def test_a_paused_full_or_down_replica_node_disarms_failover_and_is_a_problem(view, cause) -> None:
     """And `volume ls` does not say `failover`."""
     volume = describe(view)
     assert not volume.is_failover_armed
@@ -293,14 +293,14 @@ def test_a_transient_obstacle_suspends_failover_but_is_no_problem_yet(view) -> N
     assert problem_of(view, unarmed_since_s=since_s) is None
 
 
-def test_no_failover_is_promised_to_a_node_without_the_image() -> None:
+def test_failover_is_not_armed_if_the_replica_node_cannot_pull_the_image() -> None:
     """The stored problem carries that to `volume ls`."""
     problem = problem_of(protected(), image_checks={N2: ImageCheck((), "cannot pull db", 1)})
     volume = describe(with_state(protected(), problem=problem))
     assert (volume.is_failover_armed, volume.failover_obstacle) == (False, "n2 cannot pull db")
 
 
-def test_no_failover_is_promised_before_the_holder_has_pulled_the_images() -> None:
+def test_failover_has_an_obstacle_until_the_replica_node_has_pulled_the_images() -> None:
     """A deployment would otherwise end before the pull has failed."""
     view = protected()
     images = list_group_images(view.snapshot, group_of(view))

@@ -33,7 +33,7 @@ NO_POOL = {"unreadable_volumes": frozenset({"shop_data"})}
 NO_VOLUME = {"volumes": frozenset(), "has_reported_all_volumes": True}
 
 
-def test_a_copy_without_its_pool_is_lost_although_its_node_is_up():
+def test_a_volume_on_a_ready_node_without_its_btrfs_pool_counts_as_lost():
     """A restore goes elsewhere, and the other messages name the failover."""
     view = with_node(protected(), N1, **NO_POOL)
     assert is_copy_lost(view, group_of(view))
@@ -112,7 +112,7 @@ def test_a_drain_warns_of_the_anonymous_data_that_it_leaves_behind(task_node, co
 
 
 @pytest.mark.parametrize("holders", [(), (N2,)])
-def test_before_a_drain_only_the_volumes_that_it_cannot_move_count(holders):
+def test_with_a_drain_assumed_only_a_volume_without_a_replica_counts_as_data_loss(holders):
     """It needs a replica."""
     view = with_state(protected(), holders=holders)
     loss = find_data_loss(view.snapshot, view.observed.nodes, N1, assumes_drain=True)

@@ -112,13 +112,13 @@ def test_a_step_depends_only_on_the_nodes_that_it_uses(operation, needed):
         (Kind.RECOVER, protected(), Facts(7.0, obsolete="n1 is back with its data")),
     ],
 )
-def test_a_replica_takes_over_only_while_the_current_copy_is_lost(kind, view, expected):
+def test_a_failover_or_recovery_is_obsolete_once_the_current_copy_is_not_lost(kind, view, expected):
     """A node that is merely silent is waited for."""
     assert facts_of(view, at(kind)) == expected
 
 
 @pytest.mark.parametrize("kind", [Kind.MOVE, Kind.CONVERT, Kind.FAILOVER, Kind.RECOVER])
-def test_an_operation_on_a_group_ends_when_the_group_changes(kind):
+def test_an_operation_is_obsolete_when_its_volume_group_changes(kind):
     """It would part volumes that a service shares."""
     joined = cluster(service(sources=("data", "wal")))
     for view, keys in (
@@ -130,7 +130,7 @@ def test_an_operation_on_a_group_ends_when_the_group_changes(kind):
     assert "project was changed" not in facts_of(joined, at(kind), [DATA, WAL]).obsolete
 
 
-def test_a_cleanup_and_operations_on_single_volumes_need_no_group():
+def test_cleanups_transfers_and_backups_are_unaffected_by_group_changes():
     """Neither do they mind tasks, unless they hold the volume."""
     view = with_tasks(without_volumes(protected()), {1: [DB]})
     for operation in (at(Kind.CONVERT, Step.RECORD_PLACES), at(Kind.TRANSFER), at(Kind.BACKUP)):
@@ -181,7 +181,7 @@ def test_services_get_twice_their_longest_grace_period_and_a_minute_to_stop():
     assert timeouts_s == [260.0, 80.0, 60.0]
 
 
-def test_a_revert_waits_for_its_tasks_and_its_declaration():
+def test_a_revert_waits_for_tasks_or_an_undeclared_volume_and_ends_on_removal():
     """It ends only if the volume is removed."""
     view, revert = with_state(protected(), reverting_to="s"), at(Kind.REVERT)
     assert facts_of(view, revert) == Facts(7.0)
@@ -214,7 +214,7 @@ def fail(operation, error=FULL, pin=POOLED):
         (Kind.FORK, Step.CLONE, "or the fork with the old data kept"),
     ],
 )
-def test_a_failure_says_what_is_left_of_the_data(kind, step, remains):
+def test_a_failed_revert_or_restore_has_a_hint_on_the_state_of_the_data(kind, step, remains):
     """In its event, and as the hint of an error that has none."""
     pin, (event,) = fail(at(kind, step))
     assert not pin.is_held
@@ -282,7 +282,7 @@ def test_a_conversion_is_retried_automatically_only_after_a_transient_error(
     assert state == VolumeReplication(True, conversion_error=str(error) if is_deferred else "")
 
 
-def test_the_error_of_a_conversion_is_bounded():
+def test_a_conversion_error_is_truncated_to_1000_characters():
     """It is part of a pin."""
     pin, _ = fail(at(Kind.CONVERT), DrayError("x" * 5_000))
     assert len(pin.replication.conversion_error) == 1_000
@@ -311,7 +311,7 @@ def test_a_failed_conversion_is_retried_only_while_the_volume_is_unused(
     assert intents.may_convert(view.snapshot, group_of(view)) is may_convert
 
 
-def test_an_apply_allows_the_conversions_of_its_own_project_again():
+def test_an_apply_clears_conversion_errors_of_its_own_project_only():
     """It writes no other pin."""
 
     def apply(view, project):
@@ -368,7 +368,7 @@ def test_a_move_that_would_fail_is_refused_before_anything_stops(view, requested
     assert isinstance(caught.value, Postponed) is ("updated" in cause)
 
 
-def test_only_a_lost_copy_is_recovered():
+def test_recovering_a_volume_that_is_not_lost_is_refused():
     """Its node is down, or reports that it is gone."""
     for view in (lose(protected()), GONE):
         intents.check_lost(view, group_of(view))
@@ -380,7 +380,7 @@ def test_only_a_lost_copy_is_recovered():
 UNPINNED = with_store(protected(), volume_pins={})
 
 
-def test_a_plain_volume_moves_from_its_current_copy():
+def test_a_plain_volumes_move_source_is_its_pinned_node_or_else_the_named_one():
     """Without a pin, from the node that the user names."""
     for source in ("", "n1"):
         assert intents.find_transfer_source(SINGLE, DATA, source, N2) == PLAIN
@@ -433,7 +433,7 @@ def list_symptoms(*records):
         (at(Kind.BACKUP, problem="no node"), 30.0, "is stuck: backup: backing up (no node)"),
     ],
 )
-def test_an_operation_is_a_problem_sooner_if_it_holds_its_volume_or_waits(operation, grace_s, text):
+def test_a_slow_or_stuck_operation_is_a_problem_after_its_grace_period(operation, grace_s, text):
     """The problem says how to end it."""
     (symptom,) = list_symptoms(operation)
     message, step = f"its operation {text}", "dray volume cancel shop/data"
@@ -443,7 +443,7 @@ def test_an_operation_is_a_problem_sooner_if_it_holds_its_volume_or_waits(operat
     assert symptom.grace_s == grace_s
 
 
-def test_a_wait_and_each_operation_have_their_own_timer():
+def test_running_waiting_and_later_operations_have_distinct_symptom_keys():
     """The time that a backup has run does not count as waiting, nor for the next backup."""
     records = (at(Kind.BACKUP), at(Kind.BACKUP, problem="p"), at(Kind.BACKUP, operation_id="next"))
     assert len({list_symptoms(record)[0].key for record in records}) == 3

@@ -112,7 +112,7 @@ def test_a_cleanup_comes_last_and_does_not_change_the_outcome(kind, step, error)
     assert failed == at(kind, "", error=error, problem=f"{step} failed: no disk")
 
 
-def test_a_stored_error_is_bounded():
+def test_a_stored_errors_message_and_hint_are_truncated_to_1000_characters():
     """It is part of a pin."""
     error = operations.abort(at(Kind.MOVE), DrayError("m" * 5_000, hint="h" * 5_000)).error
     assert (len(error.message), len(error.hint)) == (1_000, 1_000)
@@ -128,14 +128,14 @@ def test_a_stored_error_is_raised_as_not_retryable():
     assert (error.message, error.hint) == ("down", "ls")
 
 
-def test_users_see_the_kind_the_step_and_the_wait():
+def test_an_operations_description_has_its_kind_step_and_wait_reason():
     """Both kinds of move have one name."""
     assert operations.describe(at(Kind.TRANSFER, Step.COPY)) == "move: copying"
     waiting = at(Kind.RESTORE, Step.RESTORE, problem="n1 is down")
     assert operations.describe(waiting) == "restore: restoring (n1 is down)"
 
 
-def test_an_operation_is_found_only_while_it_runs():
+def test_find_pins_returns_only_the_pins_of_the_running_operation_sorted():
     """Its pins come in the order of their keys."""
     names = ("c", "a", "b", "ended", "other", "idle")
     records = (*[at(Kind.BACKUP)] * 3, at(Kind.BACKUP, ""), at(Kind.BACKUP, operation_id="x"), None)
@@ -165,7 +165,7 @@ def test_a_volume_hold_is_also_stored_in_the_legacy_field(pin, operation, state)
     ("operation", "is_reverting"),
     [(at(Kind.REVERT), True), (at(Kind.BACKUP, ""), True), (at(Kind.REVERT, ""), False)],
 )
-def test_only_the_end_of_the_revert_removes_its_mark(operation, is_reverting):
+def test_reverting_to_is_cleared_only_when_the_revert_operation_ends(operation, is_reverting):
     """Until then no task may start on the newer data."""
     pin = replace(POOLED, replication=VolumeReplication(is_pooled=True, reverting_to="s"))
     after = running(operation, pin).replication
@@ -187,7 +187,9 @@ INTERRUPTIONS = {
 
 @pytest.mark.parametrize("is_new_automatic", [False, True])
 @pytest.mark.parametrize("is_old_automatic", [False, True])
-def test_a_volume_has_one_operation_at_a_time(is_old_automatic, is_new_automatic):
+def test_a_second_operation_is_refused_unless_it_may_interrupt_the_first(
+    is_old_automatic, is_new_automatic
+):
     """Only a way out of a lost node interrupts another, and any user a scheduled reader."""
     started = set()
     for new, old in itertools.product(Kind, Kind):
@@ -201,12 +203,12 @@ def test_a_volume_has_one_operation_at_a_time(is_old_automatic, is_new_automatic
     assert started == INTERRUPTIONS | set(itertools.product(Kind, scheduled))
 
 
-def test_an_operation_that_has_ended_is_no_conflict():
+def test_a_finished_operation_does_not_block_a_new_one():
     """Its record is replaced."""
     assert begin(store(running(at(Kind.MOVE, ""))), Kind.FORK)["shop_data"].operation_id == "new"
 
 
-def test_a_refusal_names_the_operation_and_how_to_end_it():
+def test_a_busy_volume_error_names_the_operation_and_the_cancel_command():
     """One busy volume refuses the whole group."""
     snapshot = store(POOLED, running(at(Kind.MOVE, Step.STOP), SHOP.volume_pins[WAL]))
     with pytest.raises(VolumeBusy, match="shop/wal is busy: move: stopping its") as caught:
@@ -224,7 +226,7 @@ def test_an_interrupted_operation_ends_on_all_of_its_volumes(keys):
     assert stored == {key.volume: new if key in keys else ended for key in (DATA, WAL)}
 
 
-def test_a_hold_of_the_previous_release_refuses_all_but_a_revert():
+def test_a_legacy_revert_hold_blocks_every_operation_but_a_revert():
     """The revert that such a leader has stored gets its operation this way."""
     snapshot = store(replace(POOLED, replication=VolumeReplication(True, reverting_to="s")))
     assert begin(snapshot, Kind.REVERT)["shop_data"].step == Step.STOP
@@ -233,7 +235,7 @@ def test_a_hold_of_the_previous_release_refuses_all_but_a_revert():
             begin(snapshot, kind)
 
 
-def test_a_volume_that_is_yet_to_be_created_is_held_too():
+def test_restoring_a_volume_without_a_pin_creates_a_held_placeholder_pin():
     """Its placeholder claims no data."""
     (pin,) = operations.begin(store(), [DATA], VolumeOperation("new", Kind.RESTORE, node_id=N2))
     assert (pin.project, pin.volume, pin.node_id) == ("shop", "shop_data", N2)
@@ -242,7 +244,7 @@ def test_a_volume_that_is_yet_to_be_created_is_held_too():
     assert not operations.is_placeholder(PLAIN)
 
 
-def test_direct_writes_are_refused_while_an_operation_changes_the_volume():
+def test_pin_edits_are_refused_during_operations_except_backup_verify_and_failover():
     """A backup or a failover that waits does not keep a user from giving the volume up."""
     harmless = (Kind.BACKUP, Kind.VERIFY, Kind.FAILOVER)
     for pin in (None, POOLED, running(at(Kind.MOVE, "")), *(running(at(k)) for k in harmless)):
@@ -275,7 +277,7 @@ def test_every_step_runs_unless_cancelled_or_obsolete(kind, step):
 
 
 @pytest.mark.parametrize(("kind", "step"), [("merge", Step.STOP), (Kind.MOVE, "merging")])
-def test_an_unknown_step_of_a_later_release_is_left_alone(kind, step):
+def test_an_unknown_operation_kind_or_step_waits_until_it_is_cancelled(kind, step):
     """Only a user ends it."""
     assert "later release" in decide(at(kind, step), obsolete="it is gone").reason
     assert decide(at(kind, step, is_cancelled=True)).startswith("ABORTED")
@@ -285,7 +287,7 @@ def test_an_unknown_step_of_a_later_release_is_left_alone(kind, step):
     ("kind", "step"),
     [(k, s) for k, s in MAIN_STEPS if at(k, s).is_holding and k != Kind.REVERT and s != Step.STOP],
 )
-def test_a_task_that_starts_after_the_stop_ends_the_operation(kind, step):
+def test_a_task_starting_on_a_held_volume_aborts_the_operation(kind, step):
     """What it writes would be lost with the old copy."""
     assert decide(at(kind, step), user="shop/db", stop_timeout_s=60.0) == (
         "FAILED_PRECONDITION: shop/db has started on the volume meanwhile"
@@ -330,7 +332,7 @@ def test_waits_for_a_node_or_for_tasks_to_stop_time_out(operation, facts, expect
         (Step.ROLL_BACK, {"absent_node": "n1"}, Wait(SILENT)),
     ],
 )
-def test_a_revert_never_gives_up(step, facts, expected):
+def test_a_revert_waits_or_goes_back_a_step_but_never_times_out(step, facts, expected):
     """The reverted services must not start on the newer data."""
     assert decide(at(Kind.REVERT, step, resumptions=9), elapsed_s=1e6, **facts) == expected
 
@@ -345,7 +347,9 @@ def test_a_revert_never_gives_up(step, facts, expected):
         (1, {"lost_node": "n1"}, Run()),
     ],
 )
-def test_a_backup_waits_only_for_its_node_to_find_a_new_leader(kind, resumptions, facts, expected):
+def test_only_a_resumed_backup_waits_up_to_a_minute_for_its_absent_node(
+    kind, resumptions, facts, expected
+):
     """Otherwise it runs, so that its failure is recorded in its history."""
     assert decide(at(kind, resumptions=resumptions), **facts) == expected
 

@@ -86,7 +86,7 @@ def only_on(view, *nodes):
     return view
 
 
-def test_only_a_lost_copy_is_given_up():
+def test_recover_gives_up_a_lost_volume_and_refuses_one_that_is_not_lost():
     """That of a node that may return stays current; choosing it again takes that back."""
     given_up = replace(PLAIN, is_given_up=True)
     assert recover(lose(SINGLE))[0] == given_up
@@ -98,7 +98,7 @@ def test_only_a_lost_copy_is_given_up():
             recover(view)
 
 
-def test_a_recovery_names_the_other_copies():
+def test_the_recover_response_lists_the_previous_stale_and_replica_nodes():
     """A holder that was removed has none."""
     view = remove(only_on(with_state(protected(), holders=(N2, node_id(4))), N3), node_id(4))
     assert recover(lose(view))[1] == RecoverVolumeResponse(
@@ -117,7 +117,7 @@ def test_a_stale_copy_becomes_current_only_while_nothing_writes_to_the_current_o
         assert [copy.node_id for copy in pin.stale_copies] == [N1]
 
 
-def test_a_copy_that_a_node_lacks_is_not_chosen():
+def test_recovering_to_a_node_without_a_copy_is_refused():
     """The hint names those that exist. One that was never made may still be."""
     with pytest.raises(FailedPrecondition, match=r"n3 has no copy of volume shop/data.* on: n2\)"):
         recover(only_on(STALE, N1, N2), node="n3")
@@ -145,12 +145,12 @@ NAMED = declare(
     ("name", "volume"),
     [("data", "pg"), ("pg", "pg"), ("old", "shop_old"), ("/srv/db", "/srv/db"), ("parts", "part1")],
 )
-def test_a_volume_is_named_by_its_key_its_name_or_its_path(name, volume):
+def test_recover_finds_a_volume_by_its_key_name_or_path(name, volume):
     """The key of several replicas' volumes means the lost one."""
     assert recover(NAMED, name)[0].volume == volume
 
 
-def test_a_name_must_mean_one_local_volume_of_the_project():
+def test_recover_refuses_an_ambiguous_foreign_or_nfs_volume_name():
     """The hint lists the choices."""
     with pytest.raises(InvalidRequest, match="name one of: shop/part1, shop/part2"):
         recover(lose(NAMED, N2), "parts")
@@ -184,7 +184,7 @@ def test_a_volume_that_still_waits_for_a_lost_node_is_a_warning(pin, backups, co
 # ---- moves
 
 
-def test_a_pin_is_written_only_if_it_is_unchanged():
+def test_pin_writes_are_conditional_on_each_pins_mod_revision():
     """A new one only if there is still none; the rest of the write stays."""
     data, wal = (volume_key(*(key.project, key.volume)) for key in (DATA, WAL))
     snapshot = replace(SINGLE.snapshot, mod_revisions={data: 7})
@@ -234,7 +234,7 @@ def test_a_safe_volume_move_passes_validation(view):
     assert moves.check_move(view.snapshot, view.observed.nodes, DATA, N3).key == "data"
 
 
-def test_only_the_copies_that_an_operation_uses_show_it():
+def test_volume_listings_show_a_move_only_on_its_source_and_target_nodes():
     """Its source and its target."""
     snapshot = with_pins(SINGLE, running(at(Kind.TRANSFER, Step.COPY, node_id=N2), PLAIN)).snapshot
     data, other = (StoredVolume(name, project="shop") for name in ("shop_data", "shop_wal"))
@@ -296,7 +296,7 @@ def fork(view, source="jobs", destination="copy", is_tenant=False):
         (with_record(SHOP, N1, labels=()), {}, FailedPrecondition, "not start after the fork: n1"),
     ],
 )
-def test_a_fork_is_refused_if_it_could_not_be_made_or_used(view, options, error, cause):
+def test_a_fork_to_an_undeclared_or_unusable_destination_is_refused(view, options, error, cause):
     """It is made on the source's node."""
     with pytest.raises(error, match=cause):
         fork(view, **options)
@@ -314,7 +314,7 @@ def test_a_fork_is_refused_if_it_could_not_be_made_or_used(view, options, error,
         (on(2, "shop_files", "bank"), False),
     ],
 )
-def test_a_fork_warns_of_its_services_data_on_another_node(pin, is_warned):
+def test_a_fork_warns_if_a_service_also_needs_a_volume_on_another_node(pin, is_warned):
     """They could not start."""
     node, warnings = fork(add_pins(SHOP, pin))
     assert (node, len(warnings)) == (N1, is_warned)
@@ -338,7 +338,7 @@ def test_only_a_replicated_volume_can_be_forked():
     ("old", "is_pooled"),
     [(POOLED, True), (replace(POOLED, is_removed=True), False), (PLAIN, False)],
 )
-def test_a_fork_replaces_a_copy_elsewhere_only_while_no_task_uses_that(old, is_pooled):
+def test_a_fork_repins_its_destination_unless_a_task_is_using_it(old, is_pooled):
     """A replicated one stays replicated, with the snapshot as its origin."""
     view, spec = with_pins(SINGLE, old), VolumeSpec("data", "shop_data")
     pin = forks.build_fork_pin(view, DATA, spec, N2, "s")
@@ -364,7 +364,7 @@ def revert(view):
     return releases.draft_data_revert(view, "shop", {N1: ReplicaReport(volumes)}, call)
 
 
-def test_a_revert_has_one_operation_for_each_group():
+def test_a_revert_starts_one_operation_per_volume_group_and_lists_unchanged_volumes():
     """Its response names the data that stays as it is."""
     draft = revert(SHOP)
     pins = [
@@ -411,7 +411,7 @@ def test_a_revert_interrupts_a_scheduled_backup_of_several_groups():
         (with_pins(SHOP, PLAIN), "has no replicated volume.*backups shop`"),
     ],
 )
-def test_a_revert_needs_all_of_its_volumes(view, cause):
+def test_a_revert_is_refused_if_any_volume_is_busy_reverting_or_unavailable(view, cause):
     """Otherwise nothing changes."""
     with pytest.raises(FailedPrecondition, match=cause):
         revert(view)
@@ -445,7 +445,7 @@ def test_a_revert_does_not_wait_for_lost_nodes_or_other_projects():
     assert releases.find_blocking_service(with_tasks(view, {2: [theirs]}), group) == ""
 
 
-def test_nothing_is_written_to_a_project_that_cannot_be_read():
+def test_recover_move_and_restore_are_refused_for_a_damaged_project_record():
     """Its declarations are unknown."""
     view = with_store(lose(SINGLE), damaged={project_key("shop"): "truncated"})
     snapshot, volume = view.snapshot, find_policy_volume(view.snapshot, "shop", "data")

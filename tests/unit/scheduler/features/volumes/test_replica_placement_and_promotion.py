@@ -128,7 +128,7 @@ def test_a_removed_node_is_down_and_one_that_has_not_reported_is_unknown():
         ),
     ],
 )
-def test_a_node_is_suitable_if_it_would_take_the_tasks(view, reason):
+def test_explain_unsuitable_says_why_a_node_cannot_run_the_volumes_services(view, reason):
     """The reason names the cause."""
     assert view.explain_unsuitable(group_of(view), N2) == reason
 
@@ -143,7 +143,9 @@ def test_a_node_is_suitable_if_it_would_take_the_tasks(view, reason):
         ((0, 0), 1, (9, 9), True),
     ],
 )
-def test_a_holder_needs_the_reservations_of_all_replicas(own, replicas, other, fits):
+def test_a_replica_node_needs_free_capacity_for_all_of_the_services_replicas(
+    own, replicas, other, fits
+):
     """Of 4 CPUs and 8 GiB; scheduled jobs and the group's own tasks do not count."""
     nightly = service("nightly", reservations=reserving(9), mode=JOB)
     view = cluster(
@@ -170,7 +172,9 @@ def test_a_holder_needs_the_reservations_of_all_replicas(own, replicas, other, f
         (declare(protected(), VolumeSpec("data", "shop_data", external=True, copies=2)), None),
     ],
 )
-def test_a_volume_with_data_is_managed_while_it_is_or_should_be_pooled(view, needs_conversion):
+def test_a_volume_needs_conversion_when_its_pooled_state_does_not_match_copies(
+    view, needs_conversion
+):
     """One that needs a conversion sends no snapshots, and keeps its services on its node."""
     groups = list_groups(view.snapshot)
     assert [group.volumes[0].needs_conversion for group in groups] == (
@@ -196,7 +200,7 @@ def test_a_volume_with_data_is_managed_while_it_is_or_should_be_pooled(view, nee
         (Mount(MountKind.VOLUME, "wal", "/x"), ("shop_wal",)),
     ],
 )
-def test_node_bound_data_is_identified(mount, other_data):
+def test_a_groups_other_data_lists_local_mounts_but_not_nfs_or_plugin_volumes(mount, other_data):
     """Not what every node has or reaches; shop/wal is replicated, but is on another node."""
     view = cluster(also_mounting(service(), mount))
     pins = (
@@ -228,7 +232,7 @@ READ_ONLY = (Mount(MountKind.VOLUME, "data", "/data", read_only=True),)
         (also_mounting(service("x", loss_max_s=0.0), *READ_ONLY), 0.0),
     ],
 )
-def test_readers_and_jobs_limit_the_loss_only_if_they_ask_to(other, loss_max_s):
+def test_readers_and_jobs_affect_a_groups_volume_loss_only_if_they_set_one(other, loss_max_s):
     """Without any service there is no failover."""
     assert group_of(cluster(service(), other)).loss_max_s == loss_max_s
     assert group_of(cluster()).loss_max_s == 0.0
@@ -300,7 +304,7 @@ WIDE = cluster(service(placement=IN_ZONE_A), zones="aaaaaaab")
         (with_copies(cluster(service(), zones="abbc"), 3), "", "", "", "24"),
     ],
 )
-def test_a_holder_is_dropped_only_when_others_have_a_replica(
+def test_a_replica_node_is_dropped_only_after_its_replacement_has_synced(
     view, holders, synced, failing, expected
 ):
     """One that fails, is drained or stays away gets a successor; their number is bounded."""
@@ -348,7 +352,7 @@ def test_the_usable_replica_is_the_newest_snapshot_common_to_all_volumes():
     assert snapshots.find_replica(PAIR.volumes, report(data="a")) is None
 
 
-def test_a_round_keeps_its_parent_and_what_a_failover_may_have_chosen():
+def test_a_sync_round_prunes_snapshots_except_its_parent_and_failover_candidates():
     """The source also keeps the snapshots of other holders, and those of releases."""
     other = snapshots.name_snapshot(N3, "1")
     source = report(data=f"a c release-1 {other} unsent", wal="a")
@@ -402,7 +406,7 @@ def test_a_promotion_keeps_the_old_node_fenced_while_it_has_its_copy():
     assert (back.replication.promotions[0].leases, lineage_of(back)) == ((), "3-t")
 
 
-def test_the_record_of_promotions_is_bounded():
+def test_only_the_last_16_promotions_are_recorded():
     """The oldest are dropped."""
     view = with_state(protected(), promotions=tuple(map(ReplicaPromotion, range(100, 116))))
     promotions = promote(view, N2).snapshot.volume_pins[DATA].replication.promotions
@@ -429,7 +433,7 @@ def test_the_events_of_a_promotion_state_the_loss():
     ]
 
 
-def test_data_that_was_kept_is_announced():
+def test_data_set_aside_on_a_node_gives_a_warning_event_with_the_rm_command():
     """The event names the node, and how to remove it."""
     (event,) = promotion.describe_kept(protected(), "shop", N2, ["data.old"])
     assert (event.kind, event.level) == (EventKind.VOLUME, EventLevel.WARNING)
@@ -438,7 +442,7 @@ def test_data_that_was_kept_is_announced():
     assert "`dray volume rm shop/data.old`" in event.message
 
 
-def test_a_running_job_keeps_a_group_from_stopping():
+def test_a_running_job_makes_a_volume_group_busy_but_a_service_does_not():
     """A service does not."""
     view = cluster(service(), service("dump", mode=JOB))
     for task, reason in ((DB, ""), (a_task(2, a_slot(1, "dump")), "the job shop/dump is running")):
@@ -461,7 +465,7 @@ def test_a_failover_waits_for_the_longest_delay_of_the_running_services():
     assert not is_due(lose(protected(service(replicas=0))))
 
 
-def test_a_replica_that_cannot_take_over_says_why():
+def test_failover_skips_unsuitable_replicas_and_gives_reasons_if_none_is_left():
     """An older one on a suitable node is taken instead; no loss is negative."""
     view = pause(lose(protected()), N2)
     takeover = take_over(view, 20.0, n2=1.0, n3=9.0)
@@ -494,7 +498,7 @@ def test_a_volume_of_a_lost_pool_is_demoted_once_a_new_pool_has_a_replica():
     assert [command.action for command in clean_up(view, N2)] == [ReplicaAction.DEMOTE]
 
 
-def test_replicas_are_removed_only_while_the_current_copy_is_there():
+def test_surplus_replicas_are_pruned_only_while_the_primary_copy_is_confirmed():
     """Never those of the volume's node or of a holder."""
     view = protected()
     assert [clean_up(view, node) for node in (N1, N2, N3)] == [[], [], [PRUNE]]
@@ -503,7 +507,7 @@ def test_replicas_are_removed_only_while_the_current_copy_is_there():
         assert [clean_up(doubtful, node) for node in (N2, N3)] == [[], None]
 
 
-def test_a_replica_of_replaced_data_becomes_a_volume_before_it_is_removed():
+def test_a_replica_of_another_lineage_is_cloned_to_a_volume_before_it_is_pruned():
     """One that the current copy continues does not."""
     kept = ReplicaVolume("shop", VolumeSpec("data.replaced-7", "shop_data.replaced-7"), "7-x-y")
     clone = ReplicaCommand(ReplicaAction.CLONE, (kept,), "b", source="shop_data", suffix="earlier")
@@ -511,7 +515,7 @@ def test_a_replica_of_replaced_data_becomes_a_volume_before_it_is_removed():
     assert clean_up(FAILED_OVER, N3) == [PRUNE]
 
 
-def test_a_writable_copy_is_set_aside_and_never_removed():
+def test_cleanup_demotes_a_stale_writable_copy_instead_of_removing_it():
     """The old node's is compared with the promoted snapshot, an unused clone with its own."""
     demote = ReplicaCommand(ReplicaAction.DEMOTE, ON_NODE)
     twice = promote(FAILED_OVER, N4, "t")
@@ -555,7 +559,7 @@ def test_unreplicated_or_anonymous_data_blocks_a_failover():
         assert "replica" in take_over(view, 0.0, n2=1.0)
 
 
-def test_the_replica_of_a_removed_node_has_a_known_loss():
+def test_failover_from_a_removed_node_has_a_bounded_data_loss():
     """The lease alone bounds it."""
     assert take_over(remove(protected(), N1), 2.0, n2=9.0).loss_max_s == 7.0
 
@@ -593,7 +597,7 @@ def test_listing_and_draining_continue_past_the_first_volume_group():
     assert [move.slot for move in list_drain_moves(view)] == [DB.slot]
 
 
-def test_a_holder_that_has_not_reported_is_not_known_to_be_ineligible():
+def test_a_replica_node_that_has_not_reported_yet_is_kept():
     """It stays."""
     unseen = replace(WIDE, observed=remove(WIDE, N3).observed)
     for view in (unseen, with_node(WIDE, N3, info=None)):
@@ -607,7 +611,7 @@ def test_a_new_leader_remembers_that_a_host_outlived_its_daemon():
     assert with_remains(view, group, group.volumes[0].state).has_host_outlived_daemon
 
 
-def test_the_anonymous_files_of_every_replica_count():
+def test_anonymous_volume_data_is_detected_for_any_slot_even_if_scaled_to_zero():
     """Also those of a stopped service's first one."""
     for replicas, slot in ((2, 2), (0, 1)):
         data = frozenset({(a_slot(slot, "db"), "/pg")})
@@ -615,7 +619,7 @@ def test_the_anonymous_files_of_every_replica_count():
         assert "/pg" in explain_anonymous_data(group_of(view), view)
 
 
-def test_a_replica_is_a_remnant_if_its_volume_has_started_empty():
+def test_a_read_only_replica_is_the_last_remnant_of_a_volume_recreated_empty():
     """A writable copy is not a replica."""
     pin = replace(protected().snapshot.volume_pins[DATA], generation=2, replication=None)
     (stored,) = report(data="a b").volumes
@@ -624,7 +628,7 @@ def test_a_replica_is_a_remnant_if_its_volume_has_started_empty():
         assert snapshots.find_only_remnant(pin, other) is None
 
 
-def test_a_member_that_stays_on_its_drained_node_says_why(monkeypatch):
+def test_a_set_member_stuck_on_a_drained_node_is_a_problem_suggesting_volume_move(monkeypatch):
     """Otherwise the node's removal waits without a reason."""
     monkeypatch.setattr(
         "dray.scheduler.planning.replication.drains.list_peer_nodes", lambda *_: [N2]

@@ -60,7 +60,7 @@ def test_no_replica_from_before_a_restore_is_promoted() -> None:
     assert find_replica([volume], report) is None
 
 
-def test_a_drain_announces_the_moves_of_replicated_volumes() -> None:
+def test_a_drain_plans_moves_only_for_volumes_that_have_a_replica() -> None:
     """Only of those with a replica; `dray leave` waits for the same ones."""
     view = cluster(service(), tasks={1: [a_task(1, a_slot(1, "db"))]})
     drained = {**view.snapshot.nodes, node_id(1): a_node(1, availability=Availability.DRAIN)}
@@ -75,7 +75,7 @@ def test_a_drain_announces_the_moves_of_replicated_volumes() -> None:
     assert list_movable_volumes(snapshot, node_id(1)) == ("shop/data",)
 
 
-def test_a_replica_is_usable_until_its_volume_is_converted_back() -> None:
+def test_a_replica_can_take_over_after_copies_is_removed_but_before_conversion() -> None:
     """`copies` was removed while the volume's node was down."""
     view = cluster(service(loss_max_s=0.0))
     plain = ProjectRecord(ProjectSpec("shop", volumes=(VolumeSpec("data", "shop_data"),)))
@@ -98,7 +98,7 @@ def test_replica_placement_prefers_another_zone_over_a_lower_load() -> None:
     assert choose_witnesses(view, group, (), (), ()) == (node_id(4), node_id(5))
 
 
-def test_a_holder_satisfies_the_placement_constraints() -> None:
+def test_volume_replicas_go_only_to_nodes_that_satisfy_the_placement_constraints() -> None:
     """Without such a node, the problem names the cause."""
     placement = Placement((PlacementConstraint("node.labels.zone", ConstraintOp.EQUAL, "a"),))
     assert holders_of(cluster(service(placement=placement), zones="aba")) == ["n3"]
@@ -107,7 +107,7 @@ def test_a_holder_satisfies_the_placement_constraints() -> None:
     assert problem.startswith("it has 1 of 2 copies: n2 ")
 
 
-def test_a_holder_has_capacity_for_the_services() -> None:
+def test_volume_replicas_skip_a_node_without_capacity_for_the_services() -> None:
     """The reservations of other services count."""
     services = (
         service(name, sources, reservations=reserving(3))
@@ -144,7 +144,9 @@ def test_a_group_with_unreplicated_data_gets_no_lease() -> None:
         ("shop_gone", "1-other", UNKNOWN_REPLICA_TTL_S + 1, False, "PRUNE"),
     ],
 )
-def test_the_clean_up_keeps_what_no_other_copy_has(name, lineage, age_s, is_writable, actions):
+def test_cleanup_prunes_clones_or_demotes_a_copy_by_lineage_age_and_writability(
+    name, lineage, age_s, is_writable, actions
+):
     """A remnant becomes a volume, and the replica of an unknown volume stays for a week."""
     stored = PoolVolume(name, "shop", "data", is_writable, (PoolSnapshot("s", lineage, age_s),))
     commands = plan_cleanup(cluster(service()), node_id(2), stored, {"1-removed"})

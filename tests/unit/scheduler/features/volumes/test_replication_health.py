@@ -69,7 +69,7 @@ def test_a_replica_is_a_problem_after_two_failures_or_half_a_minute(view, holder
     assert problem_of(view, holder) == expected
 
 
-def test_a_holder_that_could_not_run_the_services_is_a_problem():
+def test_a_replica_node_that_violates_the_placement_constraints_is_a_problem():
     """Its labels have changed."""
     view = with_record(protected(service(placement=IN_ZONE_A)), N2, labels=())
     assert problem_of(view).startswith("its replica could not be used: n2 ")
@@ -115,7 +115,7 @@ def test_a_missing_lease_or_an_old_replica_is_a_problem_after_half_a_minute(fiel
     assert problem is None if expected is None else problem.startswith(expected)
 
 
-def test_the_newest_of_several_replicas_counts():
+def test_with_several_replicas_health_is_judged_by_the_newest():
     """A holder without a replica yet is no problem."""
     view = with_copies(with_state(protected(), holders=(N2, N3)), 3)
     for other, expected in ((HolderHealth(0.0, is_synced=True), ""), (HolderHealth(), None)):
@@ -123,7 +123,7 @@ def test_the_newest_of_several_replicas_counts():
         assert find_problem(view, group_of(view), health, 100.0) == expected
 
 
-def test_a_manager_that_restarts_is_no_problem_yet():
+def test_a_manager_outage_that_endangers_quorum_is_a_problem_only_after_30_s():
     """A lost quorum is one before the first round."""
     view = with_managers(protected(), N1, N2, N4)
     assert problem_of(lose(view, N4, for_s=30.0)) is None
@@ -138,7 +138,7 @@ def test_a_missing_image_matters_only_for_an_automatic_failover():
     assert problem_of(MANUAL, image_checks=checks) == ""
 
 
-def test_a_problem_and_its_end_are_events():
+def test_a_replication_problem_emits_a_warning_event_and_its_end_an_info_event():
     """Only the former is a warning."""
     (volume,) = group_of(with_state(MANUAL, problem="old")).volumes
     events = [describe_problem_change(volume, problem) for problem in ("new", "")]
@@ -162,7 +162,7 @@ def test_a_volume_is_listed_with_its_replicas():
         assert next(describe_volumes(item, group_of(item), {}, "")).activity == activity
 
 
-def test_a_new_holder_has_no_problem_yet():
+def test_a_replica_node_without_a_sync_result_is_not_reported_as_a_problem():
     """Nor does another problem of a volume count as a missing image."""
     assert find_problem(MANUAL, group_of(MANUAL), GroupHealth(), 100.0) is None
     view = with_state(protected(), problem="slow")

@@ -23,7 +23,7 @@ GROUP = VolumeGroup((GroupVolume(VolumeSpec("data", "shop_data", copies=2), PIN)
 
 
 @pytest.mark.parametrize("exists", [True, False])
-async def test_only_an_existing_volume_is_converted_again(exists):
+async def test_a_failed_round_clears_the_pooled_state_only_if_the_volume_still_exists(exists):
     """A deleted one stays marked as pooled, or `volume failover` would refuse its replica."""
     states = []
 
@@ -56,7 +56,9 @@ async def test_only_an_existing_volume_is_converted_again(exists):
         (True, 10, 3, 70),
     ],
 )
-def test_rounds_are_due_at_once_at_a_shutdown(is_shutting_down, taken_at_s, failures, due_at_s):
+def test_sync_rounds_are_due_early_when_the_source_node_is_shutting_down(
+    is_shutting_down, taken_at_s, failures, due_at_s
+):
     """A holder that keeps failing has its back-off, or it would be replaced within seconds."""
     node = SimpleNamespace(info=SimpleNamespace(awaits_last_snapshots=is_shutting_down))
     view = SimpleNamespace(observed=SimpleNamespace(nodes={node_id(1): node}))

@@ -124,7 +124,7 @@ def test_a_revert_needs_the_snapshot_of_the_current_copy(shop, on_node):
         revert(shop, on_node)
 
 
-def test_a_revert_holds_the_volume_and_retires_its_replicas(shop):
+def test_a_revert_holds_the_volume_and_invalidates_its_replicas(shop):
     """The leases stay as they are."""
     draft = revert(shop)
     after = draft.snapshot_after
@@ -150,7 +150,7 @@ def test_tasks_of_the_undone_release_stop_before_the_data_is_replaced(shop, web_
     assert blocking == ("web" if web_revision == 2 else "")
 
 
-def test_a_revert_ends_the_rollout_that_could_return_to_the_undone_release(shop):
+def test_a_revert_deletes_the_running_rollout_and_waits_for_that(shop):
     """The data waits for that."""
     web = ServiceKey("shop", "web")
     rollout = RolloutVerdict(web, RolloutState.RUNNING, 2, 3, 50.0)
@@ -170,7 +170,7 @@ def fork(snapshot, source="shop/data", destination="staging/data"):
     return replace(snapshot, volume_pins={**snapshot.volume_pins, new.key: pin})
 
 
-def test_a_fork_into_a_new_project_is_pinned_and_not_converted(shop):
+def test_a_fork_into_a_new_project_is_a_pinned_unreplicated_volume(shop):
     """Replication does not manage it."""
     pin = fork(shop).volume_pins[FORK]
     assert (pin.node_id, pin.is_made, pin.replication) == (node_id(1), True, None)
@@ -188,7 +188,7 @@ def test_a_fork_needs_a_replicated_source_and_an_unused_destination(shop):
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_a_replicated_destination_gets_a_new_lineage_and_its_node_stays_fenced(shop, node):
+def test_forking_onto_a_replicated_volume_starts_a_new_lineage_and_keeps_its_lease(shop, node):
     """On the source's node, and on another."""
     old = replace(PIN, project=FORK.project, volume=FORK.volume, node_id=node_id(node))
     after = fork(replace(shop, volume_pins={DATA: PIN, FORK: old}))

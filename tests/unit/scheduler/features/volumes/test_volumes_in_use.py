@@ -61,7 +61,7 @@ def test_the_list_shows_services_that_have_no_container():
     assert (item["used_by"], item["mounted_by"]) == (["shop/web.1"], list(ALL))
 
 
-def test_a_removal_names_the_services_and_a_prune_spares_named_volumes():
+def test_volume_rm_shows_mounting_services_and_prune_skips_mounted_named_volumes():
     """The user reads these lines before confirming."""
     named, anonymous = annotate(StoredVolume("shop_data", project="shop", key="data"), ANONYMOUS)
     assert removal_line("host1", named) == f"shop/data on host1; still mounted by {', '.join(ALL)}"
@@ -71,7 +71,7 @@ def test_a_removal_names_the_services_and_a_prune_spares_named_volumes():
     assert prune_lines(plan)[-1].endswith("; still mounted by shop/db (stopped)")
 
 
-def test_a_foreign_volume_on_another_node_than_the_pin_has_no_services():
+def test_a_same_named_volume_off_the_pinned_node_lists_no_mounting_services():
     """It only has the same name."""
     snapshot = store(db='image: db, volumes: ["data:/data"]')
     for number, services in ((1, ("shop/db",)), (2, ())):

@@ -126,7 +126,7 @@ def test_each_replica_has_two_witnesses_if_the_volume_can_fail_over(options, exp
         ((2, 3), {"zones": "aaaa", "unreachable": (2, 3)}, (2, 4)),
     ],
 )
-def test_witnesses_stay_while_they_can_renew(present, options, expected):
+def test_existing_witnesses_are_kept_while_they_can_renew_the_lease(present, options, expected):
     """An unreachable one stays only where it does not raise the quorum."""
     assert choose(present, **options) == ids(expected)
 
@@ -167,7 +167,7 @@ def report(lease, silences_s, *, is_revoked=True):
 
 
 @pytest.mark.parametrize("leases", [(), (NEW,), (OLD, UNFENCED)])
-def test_revocations_prove_nothing_while_the_node_may_be_unfenced(leases):
+def test_the_stop_time_is_unknown_without_an_acquired_witnessed_lease(leases):
     """It has acquired no lease, or may have acquired one without witnesses."""
     assert not is_armed(leases)
     reports = report(OLD, {"a": 20.0, "b": 20.0}) | report(NEW, {"c": 20.0})
@@ -185,7 +185,7 @@ def test_writers_have_stopped_exactly_when_no_quorum_is_left(witnesses):
         assert (measure_stopped_s([lease], reports) is None) == can_renew
 
 
-def test_the_time_without_writes_counts_from_the_last_possible_quorum_of_any_lease():
+def test_the_stopped_time_counts_from_the_expiry_of_the_last_renewable_lease():
     """A lease that is not known to be acquired must be revoked too."""
     lease = replace(OLD, witnesses=tuple("abde"))
     reports = report(lease, {"a": 50.0, "b": 20.0, "d": 40.0, "e": 30.0})

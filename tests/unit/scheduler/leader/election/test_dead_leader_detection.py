@@ -33,7 +33,7 @@ class Heard:
         self.proofs.append(reason)
 
 
-async def test_three_simultaneous_witnesses_prove_the_leader_dead() -> None:
+async def test_three_nodes_reporting_within_the_window_prove_the_leader_dead() -> None:
     """Neither one that says it again, nor three with a long time between them."""
     leader = SimpleNamespace(record=SimpleNamespace(generation=1), create_revision=7)
     nodes = dict.fromkeys(map(node_id, range(1, 6)))

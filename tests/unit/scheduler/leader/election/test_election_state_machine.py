@@ -162,7 +162,7 @@ def test_the_term_ends_when_the_lease_is_gone() -> None:
     ]
 
 
-def test_the_term_ends_when_the_key_is_gone_or_anothers() -> None:
+def test_the_term_ends_when_the_leader_key_is_deleted_or_taken_by_another() -> None:
     """The store shows no leader, or another one, after the term began."""
     for shown in (None, leader(created=70)):
         rig = Rig()
@@ -187,7 +187,7 @@ def test_the_term_ends_when_a_higher_epoch_is_met() -> None:
     assert effects == [PersistEpoch(Epoch(1, 90)), EndTerm("a higher epoch was seen")]
 
 
-def test_a_raised_generation_makes_a_new_term() -> None:
+def test_a_raised_generation_ends_the_term_and_starts_a_new_campaign() -> None:
     """After a restore was told, the leader gives its key back and is elected anew."""
     rig = Rig()
     rig.lead()
@@ -235,7 +235,7 @@ def test_a_win_below_a_seen_epoch_starts_no_term() -> None:
     assert rig.machine.role is Role.FOLLOWING
 
 
-def test_a_lost_campaign_waits_for_the_mirror() -> None:
+def test_after_a_lost_campaign_the_next_waits_for_the_store_cache_to_catch_up() -> None:
     """Somebody else won at a revision that the mirror does not show yet: no second try."""
     rig = Rig()
     rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(), CampaignFailed(StoreRevision(65)))
@@ -256,7 +256,7 @@ def test_proof_of_death_revokes_the_leaders_lease_once() -> None:
     assert rig.tell(RevokeAttempted(), seen(None, revision=62)) == [Campaign(LEASE, 1)]
 
 
-def test_a_restarted_scheduler_does_not_wait_for_its_old_lease() -> None:
+def test_a_restarted_scheduler_revokes_the_lease_of_its_previous_process() -> None:
     """After a restart nobody waits for the lease of the process that is gone."""
     rig = Rig()
     earlier = leader(ME, lease=OTHER_LEASE)
@@ -278,7 +278,7 @@ def test_a_scheduler_that_saw_a_higher_epoch_does_not_lead() -> None:
     assert effects == [ReportIneligible(""), Campaign(LEASE, 2)]
 
 
-def test_a_scheduler_that_stops_gives_its_lease_back() -> None:
+def test_a_stopping_leader_ends_its_term_and_then_revokes_its_lease() -> None:
     """The term ends first, then the lease goes, and the key with it, at once."""
     rig = Rig()
     rig.lead()
@@ -288,7 +288,7 @@ def test_a_scheduler_that_stops_gives_its_lease_back() -> None:
     assert rig.machine.next_tick_at_s is None
 
 
-def test_a_lease_that_comes_while_stopping_is_given_back() -> None:
+def test_a_lease_granted_while_stopping_is_revoked() -> None:
     """Nothing is left behind."""
     rig = Rig()
     rig.tell(Tick(), SchedulerStopping())

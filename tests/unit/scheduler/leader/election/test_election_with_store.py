@@ -165,7 +165,7 @@ async def test_a_term_starts_despite_a_lost_campaign_response(
     await failing
 
 
-async def test_a_win_after_lease_expiry_leads_only_in_a_later_term(
+async def test_a_disk_stall_longer_than_the_lease_still_results_in_one_running_term(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A disk that stands still for longer than the lease lasts ends a term before it begins."""
@@ -196,7 +196,9 @@ async def test_a_revoked_lease_ends_the_term(member: Member, data: MemoryData) -
         assert member.leading == 1
 
 
-async def test_a_seen_epoch_above_the_stores_is_reported(member: Member, data: MemoryData) -> None:
+async def test_a_scheduler_that_saw_a_later_epoch_reports_itself_ineligible_to_lead(
+    member: Member, data: MemoryData
+) -> None:
     """A scheduler that has seen a later store does not lead with an older one, and says so."""
     await member.memory.remember(Epoch(1, 10_000))
     async with member.running():

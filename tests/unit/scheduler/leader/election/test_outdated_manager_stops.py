@@ -114,7 +114,7 @@ async def test_a_returning_manager_stops_if_a_peer_has_a_later_generation(tmp_pa
     assert (await asyncio.to_thread(read_stale_etcd_marker, tmp_path)).new_cluster_scheduler == PEER
 
 
-async def test_a_manager_stops_when_a_later_generation_calls(tmp_path):
+async def test_a_manager_stops_when_contacted_by_a_peer_of_a_later_generation(tmp_path):
     """The recovered manager may have an address that this one does not know."""
     manager, moved = await formed(tmp_path), HostPort("192.0.2.9", 7400)
     async with manager.running():
@@ -129,7 +129,7 @@ async def test_a_manager_stops_when_a_later_generation_calls(tmp_path):
     )
 
 
-async def test_the_recovered_manager_calls_a_lost_one_until_it_has_answered(tmp_path):
+async def test_a_recovered_manager_polls_a_lost_peer_until_it_responds(tmp_path):
     """Although it is no member of the new etcd."""
     manager = await formed(tmp_path)
     manager.members = {OWN.host}

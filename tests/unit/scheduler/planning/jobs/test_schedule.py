@@ -104,7 +104,7 @@ def test_the_latest_tick_is_found_after_a_gap_of_years() -> None:
         ("0 0 * * *", "../../etc/passwd", "no time zone"),
     ],
 )
-def test_a_schedule_that_never_fires_is_refused(text: str, zone: str, message: str) -> None:
+def test_an_impossible_or_malformed_schedule_is_refused(text: str, zone: str, message: str) -> None:
     """Nothing waits for a time that never comes."""
     with pytest.raises(InvalidRequest, match=message):
         Schedule.parse(text, zone)

@@ -13,7 +13,7 @@ MINUTES = SchedulePolicy(Schedule.parse("* * * * *"))
 START = TickState(600.0)
 
 
-def test_a_tick_is_decided_once() -> None:
+def test_a_due_tick_runs_once_even_if_the_clock_goes_back() -> None:
     """It runs when it is due, and not again: also by a leader whose clock is behind."""
     assert advance_ticks(MINUTES, START, 659.9, is_busy=False) == START
     ticks = advance_ticks(MINUTES, START, 660.2, is_busy=False)

@@ -64,7 +64,7 @@ def test_an_unreported_resource_stays_unlimited() -> None:
     assert left.tolist() == [996, view.free[0, 1], UNLIMITED, UNLIMITED, 508 - 4]
 
 
-def test_the_largest_capacity_is_still_a_limit() -> None:
+def test_a_node_reporting_the_maximum_capacity_is_not_treated_as_unlimited() -> None:
     """A node that reports the largest number there is is counted down like any other."""
     capacity = NodeCapacity(1, HUGE, HUGE, HUGE)
     asked = ResourceReservations(memory_bytes=1, disk_bytes=1, pids=1)

@@ -196,7 +196,7 @@ def test_the_suggested_reservation_fits_all_pending_tasks() -> None:
     assert advice(two, big, 2, pinned=True) == CPUS.format("1.5", " all 2")
 
 
-def test_other_limits_bound_how_many_tasks_would_fit() -> None:
+def test_a_suggested_reservation_says_how_many_tasks_fit_under_other_limits() -> None:
     """Memory, addresses, ports and limits per node stay as they are; what fits is counted."""
     node = a_placement_node(1, cpus=3, memory_gib=2)
     both = a_service(reservations=reserving(cpus=3.5, memory_gib=1))
@@ -216,7 +216,7 @@ def test_other_limits_bound_how_many_tasks_would_fit() -> None:
     assert advice([node], kept_apart, 2) == CPUS.format("3", " 1 of 2")
 
 
-def test_running_tasks_count_as_free_only_if_they_stop_first() -> None:
+def test_a_suggested_reservation_counts_running_tasks_as_free_only_for_stop_first() -> None:
     """What they have counts as free when they make way first, and only then."""
     asked = reserving(memory_gib=3)
     running = replace(a_share(count=2), reservations=asked)
@@ -257,7 +257,7 @@ def test_suggested_gpu_counts_and_per_node_limits_cover_all_pending_tasks() -> N
     assert advice(two, tight, 5) == f"{line}: 2 would fit 2 of 3"
 
 
-def test_a_gang_that_is_given_up_is_explained() -> None:
+def test_an_unplaceable_gang_explains_the_shortage_and_names_the_gang_key() -> None:
     """The group that found no room says what it lacked; the others that the project is whole."""
     groups = [
         replace(a_group(a_service("a", reservations=reserving(cpus=2))), gang_name="shop"),

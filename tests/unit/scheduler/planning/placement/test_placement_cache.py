@@ -141,7 +141,7 @@ def test_two_views_derived_from_one_are_independent() -> None:
         assert node_id(full) not in {p.node_id for p in place(each, groups).placed}
 
 
-def test_two_placers_at_a_time_do_not_disturb_each_other() -> None:
+def test_two_placers_sharing_a_view_produce_the_same_placement() -> None:
     """What one has taken out of the lineage is found anew by the other, and both answer alike."""
     view = build_placement_view([a_node(number, (2, 2)) for number in range(1, 40)])
     groups = [a_group(spec, 2) for spec in SPECS]

@@ -80,14 +80,14 @@ def test_freed_capacity_is_reserved_for_the_preempting_slot() -> None:
     assert len(result.unplaced) == 2
 
 
-def test_victims_that_are_already_stopping_are_waited_for() -> None:
+def test_no_more_tasks_are_preempted_while_enough_victims_are_already_stopping() -> None:
     """Victims that were told to end in an earlier round are not followed by others."""
     nodes = [a_placement_node(1, running=(share(spec("low", 2), 2, ending=1),))]
     assert evicted(nodes, a_group(spec("web", 2, 9, preempts=True))) == []
 
 
 @pytest.mark.parametrize("across", [False, True])
-def test_other_projects_are_left_alone_by_default(across: bool) -> None:
+def test_other_projects_tasks_are_preempted_only_if_the_cluster_allows_it(across: bool) -> None:
     """Only where the operator's rules say so are tasks of other projects displaced."""
     node = a_placement_node(1, running=(share(spec("low", 4), project="other"),))
     view = build_placement_view([node], PlacementRules(preempts_across_projects=across))
@@ -122,7 +122,7 @@ def test_tasks_that_hold_the_needed_gpus_are_preempted_together() -> None:
     assert evicted([unknown], a_group(web)) == []
 
 
-def test_each_slot_preempts_its_own_victims() -> None:
+def test_each_pending_slot_preempts_separate_victims_until_none_are_left() -> None:
     """Several slots displace tasks for each of them, as long as there are any."""
     nodes = [a_placement_node(number, running=(share(spec("low", 2), 2),)) for number in (1, 2)]
     group = a_group(spec("web", 2, 9, preempts=True), 5)
@@ -135,7 +135,7 @@ running = st.lists(
 
 
 @given(loads=st.lists(running, min_size=1, max_size=3), cpus=st.integers(1, 8))
-def test_the_chosen_victim_set_is_optimal(
+def test_preemption_picks_the_lowest_priority_and_then_the_fewest_victims(
     loads: list[list[tuple[int, int, int]]], cpus: int
 ) -> None:
     """Of all sets of victims on one node, none is lower, or as low and smaller."""

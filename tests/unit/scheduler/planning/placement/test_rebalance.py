@@ -59,7 +59,7 @@ def carried_out(nodes: list[PlacementNode], plan: MovePlan) -> dict[NodeId, Plac
     return now
 
 
-def test_compaction_empties_the_least_used_nodes() -> None:
+def test_compaction_packs_three_lightly_used_nodes_onto_one() -> None:
     """Three nodes with a third of their room in use become one."""
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(number, running=(share(spec),)) for number in (1, 2, 3)]
@@ -69,7 +69,7 @@ def test_compaction_empties_the_least_used_nodes() -> None:
     assert [after[node].running_tasks for node in plan.emptied_nodes] == [(), ()]
 
 
-def test_compaction_leaves_managers_alone() -> None:
+def test_compaction_never_empties_a_manager() -> None:
     """They could not be switched off, so their tasks would move for nothing."""
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(number, running=(share(spec),)) for number in (1, 2)]
@@ -90,7 +90,7 @@ def test_compaction_keeps_within_its_budget() -> None:
 
 
 @pytest.mark.parametrize("kind", ["pinned", "singleton", "job", "unknown", "ending"])
-def test_unmovable_tasks_are_not_moved(kind: str) -> None:
+def test_pinned_singleton_job_stopping_and_unknown_tasks_are_not_moved(kind: str) -> None:
     """Data, single copies, jobs, what is ending and what nothing is known of are not moved."""
     spec = a_service(reservations=reserving(cpus=1))
     if kind == "singleton":
@@ -108,7 +108,7 @@ def test_unmovable_tasks_are_not_moved(kind: str) -> None:
     assert plan_moves(view, 10, MoveGoal.REBALANCE).moves == ()
 
 
-def test_moves_keep_constraints() -> None:
+def test_compaction_respects_placement_constraints() -> None:
     """A task goes only where it may run."""
     rule = PlacementConstraint("node.labels.disk", ConstraintOp.EQUAL, "ssd")
     spec = a_service(reservations=reserving(cpus=1), placement=Placement((rule,)))
@@ -124,7 +124,7 @@ def test_moves_keep_constraints() -> None:
     assert [len(after[node_id(3)].running_tasks)] == [3]
 
 
-def test_rebalancing_uses_a_node_that_returned() -> None:
+def test_rebalancing_moves_half_of_the_tasks_to_an_empty_node() -> None:
     """Half of the load goes over, and not one task more."""
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(1, running=(share(spec, 4),)), a_placement_node(2)]
@@ -177,7 +177,7 @@ def test_tasks_without_reservations_are_balanced_by_count() -> None:
     )
 
 
-def test_small_tasks_are_not_worth_a_move() -> None:
+def test_rebalancing_skips_small_tasks_that_would_barely_change_the_load() -> None:
     """Beside a large task that cannot move, small ones would hardly make a difference."""
     large = a_service("large", reservations=reserving(cpus=3))
     small = a_service("small", reservations=reserving(cpus=0.1))

@@ -50,7 +50,7 @@ def rows(count: int) -> NDArray[np.intp]:
     return np.arange(count, dtype=np.intp)
 
 
-def test_a_nodes_value_is_the_tasks_that_still_fit() -> None:
+def test_a_nodes_value_is_proportional_to_how_many_tasks_still_fit() -> None:
     """Half a node that holds 2.5 tasks of half a node is worth 1.25 nodes per resource asked."""
     seen = columns([(1000, 1000)], free=[(1250, 9999)])
     mix = build_task_mix(seen, [demand(500, 0)], [3.0])
@@ -65,7 +65,7 @@ def test_a_nodes_value_drops_sharply_when_no_whole_task_fits() -> None:
     assert values[1] - values[0] > (1 - AVERAGE_TASK_WEIGHT) * 0.5
 
 
-def test_fragmented_capacity_is_used_first() -> None:
+def test_a_small_task_prefers_a_node_where_large_tasks_no_longer_fit() -> None:
     """A small task goes where the big ones of the mix no longer fit."""
     seen = columns([(1000,)] * 2, free=[(1000,), (400,)])
     mix = build_task_mix(seen, [demand(500), demand(100)], [10.0, 1.0])
@@ -73,7 +73,7 @@ def test_fragmented_capacity_is_used_first() -> None:
     assert lost[1] < lost[0]
 
 
-def test_cpu_tasks_keep_off_nodes_whose_gpus_need_the_cpu() -> None:
+def test_a_cpu_only_task_prefers_a_node_without_gpus() -> None:
     """A CPU-only task prefers the node without GPUs although it comes later."""
     seen = columns([(8000,), (8000,)], gpus=[(1000, 1000), (-1, -1)])
     mix = build_task_mix(seen, [demand(4000, gpus=1, millis=1000), demand(2000)], [3.0, 1.0])
@@ -99,7 +99,7 @@ def test_a_gpu_share_prefers_a_partly_used_device() -> None:
     assert lost[1] < lost[0]
 
 
-def test_requested_gpu_models_are_kept_free() -> None:
+def test_a_task_accepting_any_gpu_avoids_the_model_that_others_require() -> None:
     """A task that takes any model goes where nobody insists on the model."""
     seen = columns([(8000,)] * 2, gpus=[(1000,), (1000,)], models=[3, 1])
     picky = demand(100, gpus=1, millis=1000, models=1 << 3)

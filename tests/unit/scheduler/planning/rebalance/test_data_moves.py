@@ -103,7 +103,7 @@ def test_only_one_eligible_service_with_data_moves_at_a_time(snapshot, moved):
     assert all(move.is_with_data == (moved == "a") for move in moves)
 
 
-def test_a_data_move_waits_for_replication_and_fails_with_it():
+def test_a_data_move_is_left_to_replication_and_fails_on_a_replication_problem():
     """The planner starts no second task; a failure of the copy ends the move."""
     snapshot = advance(crowd_first_node())
     context = a_situation(snapshot)
@@ -117,7 +117,7 @@ def test_a_data_move_waits_for_replication_and_fails_with_it():
 
 
 @pytest.mark.parametrize(("attempt", "counts"), [(1, (1, 0)), (2, (0, 1))])
-def test_a_move_ends_when_the_service_runs_or_fails(attempt, counts):
+def test_a_data_move_finishes_only_when_the_new_task_runs_or_fails(attempt, counts):
     """Not already when its data has arrived."""
     snapshot = change_pin(advance(crowd_first_node()), node_id=node_id(2))
     first = snapshot.assignments[node_id(1)]

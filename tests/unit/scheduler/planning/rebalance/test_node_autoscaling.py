@@ -101,7 +101,7 @@ def test_fewer_nodes_are_recommended_when_some_are_idle() -> None:
     assert (wish.wish, [each["name"] for each in wish.machines]) == ("fewer", ["n1"])
 
 
-def test_a_machine_with_data_is_not_idle() -> None:
+def test_a_node_with_a_local_volume_is_not_idle_but_one_with_nfs_is() -> None:
     """A database that is stopped, or a job between its runs, would lose it with the machine."""
     pins = [
         VolumePin("shop", "shop_data", node_id(1)),

@@ -109,7 +109,7 @@ def test_the_initial_nodes_of_a_cluster_trigger_no_rebalancing() -> None:
     assert found == MovesRecord(node_ids=(*OLD, node_id(3)), is_usage_reviewed=True)
 
 
-def test_off_suggests_nothing_and_a_service_can_override_the_mode() -> None:
+def test_rebalance_mode_off_suggests_nothing_but_a_service_can_opt_in() -> None:
     """Its own word counts, in both directions."""
     off = RebalanceSettings(RebalanceMode.OFF)
     assert step(a_situation(a_cluster(settings=off))).events == ()
@@ -120,7 +120,7 @@ def test_off_suggests_nothing_and_a_service_can_override_the_mode() -> None:
     assert moves_of(step(a_situation(snapshot)))
 
 
-def test_a_new_leader_resumes_the_run() -> None:
+def test_a_stored_rebalancing_run_resumes_without_repeating_moves() -> None:
     """What is on the move is counted, and nothing begins twice."""
     snapshot = a_cluster(budget=1, order=True)
     begun = step(a_situation(snapshot)).record
@@ -169,7 +169,7 @@ def test_a_stopped_run_finishes_its_current_moves() -> None:
     assert over.ended_unix_s
 
 
-def test_nodes_are_emptied_one_after_the_other() -> None:
+def test_compaction_empties_the_node_with_the_fewest_tasks_first() -> None:
     """The one with the fewest tasks first, and nothing goes to a node that others leave."""
     specs = {name: a_service(name) for name in "abcdef"}
     homes = {1: "abc", 2: "de", 3: "f"}

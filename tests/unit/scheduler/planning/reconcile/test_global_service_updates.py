@@ -67,7 +67,7 @@ def revisions(world: World) -> dict[int, list[int]]:
     }
 
 
-def test_a_node_that_returns_gets_no_revision_that_has_failed() -> None:
+def test_after_a_failed_update_returning_nodes_get_the_previous_revision() -> None:
     """After a stop it has what the others have; so has one that was drained for a while."""
     world = an_update()
     go_on(world, is_broken=True)
@@ -82,7 +82,7 @@ def test_a_node_that_returns_gets_no_revision_that_has_failed() -> None:
     assert revisions(world) == {1: [2], 2: [1], 3: [1]}
 
 
-def test_the_previous_revision_runs_only_on_its_eligible_nodes() -> None:
+def test_after_a_failed_update_the_old_revision_skips_nodes_that_it_excludes() -> None:
     """The revision that has failed was for more nodes; these are left without a task."""
     world = an_update(old=but("n3"))
     go_on(world, is_broken=True)
@@ -141,7 +141,9 @@ def test_an_update_still_rolls_back_after_its_only_node_returns() -> None:
 
 
 @pytest.mark.parametrize("action", [FailureAction.PAUSE, FailureAction.ROLLBACK])
-def test_the_previous_revision_includes_its_in_place_changes(action: FailureAction) -> None:
+def test_a_failed_update_respects_a_constraint_that_was_added_in_place_before_it(
+    action: FailureAction,
+) -> None:
     """Tasks of before still name revision 1, but revision 2 has excluded a node since."""
     world = an_update(new=but("n3"))
     spec = replace(a_service(mode=GLOBAL), placement=but("n3"))
@@ -157,7 +159,7 @@ def test_the_previous_revision_includes_its_in_place_changes(action: FailureActi
         assert revisions(world)[3] == []
 
 
-def test_new_nodes_get_the_new_revision_if_all_others_have_it() -> None:
+def test_a_returning_node_gets_the_new_revision_of_a_paused_but_healthy_rollout() -> None:
     """All have the new revision, which runs well by now: nobody gets the one of before."""
     world = an_update()
     go_on(world, is_broken=False)
@@ -172,7 +174,7 @@ def test_new_nodes_get_the_new_revision_if_all_others_have_it() -> None:
     assert not world.stored
 
 
-def test_a_briefly_running_revision_on_other_nodes_is_not_proven() -> None:
+def test_old_tasks_stay_while_the_new_revision_has_run_only_briefly_elsewhere() -> None:
     """It goes to other nodes only, and fails there after it has run."""
     world = an_update(but("n1"), but("n2", "n3"))
     for _ in range(3):

@@ -66,7 +66,7 @@ CALLER = HOST | {"command": ["get", "localhost:80"]}
     ],
 )
 @pytest.mark.parametrize("node", [2, 3])
-def test_tied_services_start_on_one_node(app, store, node) -> None:
+def test_services_that_communicate_through_the_host_start_on_one_node(app, store, node) -> None:
     """The constraint of one of them decides for both."""
     assert _list_used_nodes(_deploy(World.of(), app=app, store=store | _on(node))) == [node]
 
@@ -82,7 +82,7 @@ def test_tied_services_start_on_one_node(app, store, node) -> None:
         (_bind("/srv/a"), _bind("/srv/ab")),
     ],
 )
-def test_independent_services_are_not_tied(app, store) -> None:
+def test_services_that_do_not_communicate_through_the_host_get_no_host_tie(app, store) -> None:
     """They remain free to spread."""
     assert not get_host_ties(_deploy(World.of(), app=app, store=store).snapshot())
 
@@ -112,7 +112,7 @@ def test_rebalancing_leaves_tied_services_alone() -> None:
     assert {key.service for key in unmovable} == {"app", "store"}
 
 
-def test_a_drain_moves_the_whole_group() -> None:
+def test_a_drain_moves_host_tied_services_to_one_other_node() -> None:
     """Neither service holds the other back."""
     world = _deploy(World.of(), app=CALLER, store=HOST)
     world.drained.update(_list_used_nodes(world))
@@ -121,7 +121,7 @@ def test_a_drain_moves_the_whole_group() -> None:
     assert node not in world.drained
 
 
-def test_services_that_constraints_separate_run_with_a_note() -> None:
+def test_host_tied_services_constrained_to_different_nodes_run_with_a_note() -> None:
     """The note is about the one that depends on the other."""
     world = _deploy(World.of(), app=CALLER | _on(1), store=HOST | _on(2))
     assert _list_used_nodes(world) == [1, 2]
@@ -138,7 +138,7 @@ def test_a_host_dependent_service_gets_a_warning_unless_constrained(service) -> 
         assert len(list(check_host_assumptions(project.services, project))) == count
 
 
-def test_a_drain_leaves_a_client_beside_the_data_that_stays() -> None:
+def test_a_drain_does_not_move_a_socket_client_whose_server_has_local_data() -> None:
     """It is not restarted either."""
     world = _deploy(World.of(), app=_bind("/run/pg"), store=_bind("/run/pg", "/srv/data"))
     before = world.all_tasks()

@@ -56,7 +56,7 @@ def test_tmpfs_anonymous_and_image_mounts_do_not_pin_a_task(spec: ServiceSpec) -
     ids=["nobody", "another project", "two on one node", "two on two nodes"],
 )
 @pytest.mark.parametrize("loss", VolumeLoss)
-def test_an_external_volume_is_used_where_the_cluster_made_it(
+def test_a_task_is_pinned_to_its_external_volumes_node_if_only_one_has_it(
     makers: dict[str, int], home: int | None, loss: VolumeLoss
 ) -> None:
     """Elsewhere its tasks would be refused; it is never given up by those who only use it."""

@@ -58,7 +58,7 @@ def test_nodes_remove_only_the_projects_own_volumes() -> None:
     assert [note.subject for note in plan.notes] == ["shop"]
 
 
-def test_a_volume_that_another_project_created_stays_with_its_pin() -> None:
+def test_project_removal_skips_a_volume_created_by_another_project() -> None:
     """Its node would never remove it, so the project does not wait."""
     node = having({"shop_data"}).nodes[node_id(1)]
     node = replace(node, volume_keys={"shop_data": ("earlier", "data")})
@@ -88,7 +88,7 @@ def test_removal_waits_for_a_node_that_has_not_reported(observed: ObservedState)
     assert "n1" in plan.notes[0].message
 
 
-def test_all_volumes_of_a_templated_name_are_removed() -> None:
+def test_removal_takes_only_the_projects_own_volumes_of_a_templated_name() -> None:
     """Nodes say for which key of which project; a volume of that name that is not ours stays."""
     own = VolumeSpec("data", "data-{{.Task.Slot}}")
     pin = replace(PIN, volume="data-2", node_id=node_id(2))
@@ -106,7 +106,7 @@ def test_all_volumes_of_a_templated_name_are_removed() -> None:
     assert "n1, n2" in plan.notes[0].message, "n2 has not said whether it has data-2"
 
 
-def test_a_node_that_was_removed_is_not_waited_for() -> None:
+def test_project_removal_does_not_wait_for_a_volume_on_a_removed_node() -> None:
     """Its copy is remembered as stale, since the host may join again."""
     snapshot = removing(pins=(replace(PIN, node_id=node_id(9)),))
     (put,) = plan_of(snapshot, having(set(), set())).verdicts
@@ -131,7 +131,7 @@ def test_no_volume_is_removed_while_a_task_is_assigned() -> None:
     assert not any(isinstance(each, DeleteProject) for each in plan.verdicts)
 
 
-def test_a_stale_copy_on_a_node_that_is_away_is_remembered() -> None:
+def test_a_stale_copy_on_an_absent_node_keeps_its_pin_marked_as_removed() -> None:
     """The removal does not wait for it, and the next project of that name does not resume on it."""
     pin = replace(PIN, stale_copies=(VolumeCopy(node_id(2), "n2", 1, is_made=True),))
     (put,) = plan_of(removing(pins=(pin,)), having(set(), None)).verdicts
@@ -164,7 +164,7 @@ def test_a_volume_that_is_no_longer_declared_keeps_its_pin() -> None:
 
 
 @pytest.mark.parametrize("adopted", [{}, {"shop_data": False}, {"shop_data": True}])
-def test_a_moved_adopted_volume_is_released_only_if_its_node_knows_it_is_adopted(adopted) -> None:
+def test_a_moved_adopted_volume_is_removed_only_if_its_node_reports_it_as_adopted(adopted) -> None:
     """A node would delete a copy that it does not know to be adopted."""
     before, key = removing(pins=(replace(PIN, is_adopted=True),)), VolumeKey("shop", "shop_data")
     moved = pin_volume_to_node(before, key, node_id(2), NOW_S, is_made=True)

@@ -67,7 +67,7 @@ def plan_of(snapshot: Snapshot, now_s: float) -> Plan:
     ],
     ids=["ready", "unknown", "just down", "long down"],
 )
-def test_a_singleton_waits_until_it_cannot_run_on_the_removed_node(
+def test_a_singleton_on_a_removed_node_moves_only_after_the_failover_wait(
     condition: NodeCondition, down_since_s: float, due_s: float
 ) -> None:
     """As long as after the loss of a node, counted from the removal or from that loss."""
@@ -107,13 +107,13 @@ def test_a_singleton_leaves_an_older_node_only_once_that_node_is_down(
     assert any(isinstance(each, MoveTask) for each in plan.actions) is moves
 
 
-def test_non_singletons_move_at_once() -> None:
+def test_a_non_singleton_on_a_removed_node_moves_at_once() -> None:
     """Availability comes first for what may run twice."""
     (move,) = plan_of(removed(NodeCondition.READY, is_one=False), NOW_S).actions
     assert isinstance(move, MoveTask)
 
 
-def test_a_nodes_removal_time_is_deleted_with_its_tasks() -> None:
+def test_a_removed_nodes_verdict_is_deleted_once_it_has_no_tasks() -> None:
     """Nothing is left of it in the store."""
     snapshot = replace(removed(NodeCondition.READY), assignments={})
     assert node_id(1) in snapshot.node_verdicts
@@ -122,7 +122,7 @@ def test_a_nodes_removal_time_is_deleted_with_its_tasks() -> None:
     assert drop.verdict == NodeVerdict(node_id(1))
 
 
-def test_a_removal_counts_by_the_leaders_clock() -> None:
+def test_a_removed_nodes_verdict_is_timestamped_with_the_leaders_clock() -> None:
     """Any scheduler notes that a node is gone; from when the leader sees it, the time runs."""
     snapshot = removed(NodeCondition.READY)
     for now_s in (NOW_S - 600.0, NOW_S + 600.0):

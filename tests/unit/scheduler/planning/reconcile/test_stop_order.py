@@ -39,7 +39,7 @@ def list_stopped(snapshot, *tasks, **options):
 
 
 @pytest.mark.parametrize("write", [remove, scale])
-def test_a_dependency_stops_last(write):
+def test_a_dependency_stops_only_after_its_dependents_have_stopped(write):
     """The order also holds across a service without tasks."""
     assert list_stopped(write(), DB, WEB) == ["web"]
     assert list_stopped(write(), DB, replace(WEB, stop=True)) == []
@@ -53,7 +53,7 @@ def test_a_stop_waits_only_for_stopping_dependents_and_has_a_timeout():
     assert list_stopped(remove(replace(CALL, now_unix_s=5.0)), DB, WEB) == ["db", "web"]
 
 
-def test_a_requested_grace_period_is_for_the_tasks_that_the_write_ends():
+def test_a_requested_stop_timeout_applies_only_to_tasks_that_the_command_stops():
     """Tasks that keep running, and those that a later write stops, have their own."""
 
     def get_grace_s(snapshot, *, stop=True):

@@ -29,7 +29,7 @@ SHARES = st.dictionaries(st.integers(1, 4), st.frozensets(st.integers(1, 30), ma
 
 
 @given(st.lists(SHARES, min_size=1, max_size=6))
-def test_an_index_that_was_updated_is_like_a_new_one(
+def test_an_incrementally_updated_index_equals_a_rebuilt_one(
     steps: list[dict[int, frozenset[int]]],
 ) -> None:
     """Whatever comes and goes, also tasks that are on two nodes for a moment."""

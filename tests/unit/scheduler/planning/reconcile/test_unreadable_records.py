@@ -50,7 +50,7 @@ def damaged(snapshot: Snapshot, key: str, revision: int = 5) -> Snapshot:
     return replace(snapshot, damaged={key: "it is damaged"}, mod_revisions=revisions)
 
 
-def test_a_service_that_cannot_be_read_does_not_look_removed() -> None:
+def test_an_unreadable_service_record_keeps_its_tasks_and_blocks_only_its_project() -> None:
     """Its tasks stay, its project is named, and the other project has its task made."""
     tasks = {1: [a_task(1, a_slot(1, "lost"))]}
     snapshot = a_snapshot([a_record(project="other")], tasks, nodes=[a_node(2)])

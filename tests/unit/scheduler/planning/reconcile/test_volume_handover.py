@@ -70,14 +70,14 @@ def test_a_service_that_replaces_no_writer_starts_at_once(old, new):
     assert "b" in list_started(plan(deploy(old, new), task_of("a")))
 
 
-def test_a_start_first_update_shares_its_volume():
+def test_a_start_first_update_starts_while_old_tasks_still_use_the_volume():
     """Also while a service that it has shared the volume with is removed."""
     web = f"{DATA}, {START_FIRST}"
     snapshot = deploy({"web": web, "worker": DATA}, {"web": web.replace("app", "app:2")})
     assert list_started(plan(snapshot, task_of("web"), task_of("worker", 2))) == ["web"]
 
 
-def test_a_database_that_is_started_again_waits_for_its_own_last_task():
+def test_a_start_first_database_waits_for_its_stopping_task_before_restarting():
     """Even if its file asks for start-first."""
     snapshot = deploy({"db": f"{POSTGRES}, {START_FIRST}"})
     assert not list_started(plan(snapshot, task_of("db", stop=True)))

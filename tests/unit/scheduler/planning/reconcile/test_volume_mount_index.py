@@ -55,13 +55,13 @@ def find_tasks(snapshot, volume, tasks):
         ("data", set()),
     ],
 )
-def test_services_are_found_by_dockers_name(volume, services):
+def test_list_services_finds_a_volumes_users_by_docker_name_path_or_template(volume, services):
     """A template does not match every name that begins like it."""
     users = list_services(deploy(FILE), VolumeKey("shop", volume))
     assert {key.service for key in users} == services
 
 
-def test_a_replica_uses_only_its_own_data():
+def test_a_per_replica_volume_or_directory_maps_only_to_the_tasks_that_use_it():
     """But all replicas on a node see that node's directory."""
     key = VolumeKey("shop", "/srv/db//2")
     snapshot = replace(deploy(FILE), volume_pins={key: VolumePin("shop", key.volume, node_id(2))})

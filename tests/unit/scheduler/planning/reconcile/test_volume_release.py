@@ -33,7 +33,7 @@ def observe(report, condition=NodeCondition.READY, **fields):
     return ObservedState({node_id(1): node})
 
 
-def test_volumes_are_released_with_their_last_project() -> None:
+def test_a_removed_projects_volumes_are_released_once_and_reclaimed_on_redeploy() -> None:
     """Once per report, and they are claimed again when the project returns."""
     releases, due = VolumeReleases(), {node_id(1): ("ext", "shop_data")}
     assert releases.update(DEPLOYED, observe(ALL), ()) == {}
@@ -51,7 +51,7 @@ def test_no_volume_is_released_with_assigned_tasks_or_unreadable_records() -> No
     assert VolumeReleases().update(damaged, observe(ALL), ()) == {}
 
 
-def test_a_standalone_service_frees_its_volume() -> None:
+def test_an_unused_volume_of_the_standalone_services_project_is_released() -> None:
     """Its project outlives it."""
     spec = ProjectSpec(STANDALONE_SERVICES_PROJECT, volumes=(VolumeSpec("v", "v"),))
     snapshot = replace(DEPLOYED, projects={spec.name: ProjectRecord(spec)})
@@ -79,7 +79,9 @@ def test_deploying_an_unrelated_project_rechecks_no_volumes(monkeypatch) -> None
         (observe(ALL, engine_unresponsive_since_unix_s=1.0), True),
     ],
 )
-def test_the_removal_waits_for_nodes_that_can_release(observed, is_deleted) -> None:
+def test_project_deletion_waits_for_volume_release_except_on_old_or_down_nodes(
+    observed, is_deleted
+) -> None:
     """Not for an older node, or one that is away."""
     verdicts = plan_of(REMOVING, observed).verdicts
     assert any(isinstance(verdict, DeleteProject) for verdict in verdicts) == is_deleted

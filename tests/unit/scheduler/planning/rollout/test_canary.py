@@ -72,7 +72,7 @@ def test_a_counter_reset_is_not_counted_as_errors() -> None:
     assert later.new_baseline_counts == fewer.new_requests
 
 
-def test_the_next_check_is_in_a_second_or_after_the_pause() -> None:
+def test_the_next_check_is_in_a_second_with_ingress_routes_else_after_the_pause() -> None:
     """Each second while requests are counted; else when the pause is over."""
     verdict = CanaryVerdict(1, 5, 990.0, 990.0)
     assert at(verdict, CanaryInputs(has_ingress_routes=True)).wake_at_unix_s == 1_001.0

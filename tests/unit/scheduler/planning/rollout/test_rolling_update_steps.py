@@ -68,7 +68,7 @@ def test_without_old_tasks_there_is_no_rollout() -> None:
     ("parallelism", "first", "waiting"),
     [(1, (1,), {2, 3}), (2, (1, 2), {3}), (0, (1, 2, 3), set())],
 )
-def test_the_first_batch_replaces_only_its_slots(
+def test_the_first_batch_has_as_many_slots_as_the_parallelism(
     parallelism: int, first: tuple[int, ...], waiting: set[int]
 ) -> None:
     """It has so many slots; all others keep their tasks."""
@@ -113,7 +113,7 @@ def test_completion_waits_for_the_last_task_to_start() -> None:
     assert failed.state is RolloutState.PAUSED
 
 
-def test_a_slot_that_never_serves_is_monitored_across_all_batches() -> None:
+def test_merging_old_batches_keeps_monitoring_a_slot_that_never_became_ready() -> None:
     """With more of them than a verdict holds, the oldest are one."""
     record = a_change(UpdatePolicy(parallelism=2, monitor_s=600.0))
     count = STORED_BATCHES_MAX + 20
@@ -129,7 +129,7 @@ def test_a_slot_that_never_serves_is_monitored_across_all_batches() -> None:
     assert failed.verdict.state is RolloutState.PAUSED
 
 
-def test_with_a_delay_a_batch_is_replaced_as_a_whole() -> None:
+def test_with_a_delay_the_next_slot_waits_for_the_whole_batch_to_finish() -> None:
     """The pause is between groups, so that one has to be over first."""
     record = a_change(UpdatePolicy(parallelism=2, delay_s=10.0))
     found = step(record, a_verdict(RolloutBatch((1, 2))), BOTH, WELL, WAITS)
@@ -176,7 +176,7 @@ def test_a_rollout_without_slots_does_not_complete() -> None:
     assert done.state is RolloutState.COMPLETED
 
 
-def test_a_former_leaders_clock_that_was_ahead_holds_nothing_up() -> None:
+def test_a_batch_timestamp_in_the_future_is_clamped_to_now() -> None:
     """What was settled in the future is settled now: delay and monitoring begin, and end."""
     record = a_change(UpdatePolicy(monitor_s=5.0, delay_s=10.0))
     ahead = a_verdict(RolloutBatch((1,), 3_700.0))
@@ -279,7 +279,7 @@ def test_a_newer_revision_restarts_the_rollout_and_keeps_its_rollback_target(
     assert found.verdict.failed_slots == ()
 
 
-def test_new_tasks_without_a_batch_count_against_the_next_one() -> None:
+def test_new_tasks_outside_any_batch_count_towards_the_parallelism() -> None:
     """A step that was committed in part does not let more than `parallelism` be away."""
     record = a_change(UpdatePolicy(parallelism=2))
     found = step(record, None, COMING, WAITS, WAITS, WAITS)
@@ -288,7 +288,9 @@ def test_new_tasks_without_a_batch_count_against_the_next_one() -> None:
 
 
 @pytest.mark.parametrize("action", list(FailureAction))
-def test_an_engine_refusal_rolls_back_under_any_policy(action: FailureAction) -> None:
+def test_a_task_rejected_by_docker_rolls_back_under_any_failure_action(
+    action: FailureAction,
+) -> None:
     """It has never run and never will; without a way back the policy decides as always."""
     refused = replace(FAILED, was_rejected_by_engine=True, failure_reason="no such runtime")
     record = a_change(UpdatePolicy(failure_action=action, failure_ratio_max=1.0))

@@ -100,21 +100,21 @@ UP = observed(n1=NodeCondition.READY)
 DOWN = observed(n1=NodeCondition.DOWN)
 
 
-def test_a_stop_first_replacement_ends_the_old_task_only() -> None:
+def test_a_stop_first_move_only_stops_the_old_task_in_its_first_step() -> None:
     """The new one is made by a later plan; no node is asked for."""
     move = a_move(UpdateOrder.STOP_FIRST)
     assert not needs_node(a_world(), UP, move)
     assert edits_of(move, UP) == (StopTaskEdit(node_id(1), task_id(1)),)
 
 
-def test_a_start_first_replacement_adds_the_new_task_only() -> None:
+def test_a_start_first_move_only_adds_the_new_task_in_its_first_step() -> None:
     """The old one is ended by a later plan; without room nothing is done."""
     move = a_move(UpdateOrder.START_FIRST)
     assert edits_of(move, UP, placed(2)) == (AddTaskEdit(node_id(2), NEW),)
     assert edits_of(move, UP) == ()
 
 
-def test_a_move_off_a_node_that_is_gone_is_one_step() -> None:
+def test_a_move_off_a_down_node_removes_and_adds_the_task_in_one_step() -> None:
     """Down or removed for good: the old task leaves as the new one comes, whatever the order."""
     expected = (RemoveTaskEdit(node_id(1), task_id(1)), AddTaskEdit(node_id(2), NEW))
     move = a_move(UpdateOrder.STOP_FIRST, ActionReason.NODE_DOWN)

@@ -136,7 +136,7 @@ def test_a_failed_job_gives_an_event() -> None:
 
 
 @pytest.mark.parametrize(("age_s", "count"), [(5.0, 1), (3600.0, 0)])
-def test_a_new_leader_does_not_report_an_old_interruption_again(age_s, count):
+def test_a_new_leader_emits_an_event_for_a_recent_interruption_but_not_an_old_one(age_s, count):
     """The task carries it for as long as its container runs."""
     report = a_report(1, AttemptState.RUNNING, 2, interruption="its singleton lease expired")
     events = TaskFailureEvents().collect_new_events(
@@ -145,7 +145,7 @@ def test_a_new_leader_does_not_report_an_old_interruption_again(age_s, count):
     assert len(list(events)) == count
 
 
-def test_scaling_to_zero_is_an_event_but_no_warning():
+def test_a_task_scaled_to_zero_emits_an_info_event():
     """It is the node's own stop, which no other event records."""
     report = a_report(1, AttemptState.COMPLETED, next_attempt_unix_s=ASLEEP_UNTIL_UNIX_S)
     [event] = told(TaskFailureEvents(), report)

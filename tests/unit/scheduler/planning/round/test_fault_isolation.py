@@ -111,7 +111,7 @@ def test_a_failing_project_does_not_block_planning_of_others(odd: Any) -> None:
     assert planned.snapshot is planner.snapshot
 
 
-def test_planning_in_parts_overcommits_no_node() -> None:
+def test_planning_split_around_a_failing_project_overcommits_no_node() -> None:
     """Parts are placed one after the other: each sees what those before it have taken."""
     planner = Planner(failing_to_place(), others=0)
     large = a_service(replicas=NODES, reservations=reserving(cpus=3))

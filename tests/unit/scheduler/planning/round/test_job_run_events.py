@@ -21,7 +21,7 @@ JOB = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
 RUN = JobRun("dump", 1)
 
 
-def test_a_run_outcome_gives_one_event() -> None:
+def test_a_failed_run_gives_one_warning_and_a_stopped_run_one_info_event() -> None:
     """One that somebody has ended did not fail."""
     run = a_record(a_service("dump-run-1", mode=JOB, dray=ServiceExtensions(run=RUN)))
     before = a_snapshot([run])

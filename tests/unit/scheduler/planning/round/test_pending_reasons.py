@@ -75,7 +75,7 @@ def database(leader: Leader, volume_node: int) -> ServiceRecord:
     return a_record(a_service("db", container=replace(a_container(), mounts=(mount,))))
 
 
-def test_a_paused_or_drained_node_is_not_called_not_ready() -> None:
+def test_the_pending_reason_says_paused_or_drained_and_suggests_node_activate() -> None:
     """The reason follows the node's availability, also when cached columns are reused."""
     leader = Leader(1, CAPACITY)
     leader.ask(asking("web", 1, 1))
@@ -121,7 +121,7 @@ def test_a_node_that_is_not_ready_says_why(node: NodeObservation, text: str) -> 
     )
 
 
-def test_a_task_with_a_volume_is_explained_by_the_volumes_node() -> None:
+def test_the_pending_reason_of_a_task_with_a_volume_names_the_volumes_node() -> None:
     """No other node could ever take it."""
     leader = Leader(2, CAPACITY)
     leader.ask(database(leader, 2))
@@ -141,7 +141,7 @@ def test_a_task_whose_volume_is_on_a_lost_node_names_the_recovery_command() -> N
     )
 
 
-def test_a_host_that_has_joined_again_is_offered_as_the_source() -> None:
+def test_the_failover_hint_names_a_rejoined_host_that_has_the_volume_as_source() -> None:
     """It is a new node, but has the only copy."""
     leader = Leader(2, CAPACITY)
     leader.ask(database(leader, 2))
@@ -167,7 +167,9 @@ def test_a_lost_volume_with_a_backup_names_the_restore_first() -> None:
     ("replicas", "advice"),
     [(1, 'cpus: "1" would fit'), (2, 'cpus: "2" for each of the 2 replicas would fit')],
 )
-def test_a_moving_replica_counts_once(replicas: int, advice: str) -> None:
+def test_the_suggested_reservation_counts_a_moving_replica_only_once(
+    replicas: int, advice: str
+) -> None:
     """Its old task and its pending replacement are the same replica."""
     leader = Leader(2, CAPACITY)
     leader.ask(asking("web", replicas, 3))
@@ -179,7 +181,7 @@ def test_a_moving_replica_counts_once(replicas: int, advice: str) -> None:
     assert pending_reason(leader).endswith(advice)
 
 
-def test_a_stopped_daemon_is_described_in_words() -> None:
+def test_the_agent_down_event_says_the_daemon_is_not_running_and_tasks_are_kept() -> None:
     """The event's constant reason stays, since programs match it."""
     change = ConditionChange(node_id(1), NodeCondition.READY, NodeCondition.AGENT_DOWN)
     [event] = node_condition_events(Leader(1, CAPACITY).snapshot, [change])

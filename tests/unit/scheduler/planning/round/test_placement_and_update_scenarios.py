@@ -49,7 +49,7 @@ from tests.support.builders import (
 from tests.unit.scheduler.planning.round.in_memory_leader import ROOM, ROUNDS, Leader, asking
 
 
-def test_a_higher_priority_displaces_a_lower_one() -> None:
+def test_a_higher_priority_task_preempts_as_few_lower_priority_tasks_as_needed() -> None:
     """As few as it needs are told to stop; the room is its own, and what was displaced waits."""
     leader = Leader(1, ROOM)
     leader.ask(asking("batch", 4, 1.0, priority=-5))
@@ -80,7 +80,9 @@ def test_a_huge_replica_count_is_only_partly_planned_with_a_note() -> None:
 
 
 @pytest.mark.parametrize("is_gang", [False, True])
-def test_replicas_up_to_the_address_count_all_run(is_gang: bool) -> None:
+def test_a_service_with_as_many_replicas_as_the_cluster_has_addresses_runs_them_all(
+    is_gang: bool,
+) -> None:
     """They are more than are tried without a look at the nodes."""
     leader = Leader(3, ROOM, ProjectSpec("shop", gang=is_gang))
     leader.ask(asking("web", 3 * ROOM.tasks_max, 0.0))
@@ -277,7 +279,7 @@ def test_the_update_of_a_global_service_waits_for_a_paused_node() -> None:
     assert [task.service_revision for task in leader.tasks()] == [2]
 
 
-def test_services_that_swap_their_reservations_are_not_held_back() -> None:
+def test_an_update_in_which_two_services_swap_cpu_reservations_completes() -> None:
     """Each new task fits only when both old ones have exited."""
     leader = Leader(1, ROOM)
     leader.ask(asking("a", 1, 3), asking("b", 1, 1))
@@ -333,7 +335,7 @@ def test_a_host_port_update_stops_the_old_task_first() -> None:
     assert leader.running("web") == [1]
 
 
-def test_tasks_follow_the_role_of_nodes() -> None:
+def test_a_task_constrained_to_managers_moves_when_its_node_is_demoted() -> None:
     """Those that ask for a manager start on one, and leave it when it is none any more."""
     leader = Leader(3, ROOM)
     leader.set_managers(2)
@@ -390,7 +392,7 @@ def test_a_slot_returns_to_its_anonymous_volumes(home, other) -> None:
     assert leader.homes("db") == {node_id(home)}
 
 
-def test_anonymous_volumes_do_not_pin() -> None:
+def test_a_task_that_does_not_fit_beside_its_anonymous_volumes_moves_with_a_warning() -> None:
     """A task that does not fit beside them starts elsewhere, with a warning."""
     leader = Leader(2, ROOM)
     leader.ask(asking("batch", 1, 3.0))

@@ -129,7 +129,7 @@ def test_deferred_planning_times_out_if_a_node_never_connects() -> None:
     assert term.dirty.hold.release_at_s is None
 
 
-def test_a_users_change_and_all_later_news_of_its_project_are_planned_at_once() -> None:
+def test_a_project_changed_by_a_user_is_exempt_from_deferred_planning() -> None:
     """The other project is still held."""
     term, key = Term(), a_key("web", "shop")
     term.plan_after_each(1)
@@ -161,7 +161,7 @@ def test_a_failed_task_is_planned_at_once() -> None:
 
 
 @pytest.mark.parametrize("trouble", ["down", "lease expired", "drained"])
-def test_projects_of_a_node_in_trouble_are_never_held(trouble: str) -> None:
+def test_projects_on_a_down_drained_or_lease_expired_node_are_planned_at_once(trouble: str) -> None:
     """Their failover may depend on any other node's report."""
     term, lost = Term(), node_id(4)
     if trouble == "drained":

@@ -74,7 +74,7 @@ def test_an_unhealthy_replica_uses_up_the_budget_and_is_the_one_evicted(nodes):
     assert (first, second[0]) == (("low", 1), "mid")
 
 
-def test_the_services_of_a_set_lose_one_member_between_them(nodes):
+def test_preemption_takes_only_one_member_of_a_set_across_its_services(nodes):
     """A set has a budget without `unavailable_max`."""
     member = {"member_set": SetOptions(name="db")}
     victims = preempt(nodes, {"db1": member, "db2": member, "mid": {"priority": 5}}, 3)

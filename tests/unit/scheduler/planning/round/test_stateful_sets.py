@@ -89,7 +89,7 @@ def test_members_are_spread_over_nodes_and_zones(form):
     assert not cluster.describe_sharing()
 
 
-def test_independent_services_stay_packed():
+def test_services_with_set_false_are_packed_onto_one_node():
     """The same services, declared independent."""
     assert len(set(Cluster(as_services(**{"x-dray": {"set": False}})).locate().values())) == 1
 
@@ -104,7 +104,7 @@ def test_members_are_spread_even_if_init_jobs_mount_their_volumes_first():
 
 
 @both_forms
-def test_members_on_one_node_stay_and_are_reported(form):
+def test_members_sharing_a_node_are_not_moved_but_get_a_volume_move_suggestion(form):
     """The suggested move is accepted while the member runs, unless it could not start there."""
     cluster = Cluster(form(), paused=(2, 3))
     cluster.run(5)
@@ -198,7 +198,7 @@ def test_a_broken_member_does_not_wait_for_the_update_of_its_dependency():
 
 
 @both_forms
-def test_a_set_without_a_healthy_member_is_repaired_in_turn(form):
+def test_an_update_of_a_set_with_no_healthy_member_proceeds_one_at_a_time(form):
     """It may work in spite of its health check, and no new member is healthy alone."""
     cluster = Cluster(form())
     cluster.is_well = lambda _: sum(task.service_revision == 2 for task in cluster.tasks()) > 1
@@ -219,7 +219,7 @@ def test_a_drain_moves_members_without_data_one_at_a_time():
 
 @both_forms
 @pytest.mark.parametrize("kind", ["move", "transfer", "conversion"])
-def test_simultaneous_volume_operations_stop_one_member(form, kind):
+def test_simultaneous_volume_operations_stop_only_one_member_at_a_time(form, kind):
     """Drains and rebalancing move members with data in this way."""
     cluster = Cluster(form())
     operation = VolumeOperation(kind=kind, step="stop", is_holding=True, node_id=node_id(1))
@@ -233,7 +233,7 @@ def test_simultaneous_volume_operations_stop_one_member(form, kind):
 
 
 @pytest.mark.parametrize("is_set", [True, False])
-def test_compaction_puts_no_members_together(monkeypatch, is_set):
+def test_compaction_does_not_put_set_members_on_one_node(monkeypatch, is_set):
     """Independent services with replicated volumes are packed."""
     cluster = Cluster(as_services())
     cluster.apply(as_services(**{"x-dray": {"set": is_set}}))
@@ -244,7 +244,7 @@ def test_compaction_puts_no_members_together(monkeypatch, is_set):
     assert bool(allowed.plan.moves) is not is_set
 
 
-def test_an_apply_names_a_set_once():
+def test_only_the_apply_that_forms_a_set_gets_a_note_about_it():
     """With the volume that keeps its members together."""
     cluster = Cluster(as_services(1))
     before, services = cluster.snapshot, as_services(2)
@@ -293,7 +293,7 @@ def test_a_stopped_set_starts_although_its_first_member_needs_the_others():
 
 
 @both_forms
-def test_a_failing_primary_command_is_reported_with_each_stop(form):
+def test_a_failing_primary_command_adds_a_warning_to_each_stop_of_an_update(form):
     """The update goes on."""
     cluster = Cluster(form())
     cluster.role_failure = "it was not found"
@@ -311,7 +311,9 @@ def test_a_failing_primary_command_is_reported_with_each_stop(form):
         ("q2", {"x-dray": {"set": True}}, False),
     ],
 )
-def test_a_set_is_only_presumed_if_nothing_else_connects_its_services(name, keys, is_presumed):
+def test_a_set_is_only_presumed_without_similar_names_references_or_a_set_key(
+    name, keys, is_presumed
+):
     """A cache and a queue may both be Redis."""
     services = as_services(2)
     [member_set] = list_sets(Cluster({"m1": services["m1"], name: services["m2"] | keys}).snapshot)
@@ -326,7 +328,7 @@ def test_a_set_is_only_presumed_if_nothing_else_connects_its_services(name, keys
         ({"image": "redis:7", "command": "redis-server /data/redis.conf"}, False),
     ],
 )
-def test_numbered_stock_databases_are_members_only_if_configured_so(keys, is_presumed):
+def test_a_set_of_stock_databases_is_only_presumed_without_cluster_configuration(keys, is_presumed):
     """`risks` judges the others one by one."""
     services = {name: service | keys for name, service in as_services(3).items()}
     [member_set] = list_sets(Cluster(services).snapshot)
@@ -334,7 +336,7 @@ def test_numbered_stock_databases_are_members_only_if_configured_so(keys, is_pre
 
 
 @both_forms
-def test_members_that_break_during_an_update_keep_their_revision(form):
+def test_an_update_pauses_while_members_are_unhealthy_and_resumes_afterwards(form):
     """They lack their quorum, or have rebooted. The update goes on once they are back."""
     cluster = Cluster(form())
     cluster.apply(form(image="db:2"))
@@ -347,7 +349,7 @@ def test_members_that_break_during_an_update_keep_their_revision(form):
     assert cluster.stops == [1, 2, 3]
 
 
-def test_an_update_waits_for_a_member_that_is_scaled_away():
+def test_an_update_with_a_scale_down_stops_the_surplus_member_first():
     """It may be handing its data over."""
     cluster = Cluster(as_replicas(4))
     cluster.apply(as_replicas(3, environment={"A": "1"}))
@@ -368,7 +370,7 @@ def test_a_drain_moves_a_replicated_member_only_to_a_node_without_another(monkey
     assert list_movable_volumes(snapshot, pin.node_id, is_leaving=True) == ("shop/d1",)
 
 
-def test_rebalancing_does_not_swap_one_shared_node_for_another():
+def test_rebalancing_does_not_move_a_member_to_a_node_that_has_another_member():
     """That would stop a member for nothing."""
     cluster = Cluster(as_services(), paused=(3,))
     homes = cluster.locate()
@@ -379,7 +381,7 @@ def test_rebalancing_does_not_swap_one_shared_node_for_another():
         assert moves._find_unsafe_member_moves(cluster.snapshot, plan, None) == expected
 
 
-def test_a_primary_waits_for_all_replicas_of_another_service():
+def test_a_primary_is_updated_after_all_replicas_of_the_sets_other_service():
     """Also during their delay, and while only the primary has reported its role."""
     services = as_replicas(2, {"update_config": {"delay": "8s"}}, **PRIMARY)
     services["m3"] = as_services(**PRIMARY)["m3"]

@@ -159,7 +159,7 @@ def preempt():
 
 @pytest.mark.parametrize("is_reported", [True, False], ids=["reported", "new leader"])
 @pytest.mark.parametrize("make", [update, update_singleton, drain_singleton, preempt])
-def test_a_task_runs_until_its_successors_image_is_there(make, is_reported):
+def test_an_old_task_keeps_running_until_its_replacements_image_is_pulled(make, is_reported):
     """Neither a slow nor a failed pull stops it, and the wait has a reason."""
     cluster = make()
     cluster.unreported = set() if is_reported else set(cluster.first.values())
@@ -176,7 +176,7 @@ def test_a_task_runs_until_its_successors_image_is_there(make, is_reported):
     assert cluster.homes(need.service.service) == {need.node_id}
 
 
-def test_an_unchanged_image_is_not_waited_for():
+def test_an_update_with_an_unchanged_image_needs_no_image_check():
     """Its node runs it already."""
     cluster = FaultyRounds(a_service())
     spec = a_service()
@@ -207,7 +207,7 @@ def test_a_task_stays_while_no_node_can_take_its_successor():
         assert (cluster.run().pending_slots, cluster.kept()) == ((a_slot(),), [1])
 
 
-def test_a_users_stop_waits_for_nothing():
+def test_scaling_to_zero_stops_a_task_even_while_its_update_waits_for_an_image():
     """Also while an update waits."""
     cluster = update()
     cluster.run()
@@ -217,7 +217,7 @@ def test_a_users_stop_waits_for_nothing():
 
 
 @pytest.mark.parametrize("end", ["a successor serves", "the task breaks", "the user stops it"])
-def test_an_old_task_is_kept_while_it_is_needed_and_its_successor_is_silent(end):
+def test_a_stopping_task_stays_assigned_while_its_replacement_has_not_reported(end):
     """The successor fails after the stop was ordered, and before the node has begun it."""
     cluster = FaultyRounds(a_service())
     cluster.is_doubting = True
@@ -237,7 +237,7 @@ def test_an_old_task_is_kept_while_it_is_needed_and_its_successor_is_silent(end)
     assert cluster.first[1] not in {task.task_id for task in cluster.tasks()}
 
 
-def test_broken_tasks_wait_only_for_the_image():
+def test_updating_unhealthy_tasks_waits_for_the_image_but_not_for_the_budget():
     """An unhealthy database may still work; the budget never blocks a repair."""
     cluster = FaultyRounds(a_service(replicas=2, dray=BUDGET))
     cluster.broken = set(cluster.first.values())
@@ -250,7 +250,7 @@ def test_broken_tasks_wait_only_for_the_image():
 
 
 @pytest.mark.parametrize("replicas", [1, 2])
-def test_monitoring_ends_only_when_the_node_responds(replicas):
+def test_an_update_neither_completes_nor_continues_while_its_node_is_stalled(replicas):
     """A stalled node reports no exit: the update neither completes nor stops another task."""
     cluster = FaultyRounds(a_service(replicas=replicas))
     cluster.health, cluster.is_stalled = Health.NONE, True
@@ -298,7 +298,7 @@ def test_a_broken_replica_is_updated_first(rounds_before, delay_s):
     assert cluster.kept() == []
 
 
-def test_the_budget_limits_a_parallel_update():
+def test_unavailable_max_limits_an_update_with_unlimited_parallelism():
     """The stops of one round count against each other."""
     cluster = FaultyRounds(a_service(replicas=3, dray=BUDGET))
     cluster.update(a_service(replicas=3, image="web:2", dray=BUDGET, update=UpdatePolicy(0)))
@@ -332,7 +332,7 @@ def test_an_update_waits_while_its_first_new_task_no_longer_serves(replicas, is_
     assert cluster.snapshot.rollouts[a_key()].state is RolloutState.COMPLETED
 
 
-def test_without_a_health_check_only_the_first_task_must_outlive_the_monitor():
+def test_without_a_health_check_only_the_first_task_waits_for_the_monitor_period():
     """The others follow without a pause."""
     cluster = FaultyRounds(a_service(replicas=3))
     cluster.health = Health.NONE
@@ -345,7 +345,7 @@ def test_without_a_health_check_only_the_first_task_must_outlive_the_monitor():
     assert cluster.kept() == []
 
 
-def test_an_unobtainable_image_follows_the_policy_once_a_task_was_replaced():
+def test_an_image_failure_after_a_task_was_replaced_pauses_instead_of_rolling_back():
     """A rollback would downgrade that task."""
     cluster = FaultyRounds(a_service(replicas=2))
     cluster.update(a_service(replicas=2, image="web:2"))
@@ -367,7 +367,9 @@ def test_an_unobtainable_image_follows_the_policy_once_a_task_was_replaced():
     ],
     ids=["no data", "read-only", "data", "explicit pause"],
 )
-def test_a_failed_release_without_data_is_rolled_back(prefers_rollback, mounts, state):
+def test_a_failed_update_rolls_back_by_default_only_without_writable_volumes(
+    prefers_rollback, mounts, state
+):
     """The old release may not understand what the new one has written."""
     cluster = FaultyRounds(a_service())
     container = replace(a_container(), mounts=mounts, hostname="new")
@@ -401,7 +403,9 @@ def hold_volumes(cluster, kind, *names):
     ],
     ids=["one at a time", "a member is down", "a restore passes", "one volume for all"],
 )
-def test_the_budget_limits_moves_of_members_volumes(kind, name, is_one_down, kept):
+def test_unavailable_max_limits_stops_for_operations_on_per_replica_volumes(
+    kind, name, is_one_down, kept
+):
     """It cannot limit an operation that needs all replicas stopped."""
     mounts = (Mount(MountKind.VOLUME, "data", "/data"),)
     container = replace(a_container(), mounts=mounts, placeholders=True)

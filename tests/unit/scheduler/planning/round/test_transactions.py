@@ -6,7 +6,7 @@ from dray.scheduler.planning.round.transactions import WriteBatch, merge_batches
 from dray.scheduler.store.interface import Delete, Put
 
 
-def test_a_few_verdicts_are_stored_with_the_first_steps() -> None:
+def test_a_small_verdict_batch_is_merged_into_the_first_step_batch() -> None:
     """Steps do not wait for a transaction of their own, and later ones stay as they are."""
     verdicts = WriteBatch((Put("verdict", b"1"), Delete("old")))
     first, second = WriteBatch((Put("node-1", b"2"),)), WriteBatch((Put("node-1", b"3"),))

@@ -121,7 +121,7 @@ class PlainService(Leader):
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_a_slow_server_keeps_all_its_replicas_listening_during_an_update(replicas):
+def test_updating_to_a_slow_starting_server_never_reduces_listening_replicas(replicas):
     """The new release is slower than any standby would be."""
     service = PlainService(listen_after(1), replicas)
     assert service.deploy(listen_after(30), 110) is RolloutState.COMPLETED
@@ -171,7 +171,7 @@ class NodeResponses(dict):
 
 
 @pytest.mark.parametrize("response", [None, ResponseCheck.SILENT])
-def test_an_update_names_a_node_only_once_it_is_known_to_be_silent(response):
+def test_an_update_gets_a_confirmation_pending_note_only_once_its_node_is_silent(response):
     """The note suggests a drain, which is no advice for a node that has just been asked."""
     service = PlainService(listen_after(0))
     service.checks = NodeResponses(response)
@@ -203,7 +203,7 @@ def with_mount(mount):
         ),
     ],
 )
-def test_the_old_task_stops_first_where_two_could_do_harm(options):
+def test_an_update_is_stop_first_for_portless_workers_and_other_exceptions(options):
     """No two tasks are ever assigned."""
     service = PlainService(**{"program": listen_after(0), **options})
     assert service.deploy(service.programs[1], 15) is RolloutState.COMPLETED
@@ -222,7 +222,7 @@ def test_a_drain_moves_a_database_in_an_anonymous_volume_only_if_its_loss_is_acc
     assert (list(service.homes("web")) == [home]) is stays
 
 
-def test_a_rollback_returns_a_route_to_the_port_that_was_last_set_for_the_old_task():
+def test_a_rollback_restores_the_ingress_port_that_was_changed_in_place():
     """That port was corrected in place, so the task's own revision has another."""
 
     def route_to(port):
@@ -240,7 +240,7 @@ def test_a_rollback_returns_a_route_to_the_port_that_was_last_set_for_the_old_ta
     assert [route.port for route in list_routes(service.snapshot, a_key())] == [80]
 
 
-def test_standbys_that_wait_for_a_lock_do_not_hold_up_an_update():
+def test_replicas_that_listen_only_while_holding_a_lock_do_not_block_an_update():
     """The oldest running task has the lock, and only that one listens."""
     queue = {}
 

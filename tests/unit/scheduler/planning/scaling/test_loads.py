@@ -38,7 +38,7 @@ def usage(*millis: int) -> Mapping[TaskId, TaskUsage]:
     return {each: TaskUsage(each, cpu, GIB) for each, cpu in zip(ids, millis, strict=True)}
 
 
-def test_only_tasks_that_serve_and_are_warm_count() -> None:
+def test_load_metrics_count_only_healthy_warmed_up_tasks_on_reachable_nodes() -> None:
     """Neither one that starts, is unhealthy or stops, nor one whose node is silent."""
     scaled = ServiceExtensions(autoscale=Autoscale(1, 20, 50, 50, requests_target=5))
     spec = a_service(replicas=5, reservations=reserving(0.5, 4), dray=scaled)

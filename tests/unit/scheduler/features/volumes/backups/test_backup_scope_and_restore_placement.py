@@ -92,7 +92,7 @@ def find(name, view=SHOP):
     return volumes.find_policy_volume(view.snapshot, "shop", name)
 
 
-def test_a_policy_covers_each_copy_with_data():
+def test_policy_volumes_are_listed_per_copy_with_a_pin_only_if_they_have_data():
     """A directory has data once it is pinned, and a volume once its node has reported it."""
     view = with_pins(
         EMPTY,
@@ -149,13 +149,13 @@ def test_a_volume_is_found_with_or_without_a_policy(name, label, volume, target,
         (add_pins(RUNNING, on(1, "pg", export="nfs4 files:/")), ["pg"]),
     ],
 )
-def test_volumes_that_share_a_task_and_a_schedule_are_saved_together(view, expected):
+def test_volumes_sharing_a_task_node_and_schedule_are_backed_up_together(view, expected):
     """Also through another volume; but only those with data on the same node."""
     keys = volumes.list_saved_together(view.snapshot, find("data", view))
     assert [key.volume for key in keys] == expected
 
 
-def test_only_data_on_a_node_is_backed_up():
+def test_backing_up_a_volume_without_data_or_on_nfs_is_refused():
     """A network file system is backed up on its server."""
     with pytest.raises(NotFound, match="shop/data has no data"):
         volumes.list_saved_together(EMPTY.snapshot, find("data", EMPTY))
@@ -181,7 +181,7 @@ def test_hooks_run_in_the_named_service_or_else_in_a_writer_with_a_health_check(
         find_user("wal", with_tasks(SHOP, {1: [ARCHIVER]}), "db")
 
 
-def test_a_verification_says_what_it_leaves_empty():
+def test_verification_lists_unrestored_mounts_and_refuses_an_unrestored_database():
     """It is refused if that is the database, which would be healthy with new data."""
     db, archiver = find_user("data"), find_user("archive")
     assert volumes.describe_unrestored_mounts(db, ["pg", "shop_wal"]) == ""
@@ -233,7 +233,7 @@ def test_a_restored_volume_is_made_as_its_project_declares_it(name, on_node, mad
         ),
     ],
 )
-def test_a_restore_writes_only_the_projects_own_local_data(name, options, error):
+def test_restoring_to_a_read_only_system_foreign_or_invalid_target_is_refused(name, options, error):
     """Not a directory that it only reads, nor one of the system."""
     with pytest.raises(error):
         describe(name, **options)
@@ -272,7 +272,7 @@ def test_a_volume_is_restored_beside_its_services_other_data(view, requested, ex
     assert node.name == expected
 
 
-def test_a_restore_needs_a_node_that_the_services_may_use():
+def test_a_restore_to_a_node_where_its_services_cannot_start_is_refused():
     """Also those of the volumes that must be beside it."""
     with pytest.raises(FailedPrecondition, match="shop/db could not start after the restore: n4"):
         restore_plan.choose_restore_node(SHOP.snapshot, SHOP.observed.nodes, find("archive"), "n4")
@@ -288,7 +288,7 @@ def test_a_restore_needs_a_node_that_the_services_may_use():
         (on(1, "/srv/app"), N3, 2),
     ],
 )
-def test_a_restored_copy_is_the_current_one(old, node, generation):
+def test_a_restore_pins_the_volume_to_its_node_with_the_right_generation(old, node, generation):
     """It counts as made, so that no empty volume takes its place; nodes report no directories."""
     key = VolumeKey("shop", old.volume)
     pin = restore_plan.build_restored_pin(with_pins(SHOP, old), key, node, "r")
@@ -316,7 +316,7 @@ def test_a_restore_refuses_dot_dot_in_a_templated_path():
         describe("/srv/..", view)
 
 
-def test_another_projects_policy_is_never_taken_for_a_volumes_own():
+def test_a_volume_does_not_get_the_policy_of_another_projects_same_named_volume():
     """Both have the same key."""
     volume = volumes.find_policy_volume(SHOP.snapshot, "bank", "data")
     assert (volume.key, volume.policy.target) == (VolumeKey("bank", "bank_data"), "")

@@ -27,7 +27,7 @@ BANK = RunSlot("bank", "s3", "n1")
         ([RunSlot(f"p{number}", "s3", "n1", 30) for number in range(16)], False),
     ],
 )
-def test_a_slow_run_blocks_only_its_own_project(running, expected):
+def test_a_slow_backup_stops_blocking_other_projects_up_to_a_per_node_limit(running, expected):
     """Up to a limit that protects the node."""
     assert may_start(BANK, running) is expected
 

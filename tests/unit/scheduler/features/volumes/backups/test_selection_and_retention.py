@@ -104,7 +104,7 @@ def test_a_time_selects_the_newest_backup_that_is_not_later():
     ],
     ids=["replaced data", "another cluster", "a rehearsal", "half of a group"],
 )
-def test_some_backups_are_selected_only_by_id(newest):
+def test_pre_restore_foreign_and_partial_group_backups_are_selected_only_by_id(newest):
     """Each would silently restore the wrong data."""
     snapshots = [backup(10, group="a:2"), backup(10, "wal", group="a:2"), newest]
     assert select(snapshots) == "data10"
@@ -133,14 +133,14 @@ def test_only_backups_under_this_clusters_policies_expire():
     assert expire([*kept, *states, *map(backup, (7, 8, 9))], keep=2) == ["data7", "state5"]
 
 
-def test_a_volume_that_started_empty_does_not_displace_its_last_good_backup():
+def test_retention_keeps_an_earlier_copys_last_backup_and_ignores_future_dates():
     """Nor does a backup from a wrong clock count as one of the newest."""
     snapshots = [backup(1), backup(2), *(backup(time, copy=2) for time in (3, 4, 5))]
     assert expire(snapshots, keep=2) == ["data1", "data3"]
     assert expire([backup(1), backup(2), backup(9 * DAY_S)], keep=1) == ["data1"]
 
 
-def test_replaced_data_is_kept_for_30_days():
+def test_pre_restore_backups_are_kept_for_30_days():
     """Trying many backups in a row must not lose the data from before the first restore."""
     snapshots = [backup(day * DAY_S, kind=SnapshotKind.BEFORE_RESTORE) for day in range(1, 9)]
     assert expire(snapshots, keep=1, now=31.5 * DAY_S) == [f"data{DAY_S}"]
@@ -191,7 +191,7 @@ def test_a_snapshot_is_described_by_its_tags():
     assert described == [10**18 - 1, None, None]
 
 
-def test_backups_of_one_group_share_their_time():
+def test_find_group_member_returns_the_other_volumes_backup_of_the_same_group():
     """Backups without a group have no members."""
     snapshots = [backup(1, "wal"), backup(2, "wal", group="a:2"), backup(3, group="b:2")]
     snapshots.append(backup(3, "wal", group="b:2"))
@@ -219,14 +219,16 @@ def test_an_id_selects_only_among_the_backups_of_the_volume():
         (3_000, 9_000, False),
     ],
 )
-def test_a_backup_is_suspect_if_it_is_empty_or_below_a_third(size, expected, verdict):
+def test_a_backup_is_suspect_if_empty_or_below_a_third_of_the_expected_size(
+    size, expected, verdict
+):
     """Only one that was compared with earlier ones is reported."""
     tags = {"size": str(size), "expected": str(expected)}
     assert is_suspect(tags) is verdict
     assert bool(describe_shrinkage(tags)) is (verdict and bool(expected))
 
 
-def test_the_warning_has_both_sizes_and_the_next_command():
+def test_the_shrinkage_warning_has_both_sizes_and_the_accept_size_command():
     """The sizes are rounded."""
     warning = describe_shrinkage(parse_tags(backup(1, size=1_023, expected=2**50).tags))
     assert "has only 1023 B, but earlier ones had 1024 TiB" in warning
@@ -236,7 +238,7 @@ def test_the_warning_has_both_sizes_and_the_next_command():
     )
 
 
-def test_a_backup_is_compared_with_the_last_good_ones_since_a_size_was_accepted():
+def test_size_references_are_the_last_three_good_backups_since_accept_size():
     """Those of other volumes and of a rehearsal do not count; those of an ancestor do."""
 
     def compare(*snapshots, instance_ids=("1",)):
@@ -251,7 +253,7 @@ def test_a_backup_is_compared_with_the_last_good_ones_since_a_size_was_accepted(
     assert compare(own, *good, instance_ids=("1", "2")) == [0, 4, 3]
 
 
-def test_suspect_backups_do_not_displace_good_ones():
+def test_suspect_backups_do_not_make_good_ones_expire():
     """At most twice `keep` stay, and an accepted size ends that."""
     snapshots = [*map(backup, (1, 2, 3)), *map(empty, (4, 5, 6))]
     assert expire(snapshots, keep=2) == ["data1", "data4"]
@@ -275,7 +277,7 @@ def test_a_group_is_kept_and_selected_as_a_whole():
     assert expire(snapshots, keep=1, verified_backup_id="data1") == ["data2", "wal2"]
 
 
-def test_a_time_skips_suspect_backups_and_says_so():
+def test_selecting_by_time_skips_suspect_backups_with_a_warning():
     """They are selected by id, or if there is no other."""
     snapshots = [empty(1), backup(2), empty(3), empty(4)]
     assert [select(snapshots, until) for until in (1, 3, None)] == ["data1", "data2", "data2"]
@@ -285,7 +287,7 @@ def test_a_time_skips_suspect_backups_and_says_so():
     assert warn(snapshots, 2) == warn(snapshots, 1) == ""
 
 
-def test_backups_that_fail_verification_do_not_displace_earlier_ones():
+def test_backups_that_fail_verification_do_not_make_earlier_ones_expire():
     """The last verified one stays too; earlier releases recorded only when that was."""
     snapshots = [backup(time) for time in range(1, 6)]
     assert expire(snapshots, 1, doubted_since_unix_s=3) == ["data1", "data3", "data4"]
@@ -316,7 +318,7 @@ def test_backups_of_a_test_restore_stay_separate_from_production():
     assert warn([backup(1), backup(2, cluster=OTHER)]) == ""
 
 
-def test_a_recovered_cluster_continues_the_backups_of_all_its_ancestors():
+def test_a_recovered_cluster_selects_its_ancestors_backups_but_prefers_its_own():
     """Also those after later quorum recoveries; but it prefers its own, if an ancestor runs on."""
     first = recover(RESTORED, "r1")
     second = recover(recover(first), "r2")
@@ -330,7 +332,7 @@ def test_a_recovered_cluster_continues_the_backups_of_all_its_ancestors():
     assert catalog.tag_cluster_backup(second)[-2:] == ("generation=5", "instance=r2")
 
 
-def test_the_list_of_instances_is_bounded():
+def test_a_cluster_keeps_only_its_256_newest_instance_ids():
     """The oldest are dropped."""
     old = replace(CLUSTER, generation=300)
     assert list_instance_ids(old)[0] == "45"
@@ -352,7 +354,7 @@ def test_a_missed_scheduled_backup_is_due_once():
     assert due(RunHistory(900 * DAY_S), 9.5 * DAY_S, since=5)
 
 
-def test_failures_are_retried_less_and_less_often():
+def test_failed_backups_are_retried_with_backoff_from_a_minute_to_an_hour():
     """Each try may pause a database."""
     history, now, delays = RunHistory(DAY_S), DAY_S + 1, []
     for _ in range(5):

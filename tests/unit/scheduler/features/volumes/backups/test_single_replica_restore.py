@@ -92,13 +92,13 @@ def test_restoring_is_allowed_for_a_lost_replica_but_not_a_running_one(text, pin
         restore_plan.refuse_if_in_use(snapshot, nodes, VolumeKey("shop", names[2 - lost]))
 
 
-def test_a_volume_follows_the_other_volume_of_its_own_replica():
+def test_a_restored_volume_goes_to_the_node_of_its_replicas_other_volume():
     """That one was restored first."""
     snapshot = deploy(VOLUMES, {**NODE_BY_VOLUME, "wal-2": 3})
     assert choose(snapshot, observe(2), "data-2") == "n3"
 
 
-def test_a_directory_never_replaces_that_of_another_replica():
+def test_a_directory_is_not_restored_to_a_node_that_has_another_replicas_data():
     """Both have the same path."""
     snapshot = deploy(DIRECTORY, NODE_BY_DIRECTORY)
     with pytest.raises(FailedPrecondition, match="n1 has the data of another replica"):
@@ -107,7 +107,7 @@ def test_a_directory_never_replaces_that_of_another_replica():
         choose(snapshot, observe(2, 3), "/srv/db//2")
 
 
-def test_the_key_of_per_replica_volumes_is_refused_with_their_names():
+def test_naming_a_per_replica_volume_by_its_key_is_refused_with_the_real_names():
     """It names no single volume."""
     snapshot = deploy(VOLUMES, NODE_BY_VOLUME)
     refuse_if_per_replica(snapshot, find_policy_volume(snapshot, "shop", "data-2"))

@@ -70,7 +70,7 @@ def check(name="new", url=OTHER_URL, passphrase="twelve chars", **spec):
     )
 
 
-def test_a_target_that_cannot_work_is_refused():
+def test_a_target_with_an_invalid_name_url_schedule_keep_or_passphrase_is_refused():
     """The limits themselves are allowed, and a target may keep its own URL."""
     for allowed in (
         {"name": "a" * 63, "cluster_keep": 1},
@@ -108,7 +108,7 @@ def test_a_target_needs_no_name_only_if_it_is_the_only_one():
             targets.find_target(store(*records), name)
 
 
-def test_a_replaced_target_keeps_its_results_only_with_its_url():
+def test_a_replaced_target_keeps_its_backup_history_only_if_its_url_is_unchanged():
     """Those of another repository would promise backups that it lacks."""
     same = BackupTargetRecord("far", BackupTargetSpec(URL, cluster_keep=3), b"new", 2)
     moved = replace(same, spec=NEAR.spec)
@@ -236,7 +236,7 @@ def test_a_backup_is_overdue_one_period_after_its_time(text, limit_s):
         (RunHistory(DAY_S + 300.5), {"now_unix_s": DAY_S}, True),
     ],
 )
-def test_retries_are_limited_and_a_wrong_clock_stops_none(results, options, is_due):
+def test_is_due_honours_retry_delay_and_limit_and_ignores_future_results(results, options, is_due):
     """A result that is more than five minutes ahead does not count."""
     options = {"since_unix_s": 1.0, **options}
     assert history.is_due(Schedule.parse("0 0 * * *"), results, **options) is is_due

@@ -16,7 +16,7 @@ from tests.unit.scheduler.features.volumes.builders import cluster, service
 
 
 @pytest.mark.parametrize("task_count", [0, 1])
-def test_a_schedule_for_a_mounted_volume_without_a_node_is_a_problem(task_count):
+def test_a_scheduled_backup_of_an_unpinned_volume_is_a_problem_once_a_task_exists(task_count):
     """Before the first task, there is nothing to back up."""
     snapshot = cluster(service(), tasks={1: [a_task(1, a_slot(1, "db"))] * task_count}).snapshot
     project = snapshot.projects["shop"]
@@ -35,7 +35,7 @@ def test_a_schedule_for_a_mounted_volume_without_a_node_is_a_problem(task_count)
     ("url", "survives"),
     [("s3://bucket", True), ("node://n2/b", True), ("node://n1/b", False), ("/backups", False)],
 )
-def test_a_backup_on_the_lost_node_does_not_count(url, survives):
+def test_a_volume_risk_mentions_the_last_backup_only_if_stored_off_its_node(url, survives):
     """A directory that is no network share is on the volume's own node."""
     base = Cluster().run("db", 1, data=True)._index(None, {})
     (key,) = base.snapshot.volume_pins
