@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from dray.addresses import is_loopback
 from dray.compose.mounts.directory_plan import plan_directories
 from dray.compose.mounts.generated_files import mount_generated_files
+from dray.compose.mounts.imported_files import find_imported_mounts, replace_bind_mounts
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_BYTES_MAX,
     COPIED_DIRECTORY_FILES_MAX,
@@ -174,6 +175,11 @@ async def resolve_local_mounts(
     mounts = (mount for service in project.services for mount in service.task.container.mounts)
     if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
         return loaded, None
+    if imported := await asyncio.to_thread(find_imported_mounts, project, files, deployed):
+        paths = {mount.source for (name, _), mount in imported.items() if name in services}
+        for path in sorted(paths):
+            output.warn(f"note: {path} stays mounted from its node; with `:ro`, it is copied")
+        loaded = dataclasses.replace(loaded, project=replace_bind_mounts(project, imported))
     cluster = await fetch_cluster_facts(client, deployed)
     cluster = await _add_directory_facts(client, project.name, cluster, options, output)
     from dray.deploy.directories.checkout import CheckoutDirectories

@@ -11,11 +11,12 @@ import asyncio
 import errno
 import posixpath
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from dray.compose.mounts.directory_plan import DirectoryPlan, plan_directories
+from dray.compose.mounts.imported_files import mark_as_imported, replace_bind_mounts
 from dray.compose.mounts.local_mounts import (
     LocalFile,
     LocalMountSources,
@@ -34,7 +35,7 @@ from dray.deploy.directories.checkout import CheckoutDirectories
 from dray.deploy.directories.scan import Status
 from dray.deploy.local_files import fetch_cluster_facts
 from dray.deploy.options import DeployOptions, ExistingDirectory
-from dray.model import Mount, MountKind, ProjectSpec
+from dray.model import ProjectSpec
 from dray.views import DirectoryClaim
 
 if TYPE_CHECKING:
@@ -114,34 +115,28 @@ class _NodePaths:
         }
         if excluded := {b.mount.source for b in iter_bind_mounts(project) if b.path in unfit}:
             plan = plan_directories(project, self.files, cluster, excluded)
+        # A container may write to such a file, so no read-only copy takes its place.
+        written = {b.path for b in iter_bind_mounts(project) if not b.mount.read_only} & unfit
+        cluster = replace(cluster, node_paths=frozenset(written))
         mounts = plan_mounts(plan.project, self._loaded.config, self.files, cluster)
         for note in mounts.notes:
             if note.startswith("copied"):
                 output.warn(f"note: {note}")
         project = replace_mounts_with_copies(plan.project, self.files, mounts.copied_mounts)
-        return plan, self._rebase(project, output)
+        return plan, self._rebase(project, written, output)
 
-    def _rebase(self, project: ProjectSpec, output: DeployOutput) -> ProjectSpec:
+    def _rebase(self, project: ProjectSpec, written: Set[str], output: DeployOutput) -> ProjectSpec:
         """Return the project with the node's paths in the local bind mounts that are left."""
-        kept = {
-            bind.mount.source: self.locate(bind.path)
-            for bind in iter_bind_mounts(project)
-            if self.files.is_local_bind_mount(bind.mount)
-        }
-        for path in sorted(kept.values()):
+        mounts = {}
+        for bind in iter_bind_mounts(project):
+            if self.files.is_local_bind_mount(bind.mount):
+                mount = replace(bind.mount, source=self.locate(bind.path))
+                is_written = bind.path in written and not mount.read_only
+                key = (bind.service.name, mount.target)
+                mounts[key] = mark_as_imported(mount) if is_written else mount
+        for path in sorted({mount.source for mount in mounts.values()}):
             output.warn(f"warning: {path} stays a bind mount, which keeps its services on the node")
-
-        def rebase(mount: Mount) -> Mount:
-            source = kept.get(mount.source) if mount.kind is MountKind.BIND else None
-            return replace(mount, source=source) if source else mount
-
-        services = []
-        for service in project.services:
-            container = service.task.container
-            container = replace(container, mounts=tuple(map(rebase, container.mounts)))
-            services.append(replace(service, task=replace(service.task, container=container)))
-        backups = (replace(p, volume=kept.get(p.volume, p.volume)) for p in project.backups)
-        return replace(project, services=tuple(services), backups=tuple(backups))
+        return replace_bind_mounts(project, mounts)
 
     def _fetch(self, path: str) -> HostFile | None:
         return self._node_files.fetch(self.locate(path), is_mounted=True)

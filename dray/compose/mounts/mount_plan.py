@@ -176,6 +176,8 @@ class _MountPlanner:
         ]
         reading = [bind for bind in deployed if bind.mount.read_only and not is_recreated]
         self._paths_kept_on_nodes = {bind.path for bind in (*writing, *reading)}
+        if cluster.is_takeover:
+            self._paths_kept_on_nodes |= cluster.node_paths
         writing += [
             bind
             for bind in self.local_binds

@@ -12,10 +12,12 @@ from dray.cli.workflows.takeover.loading import ProjectFiles
 from dray.cli.workflows.takeover.local_paths import resolve_local_paths
 from dray.cli.workflows.takeover.node_files import NodeFiles
 from dray.deploy.files import FileSelection
+from dray.deploy.local_files import resolve_local_mounts
+from dray.deploy.options import DeployOptions
 from dray.model import MountKind
 from dray.node.features.takeovers.host_files import read_host_file
 from dray.node.runtime.docker.core.compose import summarize_projects
-from dray.views import ComposeProject, DirectoryReport
+from dray.views import ComposeProject, DirectoryReport, LocateDirectoriesResponse
 
 COMPOSE = """
 name: shop
@@ -37,7 +39,7 @@ SERVER = {**CHECKOUT, "conf/a": "running", "conf/key": "k", "data/upload": "u", 
 class FakeCluster:
     """A node whose files are in a directory, and whose volumes are on its file system or not."""
 
-    channels = SimpleNamespace(hosts=())
+    channels = SimpleNamespace(hosts=(SimpleNamespace(host="192.0.2.1"),))
 
     def __init__(self, volumes_root):
         self._volumes_root = volumes_root
@@ -55,9 +57,10 @@ class FakeCluster:
         """The caller is no tenant."""
         return SimpleNamespace(users=())
 
-    async def locate_directories(self, project, claims, dry_run):
+    async def locate_directories(self, project, claims=(), dry_run=False):
         """Grant every claim."""
-        return SimpleNamespace(locations=[DirectoryReport("n1", is_in_place=True) for _ in claims])
+        locations = tuple(DirectoryReport("n1", is_in_place=True) for _ in claims)
+        return LocateDirectoriesResponse(locations=locations)
 
 
 def write_files(directory, files):
@@ -105,10 +108,43 @@ async def test_written_paths_stay_in_place_and_others_are_copied_from_the_node(
     assert not any(mount.kind is MountKind.BIND for mount in container.mounts)
 
 
-async def test_a_file_that_cannot_be_linked_does_not_become_a_volume(tmp_path):
-    """Its volume would be a copy from before Compose's containers have stopped."""
-    _, paths = await resolve(tmp_path, has_checkout=False, volumes_root="/proc")
-    assert "./app.ini" not in {volume.key for volume in paths.project.volumes}
+@pytest.mark.parametrize("checkout", ["laptop", "server", "clone"])
+async def test_a_file_that_cannot_be_linked_stays_writable_on_its_node(tmp_path, checkout):
+    """A copy would lack the last writes; later deployments keep the mount, from any checkout."""
+    there, paths = await resolve(tmp_path, has_checkout=False, volumes_root="/proc")
+    imported = find_mount(paths.project, "/app.ini")
+    assert (imported.kind, imported.source) == (MountKind.BIND, f"{there}/app.ini")
+    assert not imported.read_only
+
+    async def deploy(mount):
+        text = f"name: shop\nservices: {{web: {{image: web, volumes: ['{mount}']}}}}"
+        here = await asyncio.to_thread(write_files, tmp_path / checkout, {"compose.yaml": text})
+        selection = FileSelection(project_directory=here)
+        files = await asyncio.to_thread(ProjectFiles.on_this_host, selection, {})
+        loaded, _ = await resolve_local_mounts(
+            FakeCluster("/proc"),
+            SimpleNamespace(warn=lambda _: None, err=io.StringIO(), is_color=False),
+            await asyncio.to_thread(files.load, ("web",)),
+            paths.project,
+            here,
+            frozenset({"web"}),
+            is_recreated=False,
+            options=DeployOptions(),
+        )
+        return loaded
+
+    loaded = await deploy("./app.ini:/app.ini")
+    assert not loaded.refusals
+    assert find_mount(loaded.project, "/app.ini") == imported
+    if checkout != "clone":  # which lacks the file
+        loaded = await deploy("./app.ini:/app.ini:ro")
+        assert [config.content for config in loaded.project.configs] == [b"a=1"]
+
+
+def find_mount(project, target):
+    """Return a mount of the only service."""
+    (service,) = project.services
+    return next(mount for mount in service.task.container.mounts if mount.target == target)
 
 
 def test_a_container_of_an_image_that_compose_has_built_is_not_composes():
