@@ -102,8 +102,8 @@ class _Merge:
         return self._result
 
     def _plan_removals(self) -> None:
-        own = self._own.keys()
-        last = {entry.path for entry in self._shipped[-1].entries} if self._shipped else set()
+        own = self._list_comparable(self._new.origin)
+        last = self._list_comparable(self._shipped[-1].origin) if self._shipped else set()
         left_out = set(self._new.left_out)
         # An empty or missing directory is a fresh checkout, or an unmounted disk.
         has_files = any(_is_content(entry) for entry in self._new.entries)
@@ -123,6 +123,16 @@ class _Merge:
                 self._result.removals.append(old)
             elif not new and old.kind is not EntryKind.DIRECTORY:
                 self._result.kept.append(path)
+
+    def _list_comparable(self, origin: str) -> set[str]:
+        """Return the paths from a checkout that the new version would list, if they existed."""
+        return {
+            entry.path
+            for manifest in self._shipped
+            if manifest.origin == origin
+            and manifest.edited_since_unix_s >= self._new.edited_since_unix_s
+            for entry in manifest.entries
+        }
 
     def _plan_entry(self, new: Entry, old: Entry | None) -> None:
         is_placeholder = new.flags & EntryFlag.PLACEHOLDER

@@ -274,6 +274,26 @@ def test_with_edited_since_only_files_changed_after_that_time_are_sent(rig, monk
     assert read(rig.volume) == {"conf": "edited", "stale": "container"}
 
 
+@pytest.mark.parametrize("origin", ["a", "laptop"])
+def test_with_edited_since_an_unedited_file_is_not_removed(rig, monkeypatch, origin):
+    """Its version lists only the edits, so it can remove only what such a version has sent."""
+    write(rig.local, {"unedited": "1", "edited": "1"})
+    rig.up(origin=origin)
+    status = DiskSource.read_status
+
+    def read_status(self, path, **options):
+        found = status(self, path, **options)
+        return found._replace(changed_unix_s=1.0) if path.endswith("unedited") else found
+
+    monkeypatch.setattr(DiskSource, "read_status", read_status)
+    write(rig.local, {"edited": "2", "added": "2"})
+    assert not rig.up(edited_since_unix_s=100.0).kept
+    assert read(rig.volume) == {"unedited": "1", "edited": "2", "added": "2"}
+    (rig.local / "added").unlink()
+    rig.up(edited_since_unix_s=100.0)
+    assert read(rig.volume) == {"unedited": "1", "edited": "2"}
+
+
 def test_a_subpath_is_created_but_refused_via_a_symlink_or_parent_directory(rig, tmp_path):
     """A container may have planted the link."""
     assert os.path.isdir(rig.directory.resolve_subpath("a/b", is_file=False))
