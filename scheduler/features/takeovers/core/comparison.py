@@ -68,10 +68,13 @@ class ProjectMounts:
             if target in files and old.kind is MountKind.BIND:
                 if digests.get(target) not in (None, hashlib.sha256(files[target]).hexdigest()):
                     result.differences.append(f"{target} has other content than {old.source}")
-                if not old.read_only:
-                    result.differences.append(f"{target} becomes a read-only copy of {old.source}")
             elif not (new and _is_copy_of(new, old)):
                 self._compare_mount(old, new, result)
+                continue
+            if not old.read_only:
+                result.differences.append(
+                    f"{target} becomes a read-only copy of {old.source}, so writes to it will fail"
+                )
         result.differences += (
             f"the file mounts {self._locate(mount)} at {target}, and the container does not"
             for target, mount in wanted.items()

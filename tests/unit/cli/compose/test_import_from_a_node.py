@@ -14,10 +14,17 @@ from dray.cli.workflows.takeover.node_files import NodeFiles
 from dray.deploy.files import FileSelection
 from dray.deploy.local_files import resolve_local_mounts
 from dray.deploy.options import DeployOptions
-from dray.model import MountKind
+from dray.model import Mount, MountKind
 from dray.node.features.takeovers.host_files import read_host_file
 from dray.node.runtime.docker.core.compose import summarize_projects
-from dray.views import ComposeProject, DirectoryReport, LocateDirectoriesResponse
+from dray.scheduler.features.takeovers.core.plan import plan_takeover
+from dray.views import (
+    ComposeContainer,
+    ComposeProject,
+    ComposeSetup,
+    DirectoryReport,
+    LocateDirectoriesResponse,
+)
 
 COMPOSE = """
 name: shop
@@ -145,6 +152,20 @@ def find_mount(project, target):
     """Return a mount of the only service."""
     (service,) = project.services
     return next(mount for mount in service.task.container.mounts if mount.target == target)
+
+
+@pytest.mark.parametrize("can_be_linked", [True, False])
+async def test_a_writable_mount_stays_writable_or_the_import_is_refused(tmp_path, can_be_linked):
+    """The container writes to `./conf`, which the file mounts read-only: a difference."""
+    root = str(tmp_path) if can_be_linked else "/proc"
+    there, paths = await resolve(tmp_path, has_checkout=False, volumes_root=root)
+    mounts = tuple(Mount(MountKind.BIND, f"{there}/{n}", f"/{n}") for n in ("app.ini", "conf"))
+    setup = ComposeSetup("web", f"sha256:{'a' * 64}", mounts=mounts)
+    container = ComposeContainer("id", "shop-web-1", "web", 1, True, True, setup=setup)
+    plan = plan_takeover(paths.project, [container], (), paths.claims, 5.0)
+    copies = "\n".join(text for text in plan.differences if "writes to it will fail" in text)
+    assert ("/app.ini" in copies, "/conf " in copies) == (False, True)
+    assert f"{there}/app.ini" in plan.services[0].data
 
 
 def test_a_container_of_an_image_that_compose_has_built_is_not_composes():
