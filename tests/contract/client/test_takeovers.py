@@ -173,6 +173,13 @@ async def test_a_takeover_starts_tasks_in_dependency_order_after_compose_has_sto
             await rig.start()
 
 
+async def test_the_plan_does_not_report_that_tasks_wait():
+    """The takeover itself holds them."""
+    async with two_nodes() as rig:
+        warnings = (await rig.start(write=Write(dry_run=True))).header.warnings
+        assert [text for text in warnings if not text.startswith("note: ")] == []
+
+
 async def test_a_failed_takeover_resumes_compose_only_after_its_tasks_are_gone():
     """If its containers do not start, that is stored, and a user may have it tried again."""
     async with two_nodes() as rig:
