@@ -11,7 +11,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from dray.cluster.directories import is_directory_key
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
+from dray.node.runtime.core.volumes import find_in_place_directory
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.interface import RefusalKind, Refused, Runtime, Volume
 from dray.node.volumes.pool import btrfs
@@ -24,7 +26,7 @@ from dray.node.volumes.pool.replacement import Replacements
 from dray.views import StorageAnswer
 
 READABILITY_TIMEOUT_S: Final = 3.0
-SIZES_TIMEOUT_S: Final = 10.0  # for all pooled volumes; the others have no size then
+SIZES_TIMEOUT_S: Final = 10.0  # for all pooled and in-place volumes; the rest have no size then
 
 
 class PoolRuntime(DockerRuntime):
@@ -90,20 +92,31 @@ class PoolRuntime(DockerRuntime):
     async def list_storage(self, *, with_sizes: bool) -> StorageAnswer:
         """Return all images and volumes of the engine."""
         storage = await super().list_storage(with_sizes=with_sizes)
-        if not with_sizes or not await self.pool.exists():
+        if not with_sizes:
             return storage
-        sizes: dict[str, int | None] = dict.fromkeys(await self._engine_volumes.list_pooled())
+        directories = await self._list_outside_directories(storage)
+        sizes: dict[str, int | None] = dict.fromkeys(directories)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SIZES_TIMEOUT_S):
-                for name in sizes:
+                for name, directory in directories.items():
                     with contextlib.suppress(DrayError):  # its size is then unknown
-                        directory = self.pool.get_data_directory(name)
-                        sizes[name] = await measure_directory(str(directory))
+                        sizes[name] = await measure_directory(directory)
         volumes = tuple(
             replace(volume, size_bytes=sizes.get(volume.name, volume.size_bytes))
             for volume in storage.volumes
         )
         return replace(storage, volumes=volumes)
+
+    async def _list_outside_directories(self, storage: StorageAnswer) -> dict[str, str]:
+        """Return the directories of pooled and in-place volumes; the engine measures neither."""
+        pooled = await self._engine_volumes.list_pooled() if await self.pool.exists() else {}
+        directories = {name: str(self.pool.get_data_directory(name)) for name in pooled}
+        for stored in storage.volumes:
+            if stored.name not in pooled and is_directory_key(stored.key):
+                volume = await self.find_volume(stored.name)
+                if volume is not None and (path := find_in_place_directory(volume)):
+                    directories[stored.name] = f"{path}/"  # it may be a link
+        return directories
 
     async def remove_volume(self, name: str) -> Refused | None:
         """Remove a volume with its data and snapshots; refused while a container mounts it."""
