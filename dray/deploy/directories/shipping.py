@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import posixpath
+import shlex
 from collections.abc import (
     AsyncIterable,
     AsyncIterator,
@@ -140,13 +142,19 @@ class Shipping:
     def _build_conflict_error(
         self, shipment: Shipment, paths: list[str], outcome: str
     ) -> FailedPrecondition:
+        """Return the error for some files, with the commands for the first, one of `shipment`."""
         assert shipment.volume is not None
-        volume = f"{self._project}/{shipment.volume.key}"
+        volume = shipment.volume
+        is_file = volume.local is not None and volume.local.is_file
+        root = posixpath.dirname(shipment.label) if is_file else shipment.label.rstrip("/")
+        inner = paths[0].removeprefix(f"{root}/")
+        here, there = shlex.quote(paths[0]), shlex.quote(f"{self._project}/{volume.key}:/{inner}")
+        # After an import no version has been shipped, so it is unknown which side has changed.
         return FailedPrecondition(
-            f"changed both here and in the cluster: {join_truncated(paths, _PATHS_SHOWN_MAX)}; "
-            f"{outcome}",
-            hint=f"make them equal, and deploy again: `dray volume cp {volume}:/FILE .` fetches "
-            f"the cluster's, and `dray volume cp FILE {volume}:/` overwrites it",
+            "the cluster has another version, which a container may have written, of "
+            f"{join_truncated(paths, _PATHS_SHOWN_MAX)}; {outcome}",
+            hint=f"in the project's directory, `dray volume cp {here} {there}` keeps yours, and "
+            f"`dray volume cp {there} {here}` the cluster's; then deploy again",
         )
 
     async def _send_manifest(self, calls: DirectoryCalls, shipment: Shipment) -> None:

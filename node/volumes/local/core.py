@@ -85,10 +85,16 @@ class _Merge:
         self._entries = {entry.path: entry for entry in new.entries}
         self._partial = {entry.path: entry for entry in interrupted.entries} if interrupted else {}
         self._base: dict[str, Entry] = {}
+        # An import reads single files on the node, where a container may have written them.
+        self._imported: set[str] = set()
         for manifest in shipped:
+            is_foreign = manifest.is_baseline and manifest.origin != new.origin
             for entry in manifest.entries:
                 if not entry.flags & EntryFlag.PLACEHOLDER or entry.path not in self._base:
                     self._base[entry.path] = entry
+                    self._imported.discard(entry.path)
+                    if is_foreign and entry.flags & EntryFlag.MOUNTED and entry.size_bytes:
+                        self._imported.add(entry.path)
         own = (manifest for manifest in shipped if manifest.origin == new.origin)
         self._own = {entry.path: entry for manifest in own for entry in manifest.entries}
         self._result = MergePlan()
@@ -168,7 +174,7 @@ class _Merge:
             return True
         if old is None:
             return 0 < found.modified_unix_s < self._new.edited_since_unix_s - _DEPARTURE_LAG_S
-        if not old.has_content_of(present):
+        if not old.has_content_of(present) or new.path in self._imported:
             return False
         return old.content == EMPTY_DIGEST or not (old.flags | new.flags) & EntryFlag.DATA
 

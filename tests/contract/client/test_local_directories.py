@@ -167,7 +167,7 @@ async def test_up_fills_a_volume_on_any_node_and_then_sends_edits(tmp_path, numb
         assert "would change 1 file of ./conf" in (await rig.up("--dry-run"))[1]
         await rig.write({"laptop/conf/b": "edited"})
         status, messages = await rig.up()
-        assert (status, "./conf/b" in messages) == (1, True)
+        assert (status, "`dray volume cp ./conf/b shop/./conf:/b`" in messages) == (1, True)
         assert await rig.read() == {"a": "1", "b": "container"}
         assert (await client.get_project("shop")).spec == deployed
         await rig.write({"laptop/conf/b": "2"})

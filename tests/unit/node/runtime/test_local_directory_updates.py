@@ -257,6 +257,20 @@ def test_a_baseline_upload_leaves_the_volume_unchanged_and_later_edits_apply(rig
     assert read(rig.volume) == {"same": "2", "differs": "server"}
 
 
+def test_another_checkout_does_not_overwrite_a_file_that_an_import_has_read(rig):
+    """A container may have written it before. Once both are equal, edits arrive."""
+    write(rig.local, {"settings": "container"})
+    write(rig.volume, {"settings": "container"})
+    rig.up(origin="server", parts=["settings"], is_baseline=True)
+    write(rig.local, {"settings": "from git"})
+    assert rig.up(parts=["settings"]).conflicts == ("settings",)
+    assert read(rig.volume) == {"settings": "container"}
+    for text in ("container", "edited"):
+        write(rig.local, {"settings": text})
+        assert not rig.up(parts=["settings"]).conflicts
+    assert read(rig.volume) == {"settings": "edited"}
+
+
 def test_with_edited_since_only_files_changed_after_that_time_are_sent(rig, monkeypatch):
     """Its other files are older than the volume's."""
     write(rig.local, {"conf": "edited", "stale": "old", "removed": "old"})
