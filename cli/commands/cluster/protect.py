@@ -144,4 +144,25 @@ async def _fetch_view(
             for volume in storage.volumes
             if volume.size_bytes is not None
         }
+        wanted = {(data.node, data.name) for data in reply.data if data.node in nodes}
+        sizes_bytes |= await _measure_directories(client, wanted - sizes_bytes.keys())
     return ProtectionView(reply, tuple(projects), sizes_bytes, change)
+
+
+async def _measure_directories(
+    client: Client, wanted: set[tuple[str, str]]
+) -> dict[tuple[str, str], int]:
+    """Return the sizes of host directories, which Docker does not measure, by node and name."""
+    if not wanted:
+        return {}
+    nodes, names = (sorted(set(values)) for values in zip(*wanted, strict=True))
+    try:
+        inventories = (await client.inspect_data(names, nodes)).inventories
+    except DrayError:  # the plan counts them as unmeasured
+        return {}
+    return {
+        (inventory.node, entry.name): entry.size_bytes
+        for inventory in inventories
+        for entry in inventory.entries
+        if (inventory.node, entry.name) in wanted and not (entry.is_partial or entry.is_remote)
+    }

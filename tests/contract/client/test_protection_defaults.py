@@ -14,7 +14,7 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.interface import Put, Txn
-from dray.views import ChangeKind, ProtectionChange
+from dray.views import ChangeKind, DataEntry, DataInventory, InspectDataResponse, ProtectionChange
 from tests.contract.client.commands import dray, run_command
 from tests.contract.client.rig import cluster, project_of
 from tests.support.builders import a_container, a_node, a_service, node_id
@@ -72,3 +72,23 @@ async def test_an_apply_is_resent_without_the_single_copy_field_to_an_older_sche
         await client.apply_project(replace(project_of(a_service("web")), volumes=(volume,)))
         stored = made.first.environment.mirror.snapshot.projects["shop"].spec
         assert stored.volumes == (VolumeSpec("data", "shop_data"),)
+
+
+@pytest.mark.parametrize(("is_partial", "size"), [(False, "2.0 GiB"), (True, "0 B plus 1")])
+async def test_the_plan_measures_a_directory_that_docker_does_not(monkeypatch, is_partial, size):
+    """An imported `./pgdata` is such a volume. A part of its size is not shown as the whole."""
+
+    async def inspect_data(client, names, nodes):
+        entries = tuple(DataEntry(n, size_bytes=2**31, is_partial=is_partial) for n in names)
+        return InspectDataResponse(inventories=(DataInventory(entries, nodes[0]),))
+
+    monkeypatch.setattr(Client, "inspect_data", inspect_data)
+    container = replace(a_container(), mounts=(Mount(MountKind.VOLUME, "data", "/data"),))
+    project = project_of(a_service("db", container=container))
+    pin = VolumePin("shop", "shop_data", node_id(1), is_made=True)
+    async with cluster() as made, made.client() as client:
+        await made.register(a_node(1), a_node(2))
+        put = Put(keys.volume_key("shop", "shop_data"), encode(pin))
+        await made.first.environment.store.commit(Txn((), (put,)))
+        await client.apply_project(replace(project, volumes=(VolumeSpec("data", "shop_data"),)))
+        assert f"Disk space: {size}" in (await run_command(made, *PROTECT, "--dry-run"))[1]
