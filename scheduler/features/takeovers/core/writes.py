@@ -7,6 +7,7 @@ from typing import Final
 
 from dray.errors import AlreadyExists, FailedPrecondition, NotFound, ResourceExhausted
 from dray.model import NodeRecord, StoreRevision
+from dray.names import check_project_name
 from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.features.takeovers.core.progress import find_closing_reason
@@ -74,7 +75,7 @@ def begin_takeover(
 
 def end_takeover(snapshot: Snapshot, project: str, call: WriteContext, *, is_undo: bool) -> Draft:
     """Draft a user's order to return a project to Compose, or to remove Compose's containers."""
-    takeover = snapshot.takeovers.get(project)
+    takeover = snapshot.takeovers.get(check_project_name(project))
     if takeover is None:
         raise NotFound(f"project {project} was not imported from `docker compose`")
     phase = takeover.phase
