@@ -90,6 +90,8 @@ class StartRebootResponse:
         nodes: The names of its nodes, in the expected order.
         outages: What may be down while a node reboots, at most 200.
         is_repeated: The same `request_id` had been carried out before.
+        paused_services: The services, as PROJECT/SERVICE, that stop while a drain moves their data;
+            at most 200.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -97,6 +99,7 @@ class StartRebootResponse:
     nodes: tuple[str, ...] = ()
     outages: tuple[Risk, ...] = ()
     is_repeated: bool = False
+    paused_services: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,7 +31,10 @@ def confirm_and_start(args: argparse.Namespace, context: Context) -> bool:
     print(f"reboots one at a time: {', '.join(plan.nodes)}", file=context.out)
     for outage in plan.outages:
         print(f"while {outage.if_lost or 'a host'} reboots: {outage.effect}", file=context.out)
-    if not plan.outages:
+    if plan.paused_services:
+        names = ", ".join(plan.paused_services)
+        print(f"these restart when their data moves to a replica: {names}", file=context.out)
+    elif not plan.outages:
         print("no service is expected to be down", file=context.out)
     context.out.flush()
     if args.dry_run:

@@ -13623,6 +13623,7 @@ class StartRebootResponse(_message.Message):
     NODES_FIELD_NUMBER: _builtins.int
     OUTAGES_FIELD_NUMBER: _builtins.int
     IS_REPEATED_FIELD_NUMBER: _builtins.int
+    PAUSED_SERVICES_FIELD_NUMBER: _builtins.int
     is_repeated: _builtins.bool
     """The same `request_id` had been carried out before."""
     @_builtins.property
@@ -13641,6 +13642,10 @@ class StartRebootResponse(_message.Message):
     def outages(self) -> _containers.RepeatedCompositeFieldContainer[Global___Risk]:
         """What may be down while a node reboots, at most 200."""
 
+    @_builtins.property
+    def paused_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services, as PROJECT/SERVICE, that stop while a drain moves their data; at most 200."""
+
     def __init__(
         self,
         *,
@@ -13649,10 +13654,11 @@ class StartRebootResponse(_message.Message):
         nodes: _abc.Iterable[_builtins.str] | None = ...,
         outages: _abc.Iterable[Global___Risk] | None = ...,
         is_repeated: _builtins.bool = ...,
+        paused_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "reboot", b"reboot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_repeated", b"is_repeated", "nodes", b"nodes", "outages", b"outages", "reboot", b"reboot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_repeated", b"is_repeated", "nodes", b"nodes", "outages", b"outages", "paused_services", b"paused_services", "reboot", b"reboot"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

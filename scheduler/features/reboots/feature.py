@@ -20,7 +20,7 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.reboots.core import machine
 from dray.scheduler.features.reboots.core.drafts import draft_step
-from dray.scheduler.features.reboots.core.observations import build_facts
+from dray.scheduler.features.reboots.core.observations import build_facts, list_moved_with_data
 from dray.scheduler.features.risks.core.effects import UNKNOWN
 from dray.scheduler.features.risks.feature import TIMEOUT_S as PREDICTION_TIMEOUT_S
 from dray.scheduler.features.risks.feature import RiskHandlers
@@ -59,14 +59,20 @@ class RebootService(Handlers):
         named = {find_node(context.snapshot, name).node_id for name in request.nodes}
         nodes = [node for node in facts.cluster.nodes if not named or node.node_id in named]
         await self._check_hosts([node for node in nodes if node.node_id in facts.boot_ids])
-        outages = await self._predict_outages({node.name for node in nodes})
+        moved = await asyncio.to_thread(
+            list_moved_with_data, context.snapshot, {node.node_id for node in nodes}
+        )
+        outages = machine.select_outages(await self._predict({node.name for node in nodes}), moved)
+        paused = tuple(f"{key.project}/{key.service}" for key in sorted(moved))[:OUTAGES_SHOWN_MAX]
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             _refuse_if_busy(snapshot)
             reboot = machine.start_reboot(nodes, outages, facts, request.timeout_s, call)
             names = tuple(node.name for node in machine.order_nodes(nodes))
             shown = tuple(outages[:OUTAGES_SHOWN_MAX])
-            reply = StartRebootResponse(reboot=reboot, nodes=names, outages=shown)
+            reply = StartRebootResponse(
+                reboot=reboot, nodes=names, outages=shown, paused_services=paused
+            )
             return replace(draft_step(snapshot, machine.RebootStep(reboot), call), reply=reply)
 
         return await self._writer.commit_or_dry_run(request, draft)
@@ -115,14 +121,14 @@ class RebootService(Handlers):
         )
         return context, facts
 
-    async def _predict_outages(self, names: set[str]) -> list[Risk]:
+    async def _predict(self, names: set[str]) -> list[Risk]:
         result = await self._app.get(RiskHandlers).list_risks(cluster_pb2.ListRisksRequest())
         risks = [risk for risk in result.reply.risks if risk.if_lost in {"", *names}]
         if unknown := [risk for risk in risks if risk.severity == UNKNOWN]:
             raise FailedPrecondition(
                 f"the outages cannot be predicted: {unknown[0].effect}", hint=unknown[0].fix
             )
-        return machine.select_outages(risks)
+        return risks
 
     async def _check_hosts(self, nodes: list[NodeFacts]) -> None:
         """Refuse before the first drain if any host could not reboot itself."""

@@ -8,13 +8,13 @@ A host gets its order only after the record has its boot id, and obeys only with
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.upgrade_rules import format_names
 from dray.errors import FailedPrecondition, InvalidRequest
-from dray.model import Availability
+from dray.model import Availability, ServiceKey
 from dray.names import NodeId
 from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.features.risks.core.effects import DATA_LOSS, OUTAGE
@@ -78,9 +78,18 @@ def order_nodes(nodes: Iterable[NodeFacts]) -> list[NodeFacts]:
     return sorted(nodes, key=lambda node: (node.is_leader, node.is_manager))
 
 
-def select_outages(risks: Iterable[Risk]) -> list[Risk]:
-    """Return the risks that take a service down or lose its data."""
-    return [risk for risk in risks if risk.severity in (OUTAGE, DATA_LOSS)]
+def select_outages(risks: Iterable[Risk], moved: Set[ServiceKey] = frozenset()) -> list[Risk]:
+    """Return the risks that take a service down or lose its data.
+
+    Args:
+        moved: The services whose data a drain takes along, so that it is not left behind.
+    """
+
+    def is_avoided(risk: Risk) -> bool:
+        keys = {ServiceKey(risk.project, service) for service in risk.services}
+        return risk.kind == "volume" and bool(keys) and keys <= moved
+
+    return [r for r in risks if r.severity in (OUTAGE, DATA_LOSS) and not is_avoided(r)]
 
 
 def _list_outage_keys(risk: Risk) -> Iterator[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Set
 
 from dray.model import JOB_KINDS, Availability, NodeCondition, ServiceKey, ServiceModeKind
 from dray.names import NodeId
@@ -10,6 +10,9 @@ from dray.scheduler.features.reboots.core.machine import RebootFacts
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.replication.drains import list_movable_volumes
+from dray.scheduler.planning.replication.groups import list_groups
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import CheckDrainResponse
 
 
@@ -38,6 +41,13 @@ def build_facts(
         tuple(_list_unserved(context, reboot.services if reboot else ())),
         has_ended or is_replaced,
     )
+
+
+def list_moved_with_data(snapshot: Snapshot, node_ids: Set[NodeId]) -> set[ServiceKey]:
+    """Return the services that a drain of these nodes pauses, to move their replicated volumes."""
+    movable = {name for node_id in node_ids for name in list_movable_volumes(snapshot, node_id)}
+    groups = (group for group in list_groups(snapshot) if group.volumes[0].display_name in movable)
+    return {key for group in groups for key in group.running_services}
 
 
 def _list_tasks(context: PlanningContext, key: ServiceKey) -> list[AssignedTask]:

@@ -8,7 +8,7 @@ import pytest
 
 from dray.cluster.upgrades import UpgradeReport
 from dray.errors import FailedPrecondition
-from dray.model import Availability
+from dray.model import Availability, ServiceKey
 from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.features.reboots.core import machine
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts, EtcdFacts, NodeFacts
@@ -145,3 +145,9 @@ def test_restoring_a_cluster_backup_fails_a_running_reboot_and_reboots_no_host()
     hosts.generation = 2
     hosts.advance()
     assert (hosts.ordered, bool(hosts.reboot.failure)) == ([], True)
+
+
+def test_data_that_a_drain_moves_is_not_announced_as_an_outage():
+    """Another cause, such as a lack of capacity, still is."""
+    no_room = replace(OUTAGE, kind="capacity")
+    assert machine.select_outages([OUTAGE, no_room], {ServiceKey("shop", "db")}) == [no_room]
