@@ -174,7 +174,8 @@ class CheckoutDirectories:
             there = posixpath.normpath(posixpath.join(existing.path, relative))
             plain = replace(volume, name=volume.name.partition("{{")[0])
             return DirectoryClaim(plain, there, (existing.node,), is_required=True)
-        if looks_like_config_file(self._files, path.path) and cluster.local_node_identifiers:
+        is_new_here = cluster.local_node_identifiers and volume.name not in cluster.stored_volumes
+        if is_new_here and looks_like_config_file(self._files, path.path):
             return None  # editors replace a file, which a link to it would not follow
         pinned = sorted({name for service in services for name in get_pinned_nodes(service)})
         here = [name.lower() for name in cluster.local_node_identifiers]

@@ -281,7 +281,12 @@ class _Scan:
         if kind is EntryKind.DIRECTORY and self._options.edited_since_unix_s:
             flags |= EntryFlag.PLACEHOLDER
         uid, gid = status.owner or (0, 0)
-        return Entry(name, kind, "", 0, stat.S_IMODE(status.mode), uid, gid, flags)
+        mode = stat.S_IMODE(status.mode)
+        # Nobody writes to a tree, but a tmpfs takes the mode of its mount point.
+        is_writable = self._shipped.key or name in self._shipped.mount_points
+        if mode in (0o664, 0o775) and not is_writable:
+            mode &= ~stat.S_IWGRP  # another checkout's umask must replace no task
+        return Entry(name, kind, "", 0, mode, uid, gid, flags)
 
 
 def _build_limit_error(limit: str) -> FailedPrecondition:

@@ -60,6 +60,7 @@ class Shipping:
         """Send nothing yet; `warn` gets lines that begin with "note:" or "warning:"."""
         self._project, self._shipments, self._source, self._warn = project, shipments, source, warn
         self._reports: dict[str, views.DirectoryReport] = {}  # of the receiving node, by digest
+        self._outdated: set[str] = set()  # the labels of volumes that are known to lack edits
 
     async def send(
         self, calls: DirectoryCalls, *, is_dry_run: bool, progress: Progress | None = None
@@ -76,6 +77,8 @@ class Shipping:
                 return
             await self._send_manifest(calls, shipment)
             for report in await self._update_volume(calls, shipment, is_dry_run=True):
+                if report.changed_count:
+                    self._outdated.add(shipment.label)
                 if report.conflicts:
                     conflicts[shipment.label] = _name_files(shipment, report.conflicts)
                 elif is_dry_run:
@@ -115,7 +118,7 @@ class Shipping:
                 self._project, shipment.volume, dry_run=is_dry_run
             )
         except DrayError as error:
-            if shipment.is_changed:
+            if shipment.is_changed or shipment.label in self._outdated:
                 error.message = f"cannot update {shipment.label}: {error.message}"
                 raise
             if not is_dry_run:

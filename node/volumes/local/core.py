@@ -15,6 +15,8 @@ from dray.cluster.directories import EMPTY_DIGEST, Entry, EntryFlag, EntryKind, 
 
 # What a umask gives to a checkout's files: a change to one of these is no decision of a user.
 _CHECKOUT_MODES: Final = frozenset({0o644, 0o664, 0o755, 0o775})
+# Git keeps an otherwise empty directory only with such a file in it.
+_KEEPER_NAMES: Final = frozenset({".gitkeep", ".gitignore", ".keep"})
 _DEPARTURE_LAG_S: Final = 10.0  # until a node notes that a volume has left its directory
 
 
@@ -84,6 +86,7 @@ class _Merge:
         self._new, self._shipped, self._read = new, shipped, read
         self._entries = {entry.path: entry for entry in new.entries}
         self._partial = {entry.path: entry for entry in interrupted.entries} if interrupted else {}
+        self._follows_own_attempt = interrupted is not None and interrupted.origin == new.origin
         self._base: dict[str, Entry] = {}
         # An import reads single files on the node, where a container may have written them.
         self._imported: set[str] = set()
@@ -104,7 +107,9 @@ class _Merge:
     def plan(self) -> MergePlan:
         self._plan_removals()
         for entry in self._new.entries:
-            self._plan_entry(entry, self._base.get(entry.path))
+            old = self._base.get(entry.path)
+            if not (self._partial and self._plan_revert(entry, old)):
+                self._plan_entry(entry, old)
         return self._result
 
     def _plan_removals(self) -> None:
@@ -112,7 +117,10 @@ class _Merge:
         last = self._list_comparable(self._shipped[-1].origin) if self._shipped else set()
         left_out = set(self._new.left_out)
         # An empty or missing directory is a fresh checkout, or an unmounted disk.
-        has_files = any(_is_content(entry) for entry in self._new.entries)
+        has_files = any(
+            _is_content(entry) and entry.path.rpartition("/")[2] not in _KEEPER_NAMES
+            for entry in self._new.entries
+        )
         for path in sorted(own | last, reverse=True):
             old, new = self._base[path], self._entries.get(path)
             is_retyped = new and new.kind is not old.kind and not new.flags & EntryFlag.PLACEHOLDER
@@ -139,6 +147,24 @@ class _Merge:
             and manifest.edited_since_unix_s >= self._new.edited_since_unix_s
             for entry in manifest.entries
         }
+
+    def _plan_revert(self, new: Entry, old: Entry | None) -> bool:
+        """Write an unedited file that the interrupted version has changed; return whether so."""
+        partial = self._partial.get(new.path)
+        is_plain = _is_content(new) and not new.flags & EntryFlag.DATA
+        if not (is_plain and new.has_content_of(old)) or new.has_content_of(partial):
+            return False
+        found = self._read(new.path)
+        if found is None and partial is None and self._follows_own_attempt:
+            self._write(new)
+            return True
+        if found is None or partial is None or not _is_content(partial):
+            return False
+        is_comparable = partial.kind is new.kind and not partial.flags & EntryFlag.DATA
+        if not (is_comparable and partial.has_content_of(found.entry)):
+            return False
+        self._write(_merge_attributes(new, old, self._own.get(new.path), found.entry))
+        return True
 
     def _plan_entry(self, new: Entry, old: Entry | None) -> None:
         is_placeholder = new.flags & EntryFlag.PLACEHOLDER

@@ -174,7 +174,12 @@ class VolumeDirectory:
             _create(self._store, tree, location, entry, is_flushed=False)
         elif _is_mounted_file(entry) and entry.path in self._seen:
             self._check_untouched(entry.path, location)
-            _write_content(self._store, location, entry, os.O_NONBLOCK, is_flushed=True)
+            # Through a descriptor: a container may put a device of the node at the name.
+            with tree.open(entry.path) as (found, status, descriptor):
+                if found.kind is not FileKind.FILE or _identify(status) != self._seen[entry.path]:
+                    raise _build_changed_error(entry.path)
+                opened = f"/proc/self/fd/{descriptor}"
+                _write_content(self._store, opened, entry, os.O_NONBLOCK, is_flushed=True)
             _set_attributes(tree, location, entry)
         else:
             temporary = os.path.join(os.path.dirname(location), _TEMPORARY_NAME)
@@ -191,7 +196,7 @@ class VolumeDirectory:
     def _check_untouched(self, path: str, location: str) -> None:
         now = _identify(os.lstat(location)) if os.path.lexists(location) else None
         if now != self._seen.get(path):
-            raise FailedPrecondition(f"a container has just changed {display_path(path)}")
+            raise _build_changed_error(path)
 
     def _read_record(self) -> Record:
         try:
@@ -242,6 +247,10 @@ def ensure_tree(store: VersionStore, digest: str) -> str:
     return str(tree_path / "files" / next(mounted, ""))
 
 
+def _build_changed_error(path: str) -> FailedPrecondition:
+    return FailedPrecondition(f"a container has just changed {display_path(path)}")
+
+
 def _is_mounted_file(entry: Entry) -> bool:
     return entry.kind is EntryKind.FILE and bool(entry.flags & EntryFlag.MOUNTED)
 
@@ -277,7 +286,8 @@ def _create(
 def _write_content(
     store: VersionStore, location: str, entry: Entry, flags: int, *, is_flushed: bool
 ) -> None:
-    with open(os.open(location, flags | os.O_WRONLY | os.O_NOFOLLOW, 0o600), "wb") as file:
+    """Write a new file with `O_EXCL`, which follows no link, or the path of a descriptor."""
+    with open(os.open(location, flags | os.O_WRONLY, 0o600), "wb") as file:
         if entry.size_bytes:
             with store.locate("contents", entry.content).open("rb") as source:
                 shutil.copyfileobj(source, file)

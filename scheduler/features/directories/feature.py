@@ -204,7 +204,7 @@ class DirectoryHandlers(RelayHandlers):
             (spec.name, spec.local) == (volume.name, volume.local)
             for spec in find_project(snapshot, project).spec.volumes
         ):
-            raise FailedPrecondition(f"another version of {project}/{volume.key} is deployed")
+            raise _build_superseded_error(project, volume)
         if tenant := self._find_tenant(request):
             TenantPolicy(snapshot, tenant, project).check_volume(volume.name)
         observed = state.leader_state.observed.nodes if state.leader_state else {}
@@ -237,13 +237,26 @@ class DirectoryHandlers(RelayHandlers):
         action = DirectoryAction.CHECK if is_dry_run else DirectoryAction.UPDATE
         version = Version(project, volume.local.digest)
         await copy_version(environment, version, node_id, is_whole=not is_dry_run)
-        report = await ask_node(environment, node_id, DirectoryCommand(action, project, "", volume))
+
+        async def ask() -> DirectoryReport:
+            if not is_dry_run:  # a later deployment may have finished during a copy
+                deployed = find_project(environment.mirror.snapshot, project).spec.volumes
+                if (volume.key, volume.local) not in ((spec.key, spec.local) for spec in deployed):
+                    raise _build_superseded_error(project, volume)
+            command = DirectoryCommand(action, project, "", volume)
+            return await ask_node(environment, node_id, command)
+
+        report = await ask()
         if not report.unknown_digests or not (is_dry_run or report.conflicts):
             return report
         for digest in report.unknown_digests:  # it received them on another node
             with contextlib.suppress(NotFound):  # then no file counts as shipped by that one
                 await copy_version(environment, Version(project, digest), node_id, is_whole=False)
-        return await ask_node(environment, node_id, DirectoryCommand(action, project, "", volume))
+        return await ask()
+
+
+def _build_superseded_error(project: str, volume: VolumeSpec) -> FailedPrecondition:
+    return FailedPrecondition(f"another version of {project}/{volume.key} is deployed")
 
 
 def _check_volume(project: str, volume: VolumeSpec) -> None:

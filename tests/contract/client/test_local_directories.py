@@ -20,7 +20,9 @@ from dray.node.features.directories.feature import declare_directories
 from dray.node.runtime.core.volumes import build_volume_request, plan_volumes
 from dray.node.system.signals import ChangeSignal
 from dray.node.volumes.local.directories import LocalDirectories
+from dray.node.volumes.local.merge import VolumeDirectory
 from dray.node.volumes.transfers import VolumeTransfers
+from dray.scheduler.features.directories import feature
 from dray.scheduler.features.directories.core import Version, list_users
 from dray.scheduler.features.directories.distribution import copy_version
 from dray.scheduler.store.core.codec import encode
@@ -254,3 +256,35 @@ async def test_up_with_a_local_directory_fails_while_a_node_runs_an_older_releas
         rig.made.lead()
         status, messages = await rig.up()
         assert (status != 0, "upgrade n2" in messages) == (True, True)
+
+
+async def test_up_fails_again_while_an_edit_cannot_be_written(tmp_path, monkeypatch):
+    """The first attempt has stored the version, so the project is unchanged by the second."""
+
+    def fail(*_):
+        raise FailedPrecondition("no space")
+
+    async with two_nodes(tmp_path) as (rig, client):
+        assert (await rig.up())[0] == 0
+        await rig.start(client, 1)
+        await rig.write({"laptop/conf/a": "edited"})
+        monkeypatch.setattr(VolumeDirectory, "_apply", fail)
+        assert [(await rig.up())[0] for _ in range(2)] == [1, 1]
+
+
+async def test_a_slow_update_does_not_undo_a_later_deployment(tmp_path, monkeypatch):
+    """That one has finished while this one's files were copied to the node."""
+    async with two_nodes(tmp_path) as (rig, client):
+        assert (await rig.up())[0] == 0
+        await rig.start(client, 1)
+        [volume] = (await client.get_project("shop")).spec.volumes
+
+        async def deploy_meanwhile(*_, **__):
+            monkeypatch.setattr(feature, "copy_version", copy_version)
+            await rig.write({"laptop/conf/a": "later"})
+            assert (await rig.up())[0] == 0
+
+        monkeypatch.setattr(feature, "copy_version", deploy_meanwhile)
+        with pytest.raises(FailedPrecondition, match="another version"):
+            await client.update_directory("shop", volume)
+        assert await rig.read() == {"a": "later", "b": "2"}

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,9 +16,12 @@ from dray.compose.mounts.directory_plan import plan_directories
 from dray.compose.mounts.generated_files import mount_generated_files
 from dray.compose.mounts.local_mounts import COPIED_DIRECTORY_FILES_MAX, LocalMountSources
 from dray.compose.mounts.mount_plan import ClusterFacts
+from dray.deploy.directories.checkout import CheckoutDirectories
 from dray.deploy.local_files import read_mount_source
+from dray.deploy.options import DeployOptions
 from dray.files import DiskFiles
 from dray.model import MountKind
+from dray.views import DirectoryReport
 from tests.unit.cli.compose.local_projects import loaded, write
 
 
@@ -172,3 +177,30 @@ def test_a_bind_mounts_backup_policy_is_moved_to_the_volume_that_replaces_it(tmp
     mount = "{type: bind, source: ./data, target: /a, x-dray: {backup: {to: s3}}}"
     [policy] = plan(tmp_path, mount).project.backups
     assert policy == replace(loaded(tmp_path, mount).project.backups[0], volume="./data")
+
+
+def test_what_a_container_writes_to_a_linked_file_replaces_no_container(tmp_path):
+    """The file was empty when it became a volume, and now looks like configuration."""
+
+    async def locate_directories(_, claims, **__):
+        return SimpleNamespace(
+            locations=[DirectoryReport(node="n1", is_in_place=True)] * len(claims)
+        )
+
+    client, output = (
+        SimpleNamespace(locate_directories=locate_directories),
+        SimpleNamespace(warn=id),
+    )
+    facts = ClusterFacts(None, ("n1", "id"), has_one_node=True, has_directories=True)
+    projects = []
+    for content in ("", "written by the container"):
+        write(tmp_path / "state.json", content)
+        found = loaded(tmp_path, "./state.json:/state.json")
+        files = LocalMountSources(str(tmp_path), read_mount_source, found.local_sources)
+        planned = plan_directories(found.project, files, facts)
+        directories = CheckoutDirectories(planned, files, facts, DeployOptions(), output)
+        project = asyncio.run(directories.prepare(client, planned.project, ["web"]))
+        projects.append(project)
+        stored = frozenset(volume.name for volume in project.volumes)
+        facts = replace(facts, deployed_project=project, stored_volumes=stored)
+    assert projects[0] == projects[1]

@@ -358,3 +358,66 @@ def test_a_directory_above_a_limit_is_refused(rig, monkeypatch, limit):
     monkeypatch.setattr(scan, limit, 2)
     with pytest.raises(FailedPrecondition, match="has more than"):
         rig.upload()
+
+
+def test_a_revert_undoes_an_interrupted_update(rig, monkeypatch):
+    """The volume must not pass for the earlier version while it has files of the later one."""
+    first = {"a": "1", "removed": "2", "z": "3"}
+    write(rig.local, first)
+    rig.up()
+    write(rig.local, {"a": "bad", "z": "bad"})
+    (rig.local / "removed").unlink()
+    create = merge._create
+
+    def fail_at_z(store, tree, location, entry, **options):
+        if entry.path == "z":
+            raise OSError(28, "No space left on device")
+        create(store, tree, location, entry, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(merge, "_create", fail_at_z)
+        with pytest.raises(FailedPrecondition, match="No space"):
+            rig.up()
+    write(rig.volume, {"z": "container"})
+    write(rig.local, first)
+    assert not rig.up().conflicts
+    assert read(rig.volume) == first | {"z": "container"}
+
+
+@pytest.mark.parametrize("marker", [".gitkeep", ".gitignore", ".keep"])
+def test_a_fresh_clone_at_the_same_path_removes_nothing(rig, marker):
+    """Git keeps an empty directory only with such a file in it."""
+    write(rig.local, {marker: "*", "upload": "the only copy"})
+    rig.up()
+    (rig.local / "upload").unlink()
+    assert rig.up().kept == ("upload",)
+    assert read(rig.volume) == {marker: "*", "upload": "the only copy"}
+
+
+def test_a_mounted_file_that_is_replaced_after_its_check_is_not_written(rig, monkeypatch):
+    """What takes its name could be a device of the node."""
+    write(rig.local, {"a": "1"})
+    rig.up(parts=["a"])
+    write(rig.local, {"a": "2"})
+    write(rig.volume, {"other": "container"})
+    check = VolumeDirectory._check_untouched
+
+    def check_and_swap(self, *arguments):
+        check(self, *arguments)
+        (rig.volume / "other").rename(rig.volume / "a")
+
+    monkeypatch.setattr(VolumeDirectory, "_check_untouched", check_and_swap)
+    with pytest.raises(FailedPrecondition, match="has just changed"):
+        rig.up(parts=["a"])
+    assert read(rig.volume) == {"a": "container"}
+
+
+def test_a_read_only_tree_does_not_depend_on_the_umask_of_its_checkout(rig):
+    """Another digest would replace its containers."""
+    write(rig.local, {"a": "1"})
+    digests = set()
+    for umask in (0o022, 0o002):
+        rig.local.chmod(0o777 & ~umask)
+        (rig.local / "a").chmod(0o666 & ~umask)
+        digests.add(rig.upload(key="").digest)
+    assert len(digests) == 1
