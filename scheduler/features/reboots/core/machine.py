@@ -238,6 +238,9 @@ def _advance_draining(reboot: Reboot, node: NodeFacts, facts: RebootFacts) -> Re
 
 def _advance_rebooting(reboot: Reboot, node: NodeFacts, facts: RebootFacts) -> RebootStep:
     boot_id, problem = facts.boot_ids.get(node.node_id), facts.find_quorum_problem(node)
+    if boot_id == reboot.boot_id and node.node_id not in facts.drained:  # it has tasks again
+        undrained = replace(reboot, phase=RebootPhase.CHECKING, has_drained=False)
+        return stop_reboot(undrained, f"{node.name} was activated before its reboot")
     if boot_id in (None, reboot.boot_id):
         step = _wait(reboot, f"{node.name} has not returned from its reboot")
         return replace(step, orders_reboot=bool(boot_id) and not problem and step.reboot == reboot)

@@ -100,6 +100,7 @@ def test_no_manager_reboots_while_another_manager_is_down():
     hosts.reboot = replace(
         hosts.reboot, phase=RebootPhase.REBOOTING, pending_node_ids=("b",), boot_id="first"
     )
+    hosts.drained.add("b")
     del hosts.boot_ids["c"]
     hosts.advance()
     assert not hosts.ordered
@@ -151,3 +152,16 @@ def test_data_that_a_drain_moves_is_not_announced_as_an_outage():
     """Another cause, such as a lack of capacity, still is."""
     no_room = replace(OUTAGE, kind="capacity")
     assert machine.select_outages([OUTAGE, no_room], {ServiceKey("shop", "db")}) == [no_room]
+
+
+def test_a_host_that_was_activated_before_its_reboot_is_drained_again_first():
+    """Its order has failed, and its admin has given it tasks again before resuming."""
+    hosts = Hosts()
+    hosts.reboot = replace(
+        hosts.reboot, phase=RebootPhase.REBOOTING, boot_id="first", has_drained=True
+    )
+    hosts.advance()
+    assert (hosts.ordered, "w was activated" in hosts.reboot.failure) == ([], True)
+    hosts.reboot = replace(hosts.reboot, failure="")
+    hosts.advance()
+    assert (hosts.ordered, hosts.drained) == (["w"], {"w"})
