@@ -14,7 +14,10 @@ from dray.model import AttemptState, Health, Mount, MountKind, ServiceKey, TaskP
 from dray.names import RequestId
 from dray.scheduler.features.takeovers import loop
 from dray.scheduler.planning.reconcile import CreateTask, reconcile
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import takeover_key
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.interface import Put
 from dray.views import (
     ComposeAction,
     ComposeContainer,
@@ -26,6 +29,7 @@ from dray.views import (
     DataWriter,
     TakeoverPhase,
 )
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import DEADLINE_S, FakeRelay, cluster, running
 from tests.contract.sync.rig import FENCE, run_in_background
 from tests.support.builders import CountingIds, a_node, a_slot, a_task, an_id, node_id
@@ -238,3 +242,40 @@ async def test_a_takeover_with_other_placement_volumes_or_env_is_refused_before_
             await rig.start()
         assert "hunter2" not in str(refusal.value)
         assert (set(rig.actions), rig.snapshot.projects) == ({ComposeAction.INSPECT}, {})
+
+
+async def test_finish_removes_the_compose_containers_under_a_new_leader_and_prevents_undo():
+    """It is refused until the import has succeeded, and changes no service."""
+    async with two_nodes() as rig:
+        await rig.start()
+        with pytest.raises(FailedPrecondition, match="has not succeeded"):
+            await rig.client.end_takeover("shop", is_undo=False)
+        await rig.begin_term()
+        await rig.wait(TakeoverPhase.STARTING)
+        await rig.run_tasks(running(DB, health=Health.HEALTHY), running(WEB))
+        await rig.wait(TakeoverPhase.DONE)
+        services = rig.snapshot.services
+        rig.errors[ComposeAction.REMOVE] = [Unavailable("the connection was lost")]
+        await rig.client.end_takeover("shop", is_undo=False)
+        await rig.wait(TakeoverPhase.CLOSING, has_problem=True)
+        with pytest.raises(FailedPrecondition, match="finished with --finish"):
+            await rig.client.end_takeover("shop", is_undo=True)
+        await rig.begin_term()
+        rig.errors.clear()
+        await rig.wait(TakeoverPhase.CLOSED)
+        assert (await run_command(rig.made, "import", "compose", "shop", "--finish", "-y"))[0] == 0
+        assert (rig.snapshot.services, ComposeAction.RESUME in rig.actions) == (services, False)
+
+
+async def test_the_result_of_undoing_an_old_import_is_kept():
+    """Otherwise the command would never learn it, and a failed return could not be retried."""
+    async with two_nodes() as rig:
+        await rig.take_over()
+        await rig.term.aclose()
+        old = replace(rig.snapshot.takeovers["shop"], started_unix_s=1.0)
+        await rig.made.write(Put(takeover_key("shop"), encode(old)))
+        await rig.client.end_takeover("shop", is_undo=True)
+        returning = await rig.wait(TakeoverPhase.RETURNING)
+        returned = replace(returning, phase=TakeoverPhase.RETURNED)
+        expiry = loop.TakeoverLoop(rig.made.first.app, FENCE)
+        assert not expiry._is_due(replace(rig.snapshot, projects={}), returned)

@@ -102,7 +102,9 @@ def end_takeover(snapshot: Snapshot, project: str, call: WriteContext, *, is_und
             f"the import of {project} can no longer be undone: {reason}",
             hint="`dray volume cp` copies the current data out",
         )
-    return return_project(snapshot, replace(takeover, problem=""), call)
+    # The record of an old import would expire before anyone has read how its return ended.
+    takeover = replace(takeover, problem="", started_unix_s=call.now_unix_s)
+    return return_project(snapshot, takeover, call)
 
 
 def return_project(snapshot: Snapshot, takeover: Takeover, call: WriteContext) -> Draft:
