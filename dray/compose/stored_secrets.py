@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
+from typing import Any
 
 from dray.compose.types import Loaded, Problem, format_key_path
-from dray.model import ProjectSpec, ServiceSpec
+from dray.model import ProjectSpec, SecretSpec, ServiceSpec
 
 
 def find_absent_secrets(loaded: Loaded) -> dict[str, Problem]:
@@ -45,8 +46,26 @@ def use_stored_secrets(
             hint = f"{problem.hint}; or store it with `dray secrets set {project.name}/{key}`"
             refusals.append(replace(problem, hint=hint))
     secrets = tuple(s for s in project.secrets if s.key not in absent or s.key in stored)
+    if deployed is not None:
+        secrets += _list_unused_secrets(loaded, deployed)
     project = replace(project, secrets=secrets)
     return replace(loaded, project=project, refusals=tuple(refusals)), tuple(notes)
+
+
+def _list_unused_secrets(loaded: Loaded, deployed: ProjectSpec) -> tuple[SecretSpec, ...]:
+    """Return the stored secrets that the files declare, and the loader has left out as unused.
+
+    An inactive profile may need them, and an apply without them would delete their values.
+    """
+    declared: Any = loaded.config.get("secrets") or {}
+    kept = {secret.key for secret in loaded.project.secrets}
+    for service in deployed.services:  # the cluster keeps what they mount
+        kept |= {mount.source for mount in service.task.container.secrets}
+    return tuple(
+        replace(secret, content=b"", stored_key=secret.key)
+        for secret in deployed.secrets
+        if secret.key in declared and secret.key not in kept and not secret.external
+    )
 
 
 def list_used_secrets(services: Iterable[ServiceSpec]) -> set[str]:

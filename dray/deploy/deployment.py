@@ -135,13 +135,13 @@ class Deployment:
         Raises:
             InvalidCompose: A bind mount cannot work in this cluster.
         """
-        name, old_source = self.loaded.project.name, None
+        name, old_source, lasting = self.loaded.project.name, None, None
         with contextlib.suppress(NotFound):
             response = await client.get_project(name, with_environment=False)
             self._deployed = response.spec
             if response.project is not None and not response.project.is_removing:
-                old_source = response.project.source
-        self._use_stored_secrets()
+                old_source, lasting = response.project.source, response.spec
+        self._use_stored_secrets(lasting)
         loaded, self._directories = await resolve_local_mounts(
             client,
             self._output,
@@ -174,9 +174,9 @@ class Deployment:
             self._output.warn(f"warning: {warning}")
         return describe_source_change(name, old_source, self._source)
 
-    def _use_stored_secrets(self) -> None:
+    def _use_stored_secrets(self, deployed: ProjectSpec | None) -> None:
         services = self.select_services().project.services
-        self.loaded, notes = use_stored_secrets(self.loaded, self._deployed, services)
+        self.loaded, notes = use_stored_secrets(self.loaded, deployed, services)
         if self.loaded.refusals:
             raise _build_compose_error(self.loaded.refusals)
         for note in notes:

@@ -310,7 +310,15 @@ def _pass_resolved_secrets(loaded: Loaded, build: Build) -> tuple[dict[str, Any]
     """
     definitions = dict(cast("dict[str, Any]", loaded.config.get("secrets") or {}))
     mounts: Any = build.options.get("secrets") or ()
-    needed = loaded.resolved_secrets & {mount["source"] for mount in mounts}
+    sources = {mount["source"] for mount in mounts}
+    present = {secret.key for secret in loaded.project.secrets if not secret.stored_key}
+    for key in sorted(sources - present):  # Docker would build with an empty value
+        if variable := (definitions.get(key) or {}).get("environment"):
+            raise FailedPrecondition(
+                f"the build of {build.service} needs the secret {key}, but {variable} is not set",
+                hint=f"export {variable}; a build cannot use a value that the cluster has",
+            )
+    needed = loaded.resolved_secrets & sources
     variables = {}
     for index, secret in enumerate(loaded.project.secrets):
         if secret.key not in needed:

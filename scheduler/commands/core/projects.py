@@ -309,6 +309,8 @@ def _entries_used_by_services(services: Iterable[ServiceSpec]) -> dict[str, dict
         }
         used["configs"] |= {mount.source: service.name for mount in container.configs}
         used["secrets"] |= {mount.source: service.name for mount in container.secrets}
+        certificates = (route.certificate for route in service.dray.ingress if route.certificate)
+        used["secrets"] |= dict.fromkeys(certificates, service.name)
     return used
 
 

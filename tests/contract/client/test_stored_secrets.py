@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from dray.errors import NotFound
+from dray.errors import InvalidRequest, NotFound
 from dray.model import ContentKind, ProjectSpec, SecretSpec
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.views import ChangeKind
@@ -115,3 +115,54 @@ async def test_another_projects_shared_secret_cannot_be_copied_through_stored_ke
         copy = SecretSpec("copy", "shop_copy", stored_key="key")
         with pytest.raises(NotFound):
             await client.apply_project(ProjectSpec("shop", secrets=(shared, copy)))
+
+
+async def test_an_empty_value_is_refused_by_the_scheduler():
+    """It would replace the only copy of the value."""
+    async with cluster() as made, made.client() as client:
+        await client.set_secret("shop", "password", b"hunter2")
+        with pytest.raises(InvalidRequest, match="empty"):
+            await client.set_secret("shop", "password", b"")
+        assert await read_password(made) == b"hunter2"
+
+
+async def test_up_keeps_the_value_of_a_secret_that_only_an_inactive_profile_uses(checkout):
+    """It is deleted only when the file no longer declares it."""
+    file = checkout / "compose.yaml"
+    async with cluster() as made, made.client() as client:
+        secret = SecretSpec("password", "shop_password", content=b"hunter2")
+        await client.apply_project(ProjectSpec("shop", secrets=(secret,)))
+        text = COMPOSE.replace("[password]", "[password], profiles: [tools]")
+        await asyncio.to_thread(file.write_text, text)
+        assert (await run_command(made, "up", "-d"))[0] == 0
+        assert await read_password(made) == b"hunter2"
+        await client.apply_compose({"compose.yaml": text})
+        assert await read_password(made) == b"hunter2"
+        await client.apply_compose({"compose.yaml": "{name: shop, services: {a: {image: a}}}"})
+        assert await read_password(made) is None
+
+
+async def test_the_certificate_of_a_route_cannot_be_removed():
+    """The route would lose it, although no container mounts it."""
+    route = "x-dray: {ingress: [{host: a.example.com, port: 80, certificate: password}]}"
+    async with cluster() as made, made.client() as client:
+        await client.set_secret("shop", "password", b"hunter2")
+        await client.apply_compose({"compose.yaml": COMPOSE.replace("secrets: [password]", route)})
+        status, _, err = await run_command(made, "secrets", "rm", "shop/password")
+        assert (status, "in use by service web" in err) == (1, True)
+
+
+async def test_run_without_the_secrets_file_mounts_the_stored_value(checkout, monkeypatch):
+    """The run of a deployed service gets a copy; the original stays."""
+
+    async def skip_run(*_, **__):
+        return 0
+
+    monkeypatch.setattr("dray.cli.workflows.run.session.execute_run", skip_run)
+    async with cluster() as made, made.client() as client:
+        await client.set_secret("shop", "password", b"hunter2")
+        for command in (("run", "-d", "web"), ("up", "-d"), ("run", "-d", "web")):
+            assert (await run_command(made, *command))[0] == 0
+        store = ProjectContentStore(made.first.environment)
+        copy = await store.read_content("shop", ContentKind.SECRET, "password.dray-run")
+        assert (copy, await read_password(made)) == (b"hunter2", b"hunter2")

@@ -21,13 +21,15 @@ def build_secret_change(snapshot: Snapshot, project: str, key: str, content: byt
     """Return a project with only this secret, which keeps its name, labels and sharing.
 
     Raises:
-        InvalidRequest: No Compose file could declare the key.
+        InvalidRequest: No Compose file could declare the key, or the value is empty.
     """
     if not re.fullmatch(NAME_PATTERN, key) or len(key) > _KEY_CHARS_MAX:
         raise InvalidRequest(
             f"{key[:_KEY_CHARS_MAX]!r} is not the name of a secret",
             hint=f"use up to {_KEY_CHARS_MAX} letters, digits, dots, hyphens and underscores",
         )
+    if not content:
+        raise InvalidRequest(f"the value of the secret {key} is empty")
     record = snapshot.projects.get(project)
     new = SecretSpec(key, f"{project}_{key}", labels=(projects.UNDECLARED_SECRET_LABEL,))
     old = next((s for s in record.spec.secrets if s.key == key), new) if record else new

@@ -312,3 +312,12 @@ def test_a_secret_or_seccomp_path_that_is_too_large_or_a_directory_is_refused(
     path = checkout.write(compose.replace("NAME", name), "x" * (2**20 + 1))
     (refusal,) = load(LoadRequest((path,)), DiskFiles()).refusals
     assert cause in refusal.message
+
+
+def test_a_build_is_refused_if_the_variable_of_its_secret_is_not_set(checkout):
+    """A value in the cluster lets a deployment start, but Docker would get an empty one."""
+    build = "services: {web: {build: {context: ., secrets: [pw]}}}\n"
+    path = checkout.write(build + "secrets: {pw: {environment: NPM_TOKEN}}")
+    loaded = load(LoadRequest((path,)), DiskFiles(), checkout.sources)
+    with pytest.raises(FailedPrecondition, match="NPM_TOKEN is not set"):
+        _pass_resolved_secrets(loaded, loaded.builds[0])
