@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from dray.compose.types import Loaded, Problem, format_key_path
 from dray.model import ProjectSpec, SecretSpec, ServiceSpec
+
+_KEPT_HINT: Final = "the value in the cluster is kept"
 
 
 def find_absent_secrets(loaded: Loaded) -> dict[str, Problem]:
@@ -41,15 +43,33 @@ def use_stored_secrets(
     refusals, notes = list(list_other_refusals(loaded)), []
     for key, problem in absent.items():
         if key in needed and key in stored:
-            notes.append(replace(problem, hint="the value in the cluster is kept"))
+            notes.append(replace(problem, hint=_KEPT_HINT))
         elif key in needed:
             hint = f"{problem.hint}; or store it with `dray secrets set {project.name}/{key}`"
             refusals.append(replace(problem, hint=hint))
-    secrets = tuple(s for s in project.secrets if s.key not in absent or s.key in stored)
+    empty = {key: note for key, note in _find_empty_variables(loaded).items() if key in stored}
+    notes += empty.values()
+    secrets = tuple(
+        replace(secret, stored_key=secret.key) if secret.key in empty else secret
+        for secret in project.secrets
+        if secret.key not in absent or secret.key in stored
+    )
     if deployed is not None:
         secrets += _list_unused_secrets(loaded, deployed)
     project = replace(project, secrets=secrets)
     return replace(loaded, project=project, refusals=tuple(refusals)), tuple(notes)
+
+
+def _find_empty_variables(loaded: Loaded) -> dict[str, Problem]:
+    """Return a note for each secret from an empty variable: CI sets those for secrets it lacks."""
+    declared: Any = loaded.config.get("secrets") or {}
+    notes = {}
+    for secret in loaded.project.secrets:
+        name = (declared.get(secret.key) or {}).get("environment")
+        if name and not (secret.content or secret.stored_key or secret.external):
+            path = format_key_path(("secrets", secret.key, "environment"))
+            notes[secret.key] = Problem(None, path, f"the variable {name} is empty", _KEPT_HINT)
+    return notes
 
 
 def _list_unused_secrets(loaded: Loaded, deployed: ProjectSpec) -> tuple[SecretSpec, ...]:

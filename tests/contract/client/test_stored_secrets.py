@@ -166,3 +166,12 @@ async def test_run_without_the_secrets_file_mounts_the_stored_value(checkout, mo
         store = ProjectContentStore(made.first.environment)
         copy = await store.read_content("shop", ContentKind.SECRET, "password.dray-run")
         assert (copy, await read_password(made)) == (b"hunter2", b"hunter2")
+
+
+async def test_an_empty_variable_does_not_replace_a_stored_value():
+    """A pipeline gets one for each secret that its repository lacks."""
+    files = {"compose.yaml": COMPOSE.replace("file: password.txt", "environment: PASSWORD")}
+    async with cluster() as made, made.client() as client:
+        for value, stored in (("", b""), ("hunter2", b"hunter2"), ("", b"hunter2")):
+            await client.apply_compose(files, variables={"PASSWORD": value})
+            assert await read_password(made) == stored
