@@ -12,6 +12,7 @@ from dray.views.text import (
     enum_name,
     format_canary_requests,
     format_ports,
+    format_replica_counts,
     format_slot_counts,
     pluralize,
 )
@@ -28,6 +29,7 @@ __all__ = [
     "format_canary_requests",
     "format_cpu_millis",
     "format_ports",
+    "format_replica_counts",
     "format_reserved",
     "format_reserved_cpu_and_memory",
     "format_size",

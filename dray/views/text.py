@@ -19,6 +19,7 @@ __all__ = [
     "enum_name",
     "format_canary_requests",
     "format_ports",
+    "format_replica_counts",
     "format_slot_counts",
     "join_truncated",
     "mask_change",
@@ -43,6 +44,20 @@ def format_slot_counts(slots: Sequence[SlotStateCount]) -> str:
     counts = [(slot.count - slot.crash_looping, enum_name(slot.state)) for slot in slots]
     counts.append((sum(slot.crash_looping for slot in slots), CRASH_LOOP_LABEL))
     return ", ".join(f"{count} {state}" for count, state in counts if count)
+
+
+def format_replica_counts(slots: Sequence[SlotStateCount], desired: int) -> str:
+    """Return how many replicas are up, then the others: "2 of 3 running, 1 in a crash loop".
+
+    A job that has no running replica counts its completed ones: "1 of 1 completed".
+    """
+    counts = {enum_name(slot.state): slot.count - slot.crash_looping for slot in slots}
+    counts["in a crash loop"] = sum(slot.crash_looping for slot in slots)
+    if not desired:
+        return format_slot_counts(slots) or "no containers"
+    goal = "completed" if counts.get("completed") and not counts.get("running") else "running"
+    reached = f"{counts.pop(goal, 0)} of {desired} {goal}"
+    return ", ".join([reached, *(f"{count} {state}" for state, count in counts.items() if count)])
 
 
 def format_canary_requests(rollout: Rollout) -> str:
