@@ -3,6 +3,7 @@
     python -m benchmarks.scheduler.fleet [--nodes 50,500] [--real 50] [--only leader,zone]
         [--into FILE]
     python -m benchmarks.scheduler.fleet --nodes 500 --real 5 --gossip
+    python -m benchmarks.scheduler.fleet --real 5 --replicas 0 --only leader --leader-changes 5
     python -m benchmarks.scheduler.fleet --table FILE
 
 Three managers run etcd and a scheduler as `dray init` sets them up. A real node is the production
@@ -10,7 +11,9 @@ daemon with a fake container runtime, in its own network namespace. A simulated 
 daemon's session and certificate renewal, but no DNS or network. It takes part in gossip only with
 `--gossip`; every real node then handles all tasks' endpoints, so two cores hold few of them.
 
-Every node gets 40 tasks. Each size runs in private network and process namespaces.
+Every node gets 40 tasks: those of one large service, and the rest from services of 20 replicas.
+With `--replicas 0` there is no large service, so a node runs as many services at every size.
+Each size runs in private network and process namespaces.
 """
 
 from __future__ import annotations
@@ -45,6 +48,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--real", type=int, default=50, help="how many nodes are real daemons")
     parser.add_argument("--gossip", action="store_true", help="simulated nodes gossip too")
     parser.add_argument("--replicas", type=int, default=ROLLOUT_REPLICAS, help="in the rollout")
+    parser.add_argument("--leader-changes", type=int, default=1, help="the median is reported")
     parser.add_argument("--only", default=",".join(TITLES), help="scenarios (default: %(default)s)")
     parser.add_argument("--timeout-s", type=float, default=600.0, help="of each scenario")
     parser.add_argument("--into", type=Path, help="add each result to this file as it comes")
@@ -57,8 +61,12 @@ def parse_arguments() -> argparse.Namespace:
         parser.error(f"no such scenario: {', '.join(sorted(unknown))}")
     if not ZONES <= options.real <= min(250, *options.sizes):
         parser.error(f"--real must be from {ZONES} to 250, and at most --nodes")
-    if options.replicas < 1 or options.replicas % REPLICAS_PER_SERVICE:
-        parser.error(f"--replicas must be a positive multiple of {REPLICAS_PER_SERVICE}")
+    if options.replicas < 0 or options.replicas % REPLICAS_PER_SERVICE:
+        parser.error(f"--replicas must be a multiple of {REPLICAS_PER_SERVICE}")
+    if not options.replicas and "rollout" in options.only:
+        parser.error("--replicas 0 leaves nothing to update: choose scenarios with --only")
+    if options.leader_changes < 1:
+        parser.error("--leader-changes must be positive")
     return options
 
 
@@ -79,7 +87,8 @@ async def run_scenarios(options, size: int, disk: str, memory: str, group: str) 
     async with cluster.client:
         for scenario in TITLES:
             if scenario in (*ALWAYS, *options.only.split(",")):
-                figures = await run.measure(scenario)
+                count = options.leader_changes if scenario == "leader" else 1
+                figures = await run.measure_median(scenario, count)
                 print(json.dumps({scenario: figures}), flush=True)
                 if not figures["finished"]:
                     sys.exit(f"{scenario} did not finish in {options.timeout_s:g} s")
@@ -119,7 +128,9 @@ def measure_size(options, size: int):
 def name_run(options, size: int) -> str:
     """Return the name of a run in the results."""
     name = f"{size} nodes, {options.real} of them real"
-    if options.replicas != ROLLOUT_REPLICAS:
+    if not options.replicas:
+        name += ", only small services"
+    elif options.replicas != ROLLOUT_REPLICAS:
         name += f", {options.replicas} replicas in the rollout"
     return f"{name}, all in gossip" if options.gossip else name
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from benchmarks.scheduler.fleet.cluster import Cluster, Program
+from benchmarks.scheduler.fleet.cluster import ZONES, Cluster, Program
 from benchmarks.scheduler.fleet.container_counts import IMAGES, read_census
 from dray.errors import DrayError
 from dray.model import (
@@ -42,6 +42,13 @@ POLL_S = 0.25
 STATUS_POLL_S = 1.0
 REST_S = 15.0
 AFTERMATH_S = 2.0  # harm that is done so long after a scenario still counts for it
+IDLE_WINDOW_S, IDLE_CPU_S = 2.0, 0.1  # a scheduler that needs less in this time has started
+HARM_COUNTERS = (
+    "nodes_wrongly_down",
+    "needless_stops",
+    "needless_placements",
+    "unplanned_elections",
+)
 MIB = 1024**2
 ONLY_SIMULATED = Placement(
     (PlacementConstraint("node.labels.kind", ConstraintOp.EQUAL, "simulated"),)
@@ -147,10 +154,12 @@ class Run:
             define_service(f"s{n}", REPLICAS_PER_SERVICE, IMAGES[0])
             for n in range((self._tasks - self._replicas) // REPLICAS_PER_SERVICE)
         ]
-        if self._cluster.simulated and not self._cluster.has_full_gossip:
+        cluster = self._cluster
+        if cluster.simulated and len(cluster.real) > ZONES and not cluster.has_full_gossip:
             # Two cores are too few for 50 real nodes to follow these beside a busy leader.
             services = [replace(service, placement=ONLY_SIMULATED) for service in services]
-        await self._apply_service("large", self._replicas, IMAGES[0])
+        if self._replicas:
+            await self._apply_service("large", self._replicas, IMAGES[0])
         for first in range(0, len(services), SERVICES_PER_PROJECT):
             own = services[first : first + SERVICES_PER_PROJECT]
             await self._cluster.client.apply_project(define_project(f"p{first}", own))
@@ -300,6 +309,31 @@ class Run:
             sum(used_s - self._cpu_s_before.get(pid, 0.0) for pid, used_s in by_pid.items())
             for by_pid in (program.group.read_cpu_s_by_pid() for program in programs)
         ]
+
+    async def measure_median(self, scenario: str, count: int) -> dict[str, object]:
+        """Repeat a scenario; return the run with the leader's median CPU time, and all harm."""
+        runs = [await self.measure(scenario)]
+        while len(runs) < count and runs[-1]["finished"]:
+            await self._wait_for_idle_followers()
+            runs.append(await self.measure(scenario))
+        if len(runs) == 1:
+            return runs[0]
+        return {
+            **sorted(runs, key=lambda run: run["leader_cpu_s"])[len(runs) // 2],
+            **{name: sum(run[name] for run in runs) for name in HARM_COUNTERS},
+            "finished": runs[-1]["finished"],
+            "each_leader_cpu_s": [run["leader_cpu_s"] for run in runs],
+        }
+
+    async def _wait_for_idle_followers(self) -> None:
+        """Wait for a restarted scheduler, whose start would count as a new leader's work."""
+        followers = [s for n, s in enumerate(self._cluster.schedulers) if n != self._leader]
+        async with asyncio.timeout(self._timeout_s):
+            while True:
+                self._begin()
+                await asyncio.sleep(IDLE_WINDOW_S)
+                if max(self._list_cpu_s(followers)) < IDLE_CPU_S:
+                    return
 
     async def measure(self, scenario: str) -> dict[str, object]:
         """Run a scenario, and return its figures."""
