@@ -147,15 +147,16 @@ class DirectoryHandlers(RelayHandlers):
         if not is_dry_run:
             adopt = replace(command, action=DirectoryAction.ADOPT)
             await ask_node(self._environment, record.node_id, adopt)
-            await self._pin(key, record.node_id)
+            await self._pin(key, record.node_id, claim.path)
         return DirectoryReport(node=record.name, is_in_place=True)
 
-    async def _pin(self, key: VolumeKey, node_id: NodeId) -> None:
+    async def _pin(self, key: VolumeKey, node_id: NodeId, host_path: str) -> None:
         """Store the pin of an adopted directory, and wait until this scheduler's mirror has it."""
         environment, stored = self._environment, volume_key(key.project, key.volume)
         item, snapshot = (await environment.store.get(stored)).item, environment.mirror.snapshot
         old = snapshot.volume_pins.get(key)
         pin = pin_volume_to_node(snapshot, key, node_id, environment.clock.unix_s(), is_made=True)
+        pin = replace(pin, host_path=host_path)
         unchanged = Compare(
             stored, CompareField.MOD_REVISION, StoreRevision(item.mod_revision if item else 0)
         )

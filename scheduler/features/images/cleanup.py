@@ -119,9 +119,10 @@ class ImageCleanup:
         ):
             async with lock, self._slots, asyncio.timeout(NODE_TIMEOUT_S):
                 parts = await self._ask(node_id, OpenRelay(storage=StorageQuery()), StorageAnswer)
+                recent_unix_s = self._environment.clock.unix_s() - UPLOAD_GRACE_S
                 images = [
                     image
-                    for image in (await self._read_use()).sort_for_removal(parts)
+                    for image in (await self._read_use()).sort_for_removal(parts, recent_unix_s)
                     if await self._is_unused(image)
                 ]
                 if goal_bytes is None:

@@ -41,12 +41,14 @@ class RebalancingChange:
         start_goal: The goal of a run to start.
         moves_max: The maximum number of moves in that run.
         stop: Start no further moves.
+        avoids_pauses: See `RebalanceOrder`.
     """
 
     settings: RebalanceSettings | None = None
     start_goal: RebalanceGoal | None = None
     moves_max: int = 0
     stop: bool = False
+    avoids_pauses: bool = False
 
 
 def update_rebalancing(snapshot: Snapshot, change: RebalancingChange, call: WriteContext) -> Draft:
@@ -71,7 +73,9 @@ def update_rebalancing(snapshot: Snapshot, change: RebalancingChange, call: Writ
     record = snapshot.rebalancing or RebalancingRecord()
     after = dataclasses.replace(record, settings=settings or record.settings)
     if change.start_goal is not None:
-        order = RebalanceOrder(call.request_id, change.start_goal, change.moves_max, call.user)
+        order = RebalanceOrder(
+            call.request_id, change.start_goal, change.moves_max, call.user, change.avoids_pauses
+        )
         after = dataclasses.replace(after, order=order)
     if change.stop:
         after = dataclasses.replace(after, stopped=_latest_run_id(snapshot, record))

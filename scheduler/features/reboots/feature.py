@@ -73,7 +73,8 @@ class RebootService(Handlers):
             reply = StartRebootResponse(
                 reboot=reboot, nodes=names, outages=shown, paused_services=paused
             )
-            return replace(draft_step(snapshot, machine.RebootStep(reboot), call), reply=reply)
+            step = machine.replace_reboot(snapshot.reboot, reboot, facts)
+            return replace(draft_step(snapshot, step, call), reply=reply)
 
         return await self._writer.commit_or_dry_run(request, draft)
 

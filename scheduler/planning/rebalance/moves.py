@@ -72,8 +72,7 @@ def plan_allowed_moves(
 ) -> AllowedMoves:
     """Plan the moves of a run; None: of one that a user would start now.
 
-    An automatic run, and the one after a rolling reboot, pauses a service to move its data only
-    if the service itself says `on`.
+    An automatic run pauses a service to move its data only if the service itself says `on`.
     """
     is_automatic = run is not None and run.is_automatic
     general = (snapshot.rebalancing or RebalancingRecord()).settings.mode
@@ -83,8 +82,7 @@ def plan_allowed_moves(
             return (mode or general) is RebalanceMode.ON
         return mode is not RebalanceMode.OFF
 
-    is_after_reboot = bool(run and snapshot.reboot and run.run_id == snapshot.reboot.reboot_id)
-    may_pause = not (is_automatic or is_after_reboot)
+    may_pause = not (is_automatic or (run and run.avoids_pauses))
     with_data = {
         key
         for key in list_services_with_movable_data(snapshot)

@@ -171,6 +171,7 @@ def _start_requested_run(
         started_unix_s=context.now_unix_s,
         moves_left=order.moves_max,
         moves=() if record.run is None else record.run.moves,
+        avoids_pauses=order.avoids_pauses,
     )
     return replace(record, run=run, order_id=order.run_id)
 

@@ -347,6 +347,7 @@ class VolumePin:
         is_external: The project has only found the volume there, and does not own it.
         is_adopted: The project took the data over, so removing the project never deletes it.
         unused_copy_node_ids: Other nodes that have a database of this name which no project uses.
+        host_path: The host's directory that became this volume in place; empty: none.
     """
 
     project: str
@@ -365,6 +366,7 @@ class VolumePin:
     is_external: bool = False
     is_adopted: bool = False
     unused_copy_node_ids: tuple[NodeId, ...] = ()
+    host_path: str = ""
 
     @property
     def running_operation(self) -> VolumeOperation | None:
@@ -804,12 +806,14 @@ class RebalanceOrder:
         goal: What it aims at.
         moves_max: Most moves.
         by: Who asked; empty: unknown.
+        avoids_pauses: It pauses no service to move its data, unless that says `rebalance: on`.
     """
 
     run_id: RequestId
     goal: RebalanceGoal
     moves_max: int
     by: str = ""
+    avoids_pauses: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -866,6 +870,7 @@ class MovesRun:
         failed: Tasks whose successor did not run.
         left_alone: Services that it skips from now on, because one of their moves failed.
         is_relief: It only relieves nodes that are out of memory.
+        avoids_pauses: See `RebalanceOrder`.
     """
 
     run_id: RequestId
@@ -881,6 +886,7 @@ class MovesRun:
     moves: tuple[TaskMove, ...] = ()
     left_alone: tuple[ServiceKey, ...] = ()
     is_relief: bool = False
+    avoids_pauses: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -691,6 +691,7 @@ class VolumePin(_message.Message):
     IS_EXTERNAL_FIELD_NUMBER: _builtins.int
     IS_ADOPTED_FIELD_NUMBER: _builtins.int
     UNUSED_COPY_NODE_IDS_FIELD_NUMBER: _builtins.int
+    HOST_PATH_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -717,6 +718,8 @@ class VolumePin(_message.Message):
     """The project has only found the volume there, and does not own it."""
     is_adopted: _builtins.bool
     """The project took the data over, so removing the project never deletes it."""
+    host_path: _builtins.str
+    """The host's directory that became this volume in place; empty: none."""
     @_builtins.property
     def stale_copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeCopy]:
         """Replaced copies that may still exist, oldest first, at most 64."""
@@ -752,10 +755,11 @@ class VolumePin(_message.Message):
         is_external: _builtins.bool = ...,
         is_adopted: _builtins.bool = ...,
         unused_copy_node_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        host_path: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation", "operation", b"operation", "replication", b"replication"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "is_adopted", b"is_adopted", "is_external", b"is_external", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "unused_copy_node_ids", b"unused_copy_node_ids", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "host_path", b"host_path", "is_adopted", b"is_adopted", "is_external", b"is_external", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "unused_copy_node_ids", b"unused_copy_node_ids", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015
@@ -2016,6 +2020,7 @@ class RebalanceOrder(_message.Message):
     GOAL_FIELD_NUMBER: _builtins.int
     MOVES_MAX_FIELD_NUMBER: _builtins.int
     BY_FIELD_NUMBER: _builtins.int
+    AVOIDS_PAUSES_FIELD_NUMBER: _builtins.int
     run_id: _builtins.bytes
     """Id of the run."""
     goal: _cluster_pb2.RebalanceGoal.ValueType
@@ -2024,6 +2029,8 @@ class RebalanceOrder(_message.Message):
     """Most moves."""
     by: _builtins.str
     """Who asked; empty: it is not known."""
+    avoids_pauses: _builtins.bool
+    """It pauses no service to move its data, unless that service says `rebalance: on`."""
     def __init__(
         self,
         *,
@@ -2031,10 +2038,11 @@ class RebalanceOrder(_message.Message):
         goal: _cluster_pb2.RebalanceGoal.ValueType = ...,
         moves_max: _builtins.int = ...,
         by: _builtins.str = ...,
+        avoids_pauses: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "goal", b"goal", "moves_max", b"moves_max", "run_id", b"run_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["avoids_pauses", b"avoids_pauses", "by", b"by", "goal", b"goal", "moves_max", b"moves_max", "run_id", b"run_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2205,6 +2213,7 @@ class MovesRun(_message.Message):
     MOVES_FIELD_NUMBER: _builtins.int
     LEFT_ALONE_FIELD_NUMBER: _builtins.int
     IS_RELIEF_FIELD_NUMBER: _builtins.int
+    AVOIDS_PAUSES_FIELD_NUMBER: _builtins.int
     run_id: _builtins.bytes
     """Its id."""
     goal: _cluster_pb2.RebalanceGoal.ValueType
@@ -2227,6 +2236,8 @@ class MovesRun(_message.Message):
     """Tasks whose successor did not run."""
     is_relief: _builtins.bool
     """It only relieves nodes that are out of memory."""
+    avoids_pauses: _builtins.bool
+    """See `RebalanceOrder`."""
     @_builtins.property
     def moves(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskMove]:
         """Tasks on the move, at most 8."""
@@ -2251,10 +2262,11 @@ class MovesRun(_message.Message):
         moves: _abc.Iterable[Global___TaskMove] | None = ...,
         left_alone: _abc.Iterable[_state_pb2.ServiceKey] | None = ...,
         is_relief: _builtins.bool = ...,
+        avoids_pauses: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "ended_unix_s", b"ended_unix_s", "failed", b"failed", "goal", b"goal", "is_automatic", b"is_automatic", "is_relief", b"is_relief", "left_alone", b"left_alone", "moved", b"moved", "moves", b"moves", "moves_left", b"moves_left", "reason", b"reason", "run_id", b"run_id", "started_unix_s", b"started_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["avoids_pauses", b"avoids_pauses", "by", b"by", "ended_unix_s", b"ended_unix_s", "failed", b"failed", "goal", b"goal", "is_automatic", b"is_automatic", "is_relief", b"is_relief", "left_alone", b"left_alone", "moved", b"moved", "moves", b"moves", "moves_left", b"moves_left", "reason", b"reason", "run_id", b"run_id", "started_unix_s", b"started_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -119,6 +119,17 @@ async def test_old_builds_go_oldest_first_and_the_last_two_stay() -> None:
         assert await fetch_needed_images(client) == {name_build(5), name_build(6)}
 
 
+async def test_a_new_build_that_an_earlier_leader_received_goes_after_the_old_ones() -> None:
+    """This leader does not know that its deployment is about to be stored."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        for number in (1, 2, 3):
+            await client.apply_project(project_of(web(name_build(number))))
+        new = replace(built(4), created_unix_s=made.first.environment.clock.unix_s() + 1)
+        images = (new, *map(built, (1, 2, 3)))
+        assert await clean_up(made, 900, *images) == [name_build(1), name_build(4)]
+
+
 class SmallNode:
     """A node with space for so many builds."""
 

@@ -84,6 +84,10 @@ class TenantPolicy:
             for volume in other.spec.volumes if may_change(tenant, name) else ():
                 needs = find_needs(volume, name, f"volumes.{volume.key}")
                 self._needs_by_volume_name.setdefault(volume.name, []).extend(needs)
+        for pin in snapshot.volume_pins.values():
+            if pin.host_path and not pin.is_removed and may_change(tenant, pin.project):
+                need = Need("volumes", f"host_path={pin.host_path}")
+                self._needs_by_volume_name.setdefault(pin.volume, []).append(need)
 
     def check_service(self, spec: ServiceSpec, action: str) -> None:
         """Refuse an action, such as "run", on a service that the tenant could not deploy."""

@@ -29,14 +29,19 @@ class ImageUse:
         """Return whether any container uses an image, or a service names it, also by its id."""
         return image.containers > 0 or not self.needed.isdisjoint(_list_names(image))
 
-    def sort_for_removal(self, listing: Iterable[StorageAnswer]) -> list[StoredImage]:
+    def sort_for_removal(
+        self, listing: Iterable[StorageAnswer], recent_unix_s: float
+    ) -> list[StoredImage]:
         """Return the images that may be removable, the oldest first.
 
-        The builds of kept revisions come last, because nothing can restore them.
+        The builds of kept revisions come last, because nothing can restore them. So do builds
+        since `recent_unix_s`, which an earlier leader may have received for a deployment.
         """
 
         def rank(image: StoredImage) -> tuple[bool, float, float]:
             used_unix_s = max(self.deployed_unix_s.get(name, 0.0) for name in _list_names(image))
+            if not used_unix_s and is_own(image) and image.created_unix_s > recent_unix_s:
+                used_unix_s = image.created_unix_s
             return is_own(image) and used_unix_s > 0, used_unix_s, image.created_unix_s
 
         images = (image for part in listing for image in part.images)

@@ -36,7 +36,7 @@ def draft_step(
             snapshot, node_id, NodeChange(availability=availability), call, attempts
         )
     elif step.starts_rebalancing:
-        change = RebalancingChange(None, RebalanceGoal.EVEN, _MOVES_MAX, False)
+        change = RebalancingChange(None, RebalanceGoal.EVEN, _MOVES_MAX, avoids_pauses=True)
         draft = update_rebalancing(snapshot, change, call)
     revision = snapshot.mod_revisions.get(REBOOT_KEY, StoreRevision(0))
     return replace(

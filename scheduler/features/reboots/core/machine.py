@@ -135,6 +135,17 @@ def start_reboot(
     )
 
 
+def replace_reboot(stopped: Reboot | None, new: Reboot, facts: RebootFacts) -> RebootStep:
+    """Return the first step of a new reboot.
+
+    It activates a node that a stopped one left drained, or that would count as an admin's drain.
+    """
+    left = stopped.pending_node_ids[0] if stopped and stopped.has_drained else None
+    if left and left in facts.drained and left in new.pending_node_ids:
+        return RebootStep(new, (left, Availability.ACTIVE))
+    return RebootStep(new)
+
+
 def stop_reboot(reboot: Reboot, failure: str) -> RebootStep:
     """Stop a reboot. A node that has no order yet takes tasks again; another one stays drained."""
     stopped = replace(reboot, failure=failure, waiting="")

@@ -44,6 +44,7 @@ def pin_volume_to_node(
         generation=old.generation + 1,
         stale_copies=tuple(stale[-STALE_COPIES_MAX:]),
         is_adopted=old.is_adopted and is_made,  # an empty start makes the project's own volume
+        host_path=old.host_path if old.node_id == node_id and not old.is_removed else "",
     )
 
 

@@ -16,9 +16,10 @@ from dray.scheduler.access.core.policy.enforcement import TenantPolicy, refuse_u
 from dray.scheduler.access.core.policy.fields import Need, find_needs
 from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.runs import run_service
-from dray.scheduler.store.core.records import ProjectRecord
+from dray.scheduler.store.core.records import ProjectRecord, VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import RunOptions
-from tests.support.builders import a_service
+from tests.support.builders import a_service, node_id
 from tests.unit.scheduler.access.builders import (
     ANN,
     BY_ANN,
@@ -168,6 +169,22 @@ def test_a_tenant_cannot_use_an_admins_host_volume():
             apply(store, BY_ANN, service, volumes=(entry,))
     with pytest.raises(PermissionDenied):
         TenantPolicy(store, ANN, "shop").check_volume("shop_data")
+
+
+def test_a_directory_that_an_admin_deployed_in_place_needs_its_host_path():
+    """Its volume has no options that show it."""
+    volume = VolumeSpec("data", "shop_data")
+    store = apply(EMPTY, BY_ROOT, a_service("db"), volumes=(volume,))
+    pin = VolumePin("shop", volume.name, node_id(1), host_path="/srv/shop")
+    store = replace(store, volume_pins={VolumeKey("shop", volume.name): pin})
+    web = build_service(mounts=(Mount(MountKind.VOLUME, "data", "/data"),))
+    with pytest.raises(PermissionDenied, match="host_path=/srv/shop"):
+        apply(store, BY_ANN, web, volumes=(volume,))
+    with pytest.raises(PermissionDenied):
+        TenantPolicy(store, ANN, "shop").check_volume(volume.name)
+    TenantPolicy(store, replace(ANN, allowed=("host_path=/srv/shop",)), "shop").check_volume(
+        volume.name
+    )
 
 
 def test_after_losing_an_allowance_a_service_can_only_stay_shrink_or_comply():

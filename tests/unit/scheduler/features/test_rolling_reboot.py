@@ -165,3 +165,17 @@ def test_a_host_that_was_activated_before_its_reboot_is_drained_again_first():
     hosts.reboot = replace(hosts.reboot, failure="")
     hosts.advance()
     assert (hosts.ordered, hosts.drained) == (["w"], {"w"})
+
+
+@pytest.mark.parametrize(
+    ("names", "activated"), [("abcw", ("w", Availability.ACTIVE)), ("a", None)]
+)
+def test_a_new_reboot_activates_the_host_that_a_stopped_one_left_drained(names, activated):
+    """Only if it includes that host: the admin may have left out a faulty one."""
+    hosts = Hosts()
+    hosts.advance()
+    hosts.advance(waited_s=901)
+    hosts.boot()
+    nodes = [node for node in hosts.facts.cluster.nodes if node.name in names]
+    new = machine.start_reboot(nodes, (), hosts.facts, 0, WriteContext(an_id(2), 0.0))
+    assert machine.replace_reboot(hosts.reboot, new, hosts.facts).availability == activated

@@ -28,7 +28,6 @@ from dray.scheduler.store.core.records import (
 )
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
-from dray.views import Reboot, RebootPhase
 from tests.support.builders import (
     a_container,
     a_node,
@@ -49,6 +48,7 @@ from tests.unit.scheduler.planning.rebalance.builders import (
     with_tasks,
 )
 
+WITHOUT_PAUSES = RebalancingRecord(order=replace(ORDER, avoids_pauses=True))
 POOLED = VolumeReplication(is_pooled=True)
 
 
@@ -91,7 +91,7 @@ def change_pin(snapshot, **changes):
         (crowd_first_node("ab", "yz"), "yz"),
         (crowd_first_node(mode=RebalanceMode.OFF), ""),
         (crowd_first_node(is_automatic=True), ""),
-        (replace(crowd_first_node(), reboot=Reboot(ORDER.run_id, RebootPhase.REBALANCING)), ""),
+        (replace(crowd_first_node(), rebalancing=WITHOUT_PAUSES), ""),
         (crowd_first_node(mode=RebalanceMode.ON, is_automatic=True), "a"),
         (crowd_first_node(state=VolumeReplication()), ""),
         (crowd_first_node(state=replace(POOLED, problem="its pool is full")), ""),
