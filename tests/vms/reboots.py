@@ -72,7 +72,14 @@ class Reboots(Durability):
             results.append(response.returncode == 0)
             if response.returncode and results[-2:-1] != [False]:
                 self._out.write(f"{time.strftime('%T')} {machine.name}: {response.stdout}")
+                self._expect_drained(machine)
         return results
+
+    def _expect_drained(self, machine: Machine) -> None:
+        """A machine is drained from before its reboot until it is back."""
+        nodes = json.loads(self._quietly("dray node ls --format json"))
+        drained = [node["name"] for node in nodes if node["availability"] == "drain"]
+        expect(drained == [machine.name], f"{machine.name} failed a request; drained: {drained}")
 
     def _commit_until(self, done: threading.Event) -> dict[str, set[str]]:
         rows: dict[str, set[str]] = {service: set() for service in PORTS}
