@@ -260,9 +260,10 @@ class Run:
             await asyncio.sleep(STATUS_POLL_S)
 
     def _has_gossip_converged(self) -> bool:
-        return (
-            len({read_census(host.directory).digest for host in self._cluster.hosts} - {None}) == 1
-        )
+        cluster = self._cluster
+        if cluster.simulated and not cluster.has_full_gossip and len(cluster.real) == ZONES:
+            return True  # all seeds of so few real nodes may be simulated, so they never meet
+        return len({read_census(host.directory).digest for host in cluster.hosts} - {None}) == 1
 
     def _count_running(self) -> Counter[str]:
         return sum((read_census(host.directory).running for host in self._cluster.hosts), Counter())
