@@ -234,6 +234,10 @@ class ExplainView:
 
     def lines(self) -> list[str]:
         """Return the explanation for people."""
+        return self.detail_lines()
+
+    def detail_lines(self) -> list[str]:
+        """Return what the diagnosis does not say."""
         service = self.reply.service
         lines: list[str] = []
         if service is not None:

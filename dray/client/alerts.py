@@ -22,10 +22,15 @@ class AlertCalls(UnaryCalls):
     """The problem and alert calls of a client."""
 
     async def list_problems(
-        self, project: str = "", *, with_ended: bool = False
+        self, project: str = "", *, with_ended: bool = False, with_diagnosis: bool = False
     ) -> views.ListProblemsResponse:
-        """Return the bad states that last, newest first; with `with_ended`, also past ones."""
-        request = cluster_pb2.ListProblemsRequest(project=project, with_ended=with_ended)
+        """Return the bad states that last, newest first; with `with_ended`, also past ones.
+
+        `with_diagnosis` adds the verdict of this moment, with causes and next commands.
+        """
+        request = cluster_pb2.ListProblemsRequest(
+            project=project, with_ended=with_ended, with_diagnosis=with_diagnosis
+        )
         return await self._call(request, views.ListProblemsResponse)
 
     async def get_support_report(self) -> views.GetSupportReportResponse:

@@ -14,6 +14,15 @@ from typing import Any, Final, TextIO, cast
 _CONTROL_PATTERN: Final = re.compile(
     r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]"
 )
+_ESCAPE_SEQUENCES: Final = re.compile(  # control sequences of terminals (ECMA-48)
+    r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)|\x1b[ -/]*[0-~]"
+)
+
+
+def to_plain_text(text: str) -> str:
+    """Return a program's output without colours, and with spaces for other control characters."""
+    plain = _ESCAPE_SEQUENCES.sub("", text)
+    return "".join(char if char.isprintable() else " " for char in plain)
 
 
 def has_controls(text: str) -> bool:

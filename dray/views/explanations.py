@@ -9,6 +9,7 @@ from dray.model import AttemptReport, SlotKey
 from dray.names import TaskId
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.jobs import Job
+from dray.views.problems import Diagnosis
 from dray.views.projects import PendingExplanation, Service
 from dray.views.scaling import ServiceScaling
 from dray.views.streams import LogLine
@@ -52,6 +53,7 @@ class ExplainServiceResponse:
         placements: Why its tasks are on their nodes, one sentence each; at most 10.
         resource_advice: The reservations and limits that are far from the measured need, one
             sentence each.
+        diagnosis: None: the scheduler is older.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -63,3 +65,4 @@ class ExplainServiceResponse:
     replaced: tuple[Task, ...] = ()
     placements: tuple[str, ...] = ()
     resource_advice: tuple[str, ...] = ()
+    diagnosis: Diagnosis | None = None

@@ -3,33 +3,84 @@
 
 from __future__ import annotations
 
+import enum
 from dataclasses import dataclass, field
 
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
     "AlertTarget",
+    "Diagnosis",
     "GetDaemonLogsResponse",
     "GetSupportReportResponse",
     "ListAlertTargetsResponse",
     "ListProblemsResponse",
+    "NextAction",
     "Problem",
+    "RecentChange",
     "RemoveAlertTargetResponse",
     "SetAlertTargetResponse",
     "SetSilenceResponse",
     "Silence",
     "TestAlertTargetResponse",
+    "Verdict",
 ]
 
 
 @dataclass(frozen=True, slots=True)
+class NextAction:
+    """A command that helps with a problem, with its target for those who offer it as a button.
+
+    Attributes:
+        kind: One of revert, logs, explain, restart and scale. Empty, or one that a later release
+            adds: only `command` tells what to do.
+        command: The whole command line; empty: no command does it, and `purpose` says what to do.
+        purpose: What it is for, such as "go back to revision 3"; may be empty.
+        project: The project that it acts on; empty: none.
+        service: The service that it acts on; empty: none.
+        node: Name of the node that it acts on; empty: none.
+        revision: Of a revert: the revision that it deploys.
+        replicas: Of a scale: the number of replicas.
+    """
+
+    kind: str = ""
+    command: str = ""
+    purpose: str = ""
+    project: str = ""
+    service: str = ""
+    node: str = ""
+    revision: int = 0
+    replicas: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class RecentChange:
+    """The deployment that came just before a problem.
+
+    Attributes:
+        revision: The service's revision that it made.
+        deployed_unix_s: When it was accepted.
+        by: The user who made it; empty: unknown.
+        differences: The first 3 differences from the revision before, such as "image: a → b",
+            without secrets.
+        omitted: How many more differences there are.
+    """
+
+    revision: int = 0
+    deployed_unix_s: float = 0.0
+    by: str = ""
+    differences: tuple[str, ...] = ()
+    omitted: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class Problem:
-    """A bad state that lasts, or has lasted.
+    """A bad state. The fields from `headline` on are set only within a `Diagnosis`.
 
     Attributes:
         kind: One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
-            database, route, replication, volume, quorum, cluster, alerts, zone-down, sync and
-            memory. Later releases may add more.
+            database, route, replication, volume, quorum, cluster, alerts, zone-down, sync, memory
+            and port. Later releases may add more.
         subject: What has it, such as "shop/web" or "host1".
         project: The project that it concerns; empty: the cluster.
         service: The service that it concerns; empty: none.
@@ -39,6 +90,15 @@ class Problem:
         since_unix_s: When it began.
         ended_unix_s: When it ended; 0: it lasts.
         is_silenced: A silence keeps it out of alerts.
+        headline: What is wrong, as a short sentence that names the subject: "shop/web keeps
+            crashing".
+        cause: Why, on one line; empty: the headline says all that is known.
+        count: How often it has happened, such as the number of crashes; 0: it is not counted.
+        change: None: nothing was deployed just before.
+        log_lines: The last output of what has failed, as plain text without secrets. Only
+            `ExplainService` and alerts read it.
+        actions: What helps, the best first; at most 3. Empty: see `next_step`.
+        is_new: It has not lasted long enough for an alert.
     """
 
     kind: str = ""
@@ -51,6 +111,42 @@ class Problem:
     since_unix_s: float = 0.0
     ended_unix_s: float = 0.0
     is_silenced: bool = False
+    headline: str = ""
+    cause: str = ""
+    count: int = 0
+    change: RecentChange | None = None
+    log_lines: tuple[str, ...] = ()
+    actions: tuple[NextAction, ...] = ()
+    is_new: bool = False
+
+
+class Verdict(enum.Enum):
+    """Whether all is well."""
+
+    HEALTHY = 1
+    """Everything runs as it should."""
+    CHANGING = 2
+    """Nothing has failed, but something starts, is updated or has just recovered."""
+    FAILING = 3
+    """There are problems."""
+    UNKNOWN = 4
+    """No problem is known, but there is no leader, or some nodes have not reported."""
+
+
+@dataclass(frozen=True, slots=True)
+class Diagnosis:
+    """The state of a cluster, a project or a service at this moment.
+
+    Attributes:
+        verdict: Whether all is well.
+        problems: What is wrong, likely causes before their effects; at most 500.
+        activities: What is under way or not known yet, and no failure so far: "shop/web is
+            starting"; at most 500.
+    """
+
+    verdict: Verdict
+    problems: tuple[Problem, ...] = ()
+    activities: tuple[Problem, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,10 +199,12 @@ class ListProblemsResponse:
     Attributes:
         header: The response header.
         problems: The lasting ones, then the ended ones; the newest first.
+        diagnosis: None: it was not asked for, or the scheduler is older.
     """
 
     header: ResponseHeader = NO_HEADER
     problems: tuple[Problem, ...] = ()
+    diagnosis: Diagnosis | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,15 +10,28 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from dray.model import PublishedPort
-    from dray.views import Risk, Rollout, ServiceChange, SlotStateCount, SpecChange
+    from dray.views import (
+        LogLine,
+        NextAction,
+        RecentChange,
+        Risk,
+        Rollout,
+        ServiceChange,
+        SlotStateCount,
+        SpecChange,
+    )
 
 __all__ = [
     "CRASH_LOOP_LABEL",
     "change_lines",
     "describe_risk",
     "enum_name",
+    "format_action",
     "format_canary_requests",
+    "format_difference",
+    "format_last_output",
     "format_ports",
+    "format_recent_change",
     "format_replica_counts",
     "format_slot_counts",
     "join_truncated",
@@ -32,6 +45,7 @@ _NAMED_VALUE_PATH: Final = re.compile(
 )
 CRASH_LOOP_LABEL: Final = "crash-loop"
 VALUE_CHARS_SHOWN_MAX: Final = 60  # characters of one value in a line for people
+LOG_LINE_CHARS_MAX: Final = 200
 
 
 def enum_name(value: enum.Enum | None) -> str:
@@ -70,6 +84,37 @@ def format_canary_requests(rollout: Rollout) -> str:
         f"{rollout.to_revision}, {canary.old_errors} of {canary.old_requests} with revision "
         f"{rollout.from_revision}"
     )
+
+
+def format_last_output(lines: Sequence[LogLine], lines_max: int) -> tuple[str, ...]:
+    """Return the end of one container's output as plain text, without what looks like a secret.
+
+    Earlier containers of a crash loop only repeat it. The newest may just have started, so the one
+    before it is taken if that has printed more.
+    """
+    from dray.utils.secret_text import hide_secrets  # compiling its patterns would slow every start
+    from dray.utils.terminal_text import to_plain_text
+
+    by_run: dict[tuple[str, int], list[LogLine]] = {}
+    for line in sorted(lines, key=lambda line: line.unix_ns):
+        by_run.setdefault((line.task_id, line.attempt), []).append(line)
+    run = max(reversed([[], *by_run.values()][-2:]), key=len)
+    texts = (line.line[: 8 * LOG_LINE_CHARS_MAX].decode(errors="replace") for line in run)
+    plain = [hide_secrets(to_plain_text(text)).rstrip()[:LOG_LINE_CHARS_MAX] for text in texts]
+    return tuple(text for text in plain if text)[-lines_max:] if lines_max else ()
+
+
+def format_action(action: NextAction) -> str:
+    """Return a command with its purpose as a comment, so that the whole line can be pasted."""
+    return "  # ".join(filter(None, (action.command, action.purpose)))
+
+
+def format_recent_change(change: RecentChange, when: str) -> str:
+    """Return "revision 4, deployed 2 min ago by anna: image: a → b"."""
+    text = f"revision {change.revision}, deployed {when}" + f" by {change.by}" * bool(change.by)
+    differences = "; ".join(change.differences)
+    more = f"; and {change.omitted} more" if change.omitted else ""
+    return f"{text}: {differences}{more}" if differences else text
 
 
 def describe_risk(risk: Risk) -> str:
@@ -138,12 +183,14 @@ def change_lines(
         revision = f" (revision {change.revision})" if change.revision else ""
         lines.append(f"{project}/{change.service} {enum_name(change.kind)}{revision}")
         lines += [
-            f"    {_format_difference(difference, show_values)}" for difference in change.changes
+            f"    {format_difference(difference, show_values=show_values)}"
+            for difference in change.changes
         ]
     return lines
 
 
-def _format_difference(change: SpecChange, show_values: bool) -> str:
+def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
+    """Return one difference as a line: "image: a → b"."""
     old, new = (change.before, change.after) if show_values else mask_change(change)
     after = truncate_value(new) if new else "(not set)"
     before = f"{truncate_value(old)} → " if old else ""

@@ -54,8 +54,10 @@ _DIAGNOSTIC_FIELDS: Final = frozenset(
     {
         "activity",
         "blocked_reason",
+        "cause",
         "effect",
         "fix",
+        "headline",
         "message",
         "mounted_by",
         "operation",

@@ -442,6 +442,38 @@ ROLE_TENANT: Role.ValueType  # 5
 """Sees and changes only the projects whose names match, which cannot reach their nodes."""
 Global___Role: _TypeAlias = Role  # noqa: Y015
 
+class _Verdict:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _VerdictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Verdict.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    VERDICT_UNSPECIFIED: _Verdict.ValueType  # 0
+    """Not set."""
+    VERDICT_HEALTHY: _Verdict.ValueType  # 1
+    """Everything runs as it should."""
+    VERDICT_CHANGING: _Verdict.ValueType  # 2
+    """Nothing has failed, but something starts, is updated or has just recovered."""
+    VERDICT_FAILING: _Verdict.ValueType  # 3
+    """There are problems."""
+    VERDICT_UNKNOWN: _Verdict.ValueType  # 4
+    """No problem is known, but there is no leader, or some nodes have not reported."""
+
+class Verdict(_Verdict, metaclass=_VerdictEnumTypeWrapper):
+    """Whether all is well."""
+
+VERDICT_UNSPECIFIED: Verdict.ValueType  # 0
+"""Not set."""
+VERDICT_HEALTHY: Verdict.ValueType  # 1
+"""Everything runs as it should."""
+VERDICT_CHANGING: Verdict.ValueType  # 2
+"""Nothing has failed, but something starts, is updated or has just recovered."""
+VERDICT_FAILING: Verdict.ValueType  # 3
+"""There are problems."""
+VERDICT_UNKNOWN: Verdict.ValueType  # 4
+"""No problem is known, but there is no leader, or some nodes have not reported."""
+Global___Verdict: _TypeAlias = Verdict  # noqa: Y015
+
 class _UpgradePhase:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -4377,6 +4409,7 @@ class ExplainServiceResponse(_message.Message):
     REPLACED_FIELD_NUMBER: _builtins.int
     PLACEMENTS_FIELD_NUMBER: _builtins.int
     RESOURCE_ADVICE_FIELD_NUMBER: _builtins.int
+    DIAGNOSIS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -4413,6 +4446,10 @@ class ExplainServiceResponse(_message.Message):
     def resource_advice(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The reservations and limits that are far from the measured need, one sentence each."""
 
+    @_builtins.property
+    def diagnosis(self) -> Global___Diagnosis:
+        """Absent: the scheduler is older."""
+
     def __init__(
         self,
         *,
@@ -4425,10 +4462,11 @@ class ExplainServiceResponse(_message.Message):
         replaced: _abc.Iterable[Global___Task] | None = ...,
         placements: _abc.Iterable[_builtins.str] | None = ...,
         resource_advice: _abc.Iterable[_builtins.str] | None = ...,
+        diagnosis: Global___Diagnosis | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "job", b"job", "scaling", b"scaling", "service", b"service"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["diagnosis", b"diagnosis", "header", b"header", "job", b"job", "scaling", b"scaling", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "job", b"job", "pending", b"pending", "placements", b"placements", "replaced", b"replaced", "resource_advice", b"resource_advice", "restarting", b"restarting", "scaling", b"scaling", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["diagnosis", b"diagnosis", "header", b"header", "job", b"job", "pending", b"pending", "placements", b"placements", "replaced", b"replaced", "resource_advice", b"resource_advice", "restarting", b"restarting", "scaling", b"scaling", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -12011,12 +12049,104 @@ class RevertProjectDataResponse(_message.Message):
 Global___RevertProjectDataResponse: _TypeAlias = RevertProjectDataResponse  # noqa: Y015
 
 @_typing.final
-class Problem(_message.Message):
+class NextAction(_message.Message):
     """python module: dray.views.problems
     Defines API responses about problems, and about the alerts that report them.
 
-    A bad state that lasts, or has lasted.
+    A command that helps with a problem, with its target for those who offer it as a button.
     """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    COMMAND_FIELD_NUMBER: _builtins.int
+    PURPOSE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """One of revert, logs, explain, restart and scale. Empty, or one that a later release adds:
+    only `command` tells what to do.
+    """
+    command: _builtins.str
+    """The whole command line; empty: no command does it, and `purpose` says what to do."""
+    purpose: _builtins.str
+    """What it is for, such as "go back to revision 3"; may be empty."""
+    project: _builtins.str
+    """The project that it acts on; empty: none."""
+    service: _builtins.str
+    """The service that it acts on; empty: none."""
+    node: _builtins.str
+    """Name of the node that it acts on; empty: none."""
+    revision: _builtins.int
+    """Of a revert: the revision that it deploys."""
+    replicas: _builtins.int
+    """Of a scale: the number of replicas."""
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        command: _builtins.str = ...,
+        purpose: _builtins.str = ...,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        node: _builtins.str = ...,
+        revision: _builtins.int = ...,
+        replicas: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "kind", b"kind", "node", b"node", "project", b"project", "purpose", b"purpose", "replicas", b"replicas", "revision", b"revision", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NextAction: _TypeAlias = NextAction  # noqa: Y015
+
+@_typing.final
+class RecentChange(_message.Message):
+    """The deployment that came just before a problem."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REVISION_FIELD_NUMBER: _builtins.int
+    DEPLOYED_UNIX_S_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    DIFFERENCES_FIELD_NUMBER: _builtins.int
+    OMITTED_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """The service's revision that it made."""
+    deployed_unix_s: _builtins.float
+    """When it was accepted."""
+    by: _builtins.str
+    """The user who made it; empty: unknown."""
+    omitted: _builtins.int
+    """How many more differences there are."""
+    @_builtins.property
+    def differences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The first 3 differences from the revision before, such as "image: a → b", without secrets."""
+
+    def __init__(
+        self,
+        *,
+        revision: _builtins.int = ...,
+        deployed_unix_s: _builtins.float = ...,
+        by: _builtins.str = ...,
+        differences: _abc.Iterable[_builtins.str] | None = ...,
+        omitted: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "deployed_unix_s", b"deployed_unix_s", "differences", b"differences", "omitted", b"omitted", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecentChange: _TypeAlias = RecentChange  # noqa: Y015
+
+@_typing.final
+class Problem(_message.Message):
+    """A bad state. The fields from `headline` on are set only within a `Diagnosis`."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -12030,10 +12160,17 @@ class Problem(_message.Message):
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     ENDED_UNIX_S_FIELD_NUMBER: _builtins.int
     IS_SILENCED_FIELD_NUMBER: _builtins.int
+    HEADLINE_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    CHANGE_FIELD_NUMBER: _builtins.int
+    LOG_LINES_FIELD_NUMBER: _builtins.int
+    ACTIONS_FIELD_NUMBER: _builtins.int
+    IS_NEW_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
-    database, route, replication, volume, quorum, cluster, alerts, zone-down, sync and memory.
-    Later releases may add more.
+    database, route, replication, volume, quorum, cluster, alerts, zone-down, sync, memory and
+    port. Later releases may add more.
     """
     subject: _builtins.str
     """What has it, such as "shop/web" or "host1"."""
@@ -12053,6 +12190,28 @@ class Problem(_message.Message):
     """When it ended; 0: it lasts."""
     is_silenced: _builtins.bool
     """A silence keeps it out of alerts."""
+    headline: _builtins.str
+    """What is wrong, as a short sentence that names the subject: "shop/web keeps crashing"."""
+    cause: _builtins.str
+    """Why, on one line; empty: the headline says all that is known."""
+    count: _builtins.int
+    """How often it has happened, such as the number of crashes; 0: it is not counted."""
+    is_new: _builtins.bool
+    """It has not lasted long enough for an alert."""
+    @_builtins.property
+    def change(self) -> Global___RecentChange:
+        """Absent: nothing was deployed just before."""
+
+    @_builtins.property
+    def log_lines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The last output of what has failed, as plain text without secrets. Only `ExplainService` and
+        alerts read it.
+        """
+
+    @_builtins.property
+    def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___NextAction]:
+        """What helps, the best first; at most 3. Empty: see `next_step`."""
+
     def __init__(
         self,
         *,
@@ -12066,14 +12225,57 @@ class Problem(_message.Message):
         since_unix_s: _builtins.float = ...,
         ended_unix_s: _builtins.float = ...,
         is_silenced: _builtins.bool = ...,
+        headline: _builtins.str = ...,
+        cause: _builtins.str = ...,
+        count: _builtins.int = ...,
+        change: Global___RecentChange | None = ...,
+        log_lines: _abc.Iterable[_builtins.str] | None = ...,
+        actions: _abc.Iterable[Global___NextAction] | None = ...,
+        is_new: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended_unix_s", b"ended_unix_s", "is_silenced", b"is_silenced", "kind", b"kind", "message", b"message", "next_step", b"next_step", "node", b"node", "project", b"project", "service", b"service", "since_unix_s", b"since_unix_s", "subject", b"subject"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "cause", b"cause", "change", b"change", "count", b"count", "ended_unix_s", b"ended_unix_s", "headline", b"headline", "is_new", b"is_new", "is_silenced", b"is_silenced", "kind", b"kind", "log_lines", b"log_lines", "message", b"message", "next_step", b"next_step", "node", b"node", "project", b"project", "service", b"service", "since_unix_s", b"since_unix_s", "subject", b"subject"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Problem: _TypeAlias = Problem  # noqa: Y015
+
+@_typing.final
+class Diagnosis(_message.Message):
+    """The state of a cluster, a project or a service at this moment.
+    python: required=verdict
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERDICT_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    ACTIVITIES_FIELD_NUMBER: _builtins.int
+    verdict: Global___Verdict.ValueType
+    """Whether all is well."""
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
+        """What is wrong, likely causes before their effects; at most 500."""
+
+    @_builtins.property
+    def activities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
+        """What is under way or not known yet, and no failure so far: "shop/web is starting"; at most 500."""
+
+    def __init__(
+        self,
+        *,
+        verdict: Global___Verdict.ValueType = ...,
+        problems: _abc.Iterable[Global___Problem] | None = ...,
+        activities: _abc.Iterable[Global___Problem] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activities", b"activities", "problems", b"problems", "verdict", b"verdict"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Diagnosis: _TypeAlias = Diagnosis  # noqa: Y015
 
 @_typing.final
 class AlertTarget(_message.Message):
@@ -12170,10 +12372,13 @@ class ListProblemsRequest(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     WITH_ENDED_FIELD_NUMBER: _builtins.int
+    WITH_DIAGNOSIS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Only those of this project; empty: all."""
     with_ended: _builtins.bool
     """Also those that have ended lately."""
+    with_diagnosis: _builtins.bool
+    """Also diagnose the present state."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -12184,10 +12389,11 @@ class ListProblemsRequest(_message.Message):
         header: _types_pb2.RequestHeader | None = ...,
         project: _builtins.str = ...,
         with_ended: _builtins.bool = ...,
+        with_diagnosis: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "with_ended", b"with_ended"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "with_diagnosis", b"with_diagnosis", "with_ended", b"with_ended"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -12201,6 +12407,7 @@ class ListProblemsResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
+    DIAGNOSIS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -12209,15 +12416,20 @@ class ListProblemsResponse(_message.Message):
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
         """The lasting ones, then the ended ones; the newest first."""
 
+    @_builtins.property
+    def diagnosis(self) -> Global___Diagnosis:
+        """Absent: it was not asked for, or the scheduler is older."""
+
     def __init__(
         self,
         *,
         header: _types_pb2.ResponseHeader | None = ...,
         problems: _abc.Iterable[Global___Problem] | None = ...,
+        diagnosis: Global___Diagnosis | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["diagnosis", b"diagnosis", "header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "problems", b"problems"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["diagnosis", b"diagnosis", "header", b"header", "problems", b"problems"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

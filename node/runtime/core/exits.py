@@ -8,6 +8,7 @@ from typing import Final
 
 from dray.errors import InvalidRequest
 from dray.utils.secret_text import hide_secrets
+from dray.utils.terminal_text import to_plain_text
 
 SIGNAL_EXIT_CODE_BASE: Final = 128  # plus the number of the signal that ended it
 
@@ -23,8 +24,8 @@ KILLED_EXIT_CODE: Final = SIGNAL_EXIT_CODE_BASE + _SIGNAL_NUMBERS["KILL"]
 OUTPUT_LENGTH_MAX: Final = 300  # characters; a reason has 500 at most
 _IMPOSED_EXIT_CODES: Final = (137, 143, 255)  # SIGKILL, SIGTERM, and Docker's for a lost process
 OUTPUT_BYTES_MAX: Final = 4_096  # of the output's end, enough for so many characters
-_ESCAPE_SEQUENCES: Final = re.compile(  # control sequences of terminals (ECMA-48)
-    r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)|\x1b[ -/]*[0-~]"
+_ERROR_WORD: Final = re.compile(
+    r"error|fatal|panic|exception|emerg|critical|fail|denied|refused|cannot|not found|no such", re.I
 )
 
 
@@ -48,9 +49,12 @@ def signal_number(name: str) -> int:
 
 
 def format_output_tail(output: str | bytes) -> str:
-    """Return the end of a program's output, or the exception of a Python traceback that ends it."""
+    """Return the line of a program's last output that best tells why it failed.
+
+    That is the exception of a Python traceback, the last line that names an error, or the last one.
+    """
     text = output.decode(errors="replace") if isinstance(output, bytes) else output
-    line = hide_secrets(_to_plain_line(_find_exception(text) or text))
+    line = hide_secrets(_to_plain_line(_find_exception(text) or _find_telling_line(text)))
     return line if len(line) <= OUTPUT_LENGTH_MAX else "…" + line[1 - OUTPUT_LENGTH_MAX :]
 
 
@@ -75,9 +79,15 @@ def _find_exception(text: str) -> str:
     return "\n".join(itertools.dropwhile(lambda line: line.startswith(" "), lines))
 
 
+def _find_telling_line(text: str) -> str:
+    lines = [line for line in map(to_plain_text, text.split("\n")) if line.strip()]
+    # Indented lines are frames of a stack, whose names may contain such words too.
+    errors = [line for line in lines if _ERROR_WORD.search(line) and not line.startswith(" ")]
+    return (errors or lines or [""])[-1]
+
+
 def _to_plain_line(text: str) -> str:
-    plain = _ESCAPE_SEQUENCES.sub("", text)
-    return " ".join("".join(c if c.isprintable() else " " for c in plain).split())
+    return " ".join(to_plain_text(text).split())
 
 
 def is_ended_by_engine(

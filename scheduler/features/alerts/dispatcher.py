@@ -14,15 +14,17 @@ from typing import Final
 from dray.errors import DrayError
 from dray.scheduler.features.alerts.core import routing
 from dray.scheduler.features.alerts.core.messages import (
+    PROBLEMS_IN_TEXT_MAX,
     TEST_MESSAGE,
     Message,
     build_message,
     omit_output,
     sort_problems,
 )
-from dray.scheduler.features.alerts.log_tails import read_log_tails
 from dray.scheduler.features.alerts.sender import send_message
+from dray.scheduler.features.projects.log_tails import add_log_tails
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.diagnosis import complete_problem
 from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.state.environment import SchedulerEnvironment, StateProvider
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog, TrackedProblem
@@ -53,10 +55,15 @@ class _Delivery:
 
 
 class AlertDispatcher:
-    """The deliveries of one term."""
+    """The deliveries of one term.
+
+    Attributes:
+        symptoms: Those of the last poll, which know more than the stored problems.
+    """
 
     def __init__(self, environment: SchedulerEnvironment, states: StateProvider) -> None:
         """Start without having sent anything."""
+        self.symptoms: Sequence[Symptom] = ()
         self._environment = environment
         self._states = states
         self._clock = environment.clock
@@ -145,12 +152,28 @@ class AlertDispatcher:
         delivery.is_sending, delivery.due_at_s = False, self._clock.monotonic_s() + delay_s
 
     async def _write_message(self, target: AlertTarget, news: Sequence[TrackedProblem]) -> Message:
-        state, problems = self._states.current(), sort_problems([item.problem for item in news])
-        relays = self._environment.relays
-        problems = list(map(omit_output, problems)) if target.omits_logs else problems
-        tails = {} if target.omits_logs else await read_log_tails(relays, state, problems)
+        state = self._states.current()
+        problems = self._diagnose(state, news)
+        if target.omits_logs:
+            problems = list(map(omit_output, problems))
+        else:
+            problems = await add_log_tails(self._environment.relays, state, problems)
         leader = self._environment.leadership.leader()
         node = state.snapshot.nodes.get(leader.node_id) if leader and leader.node_id else None
         name = node.name if node else str(leader.address) if leader else "the leader"
         web = state.snapshot.web
-        return build_message(problems, tails, name, web.host if web else "")
+        return build_message(problems, name, web.host if web else "")
+
+    def _diagnose(self, state: ClusterState, news: Sequence[TrackedProblem]) -> list[Problem]:
+        """Return the problems in the order of a message, with what `dray status` adds to them."""
+        current = {(symptom.key, symptom.problem.kind): symptom for symptom in self.symptoms[::-1]}
+        topics = {item.problem: item.topic for item in news}
+        problems = sort_problems([item.problem for item in news])
+        for index, stored in enumerate(problems[:PROBLEMS_IN_TEXT_MAX]):
+            symptom = current.get(((topics[stored], stored.subject), stored.kind))
+            if symptom is not None and not stored.ended_unix_s:
+                problem = replace(
+                    symptom.problem, message=stored.message, since_unix_s=stored.since_unix_s
+                )
+                problems[index] = complete_problem(state, replace(symptom, problem=problem))
+        return problems

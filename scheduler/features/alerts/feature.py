@@ -10,18 +10,22 @@ from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import FailedPrecondition
 from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.access.core.visibility import find_tenant_scope
 from dray.scheduler.application.feature import Application, Feature, Handlers, LeadingDaemon, Loops
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.features.alerts.core import drafts, routing
 from dray.scheduler.features.alerts.core.messages import TEST_MESSAGE
-from dray.scheduler.features.alerts.loop import ProblemLoop
+from dray.scheduler.features.alerts.loop import ProblemLoop, fetch_etcd_statuses
 from dray.scheduler.features.alerts.sender import SEND_TIMEOUT_S, identify_service, send_message
+from dray.scheduler.features.cluster.core.problems import list_cluster_symptoms
+from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare
 from dray.views import (
     AlertTarget,
+    Diagnosis,
     ListAlertTargetsResponse,
     ListProblemsResponse,
     Problem,
@@ -57,6 +61,7 @@ class AlertService(Handlers):
 
     @Rpc("ListProblems", Right.READ, Routing.PREFER_LEADER)
     async def _list_problems(self, request: cluster_pb2.ListProblemsRequest) -> HandlerResult:
+        diagnosis = await self._diagnose(request) if request.with_diagnosis else None
         state = self._states.current()
         silences = routing.list_silences(state.snapshot, state.now_unix_s)
         problems = [
@@ -66,7 +71,32 @@ class AlertService(Handlers):
             and (request.with_ended or not problem.ended_unix_s)
         ]
         problems.sort(key=lambda p: (bool(p.ended_unix_s), -(p.ended_unix_s or p.since_unix_s)))
-        return HandlerResult(ListProblemsResponse(problems=tuple(problems)), state)
+        if diagnosis is not None:
+            marked = (
+                replace(problem, is_silenced=routing.is_silenced(problem, silences))
+                for problem in diagnosis.problems
+            )
+            ordered = sorted(marked, key=lambda problem: problem.is_silenced)
+            diagnosis = replace(diagnosis, problems=tuple(ordered))
+        reply = ListProblemsResponse(problems=tuple(problems), diagnosis=diagnosis)
+        return HandlerResult(reply, state)
+
+    async def _diagnose(self, request: cluster_pb2.ListProblemsRequest) -> Diagnosis:
+        etcd = () if request.project else await fetch_etcd_statuses(self._environment, self._states)
+        state = self._states.current()
+        # The verdict must not rest on problems that the caller does not get to see.
+        tenant = find_tenant_scope(state.snapshot, request.header.caller)
+
+        def is_wanted(problem: Problem) -> bool:
+            is_visible = tenant is None or tenant.has_project(problem.project)
+            return is_visible and request.project in ("", problem.project)
+
+        if self._loop is not None and state.leader_state is not None:
+            return await self._loop.diagnose(state, etcd, is_wanted)
+        unobserved = replace(state, leader_state=None)
+        return diagnose(
+            unobserved, list_cluster_symptoms(unobserved, etcd), (), is_wanted=is_wanted
+        )
 
     @Rpc("ListAlertTargets", Right.INSPECT, Routing.PREFER_LEADER)
     async def _list_targets(self, _: cluster_pb2.ListAlertTargetsRequest) -> HandlerResult:

@@ -16,13 +16,15 @@ from dray.scheduler.features.alerts.dispatcher import AlertDispatcher
 from dray.scheduler.features.cluster.core.problems import FAULT_GRACE_S
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.etcd_servers import etcd_statuses
 from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.state.environment import SchedulerEnvironment, StateProvider
 from dray.scheduler.store.core.alert_records import ProblemLog
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import PROBLEMS_KEY
 from dray.scheduler.store.interface import Committed, Compare, Put, Txn
-from dray.views import EtcdStatus, Problem
+from dray.views import Diagnosis, EtcdStatus, Problem
 
 POLL_INTERVAL_S: Final = 3.0
 PAUSE_TO_POLL_TIME_RATIO: Final = 10  # in a large cluster
@@ -49,6 +51,14 @@ def _collect(check: Callable[[], Iterable[Symptom]]) -> list[Symptom]:
     return list(check())
 
 
+async def fetch_etcd_statuses(
+    environment: SchedulerEnvironment, states: StateProvider
+) -> Sequence[EtcdStatus]:
+    """Ask etcd's servers for their health."""
+    status, is_own = await environment.store_status(), environment.has_managed_etcd
+    return etcd_statuses(status, states.current(), "", "", is_own=is_own)
+
+
 class ProblemLoop:
     """The problems of one term.
 
@@ -66,12 +76,29 @@ class ProblemLoop:
         self._tracker = ProblemTracker()
         self._relapses = RelapseWatch()
         self._etcd: Sequence[EtcdStatus] = ()
+        self._symptoms: list[Symptom] = []
+        self._is_poll_slow = False
         self.log = self._stored = environment.mirror.snapshot.problem_log or ProblemLog()
         self.alerts = AlertDispatcher(environment, app.states)
 
     def list_problems(self) -> list[Problem]:
         """Return the problems of the log, as of the last poll."""
         return [self._tracker.describe(item) for item in self.log.problems]
+
+    async def diagnose(
+        self, state: ClusterState, etcd: Sequence[EtcdStatus], is_wanted: Callable[[Problem], bool]
+    ) -> Diagnosis:
+        """Return the diagnosis of this moment; of a large cluster, from the last poll."""
+        tracked = self.log.problems
+        starts = self._tracker.find_starts(self._environment.clock.monotonic_s(), state.now_unix_s)
+        kept = [*self.alerts.list_symptoms(state.snapshot), *self._symptoms * self._is_poll_slow]
+        is_fresh = not self._is_poll_slow
+
+        def compute(state: ClusterState) -> Diagnosis:
+            fresh = list_symptoms(self._features, state, etcd) if is_fresh else []
+            return diagnose(state, kept + fresh, tracked, since_by_key=starts, is_wanted=is_wanted)
+
+        return await self._states.run_in_thread_if_large(state, compute)
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -86,6 +113,7 @@ class ProblemLoop:
                     await self._poll(self._states.current(), group)
                 busy_s = min(clock.monotonic_s() - began_s, POLL_INTERVAL_S)
                 pause_s = max(POLL_INTERVAL_S, PAUSE_TO_POLL_TIME_RATIO * busy_s)
+                self._is_poll_slow = pause_s > POLL_INTERVAL_S
                 await self._store_log()
 
     async def _poll(self, state: ClusterState, group: asyncio.TaskGroup) -> None:
@@ -93,6 +121,7 @@ class ProblemLoop:
             return
         symptoms = await self._states.run_in_thread_if_large(state, self._list_symptoms)
         symptoms[:0] = self.alerts.list_symptoms(state.snapshot)
+        self._symptoms = self.alerts.symptoms = symptoms
         now_s = self._environment.clock.monotonic_s()
         log = self._tracker.advance(self.log, symptoms, now_s, state.now_unix_s)
         self.log = self.alerts.dispatch(self.log, log, state, self._tracker.next_opening_s, group)
@@ -121,5 +150,4 @@ class ProblemLoop:
         while True:
             await sleep_in_step(environment.clock, ETCD_POLL_INTERVAL_S)
             with log_failure(environment.log, "etcd health not checked", DrayError):
-                status, is_own = await environment.store_status(), environment.has_managed_etcd
-                self._etcd = etcd_statuses(status, self._states.current(), "", "", is_own=is_own)
+                self._etcd = await fetch_etcd_statuses(environment, self._states)

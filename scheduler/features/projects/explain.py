@@ -3,36 +3,42 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 from dray.api.v1 import cluster_pb2
 from dray.cluster.crash_loops import describe_interruption
-from dray.cluster.node_messages import OpenRelay
-from dray.errors import DrayError, InvalidRequest
+from dray.errors import InvalidRequest
 from dray.model import ServiceKey
 from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.application.feature import Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.preview import truncate_slots
+from dray.scheduler.features.projects.core.problems import find_newest_runs, list_service_symptoms
 from dray.scheduler.features.projects.core.set_notes import list_set_problems
 from dray.scheduler.features.projects.core.volume_notes import list_volume_problems
 from dray.scheduler.features.projects.jobs import job_view
+from dray.scheduler.features.projects.log_tails import add_log_tails, read_log_tail
 from dray.scheduler.features.usage.core.explanation import advise_on_resources, explain_nodes
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.lookup import find_service
-from dray.scheduler.state.core.route_failures import describe_failing_routes
+from dray.scheduler.state.core.route_failures import describe_failing_routes, list_route_symptoms
+from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.state.environment import HandlerResult
+from dray.scheduler.store.core.alert_records import ProblemLog
 from dray.views import (
+    Diagnosis,
     ExplainServiceResponse,
     LogLine,
-    LogLines,
     LogQuery,
     PendingExplanation,
     RestartExplanation,
     SlotState,
     Task,
 )
+from dray.views.text import format_last_output
 
 LOG_LINES_DEFAULT: Final = 10
 LOG_LINES_MAX: Final = 100
@@ -41,6 +47,7 @@ LISTED_ATTEMPTS_MAX: Final = 10
 REPLACED_TASKS_MAX: Final = 3
 RESTARTING_TASKS_MAX: Final = 10  # tasks whose logs are read
 _FAILING_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
+_FOREIGN_KINDS: Final = frozenset({"certificate", "database"})
 
 
 class ExplainHandler(Handlers):
@@ -68,9 +75,20 @@ class ExplainHandler(Handlers):
         planned = await self._app.previews.preview_plan(state.leader_state, state.snapshot, key)
         pending = planned.unplaced or _pending_explanations(tasks)
         troubled = [task for task in tasks if _is_failing(task)][:RESTARTING_TASKS_MAX]
-        restarting = await asyncio.gather(
-            *(self._explain_restart(state, task, wanted) for task in troubled)
+        tails = await asyncio.gather(*(self._read_log_tail(task, wanted) for task in troubled))
+        restarting = [
+            _explain_restart(state, task, tail[-wanted:])
+            for task, tail in zip(troubled, tails, strict=True)
+        ]
+        diagnosis = await self._states.run_in_thread_if_large(
+            state, lambda state: _diagnose_service(state, key)
         )
+        failing = (
+            tail
+            for task, tail in zip(troubled, tails, strict=True)
+            if tail and (task.state in _FAILING_STATES or task.is_crash_looping)
+        )
+        diagnosis = await self._add_output(state, diagnosis, next(failing, ()), wanted)
         replaced = state.leader_state.replaced_tasks.get(key, ()) if state.leader_state else ()
         reply = ExplainServiceResponse(
             service=service,
@@ -81,6 +99,7 @@ class ExplainHandler(Handlers):
             replaced=replaced[:REPLACED_TASKS_MAX],
             placements=tuple(explain_nodes(state.snapshot, key, tasks)),
             resource_advice=tuple(advise_on_resources(record.spec, state.snapshot.usage.get(key))),
+            diagnosis=diagnosis,
         )
         problems = "\n".join(service.problems)
         warnings = (
@@ -88,37 +107,65 @@ class ExplainHandler(Handlers):
         )
         return HandlerResult(reply, state, tuple(warnings))
 
-    async def _explain_restart(
-        self, state: ClusterState, task: Task, lines_max: int
-    ) -> RestartExplanation:
-        """Return the attempts and log tail of a task that keeps restarting."""
-        assert task.task_id is not None
-        lines = await self._read_log_tail(task, lines_max) if lines_max else ()
-        earlier = (
-            state.leader_state.earlier_attempts.get(task.task_id, ()) if state.leader_state else ()
-        )
-        attempts = (*((task.observed,) if task.observed else ()), *earlier)[:LISTED_ATTEMPTS_MAX]
-        return RestartExplanation(task.slot, task.task_id, task.node_name, attempts, lines)
-
     async def _read_log_tail(self, task: Task, lines_max: int) -> tuple[LogLine, ...]:
         """Return a task's log tail, as far as its node sends it in time."""
         assert task.node_id is not None
+        if not lines_max:
+            return ()
         slot, now_unix_s = task.slot, self._environment.clock.unix_s()
         query = LogQuery(
             slot.project, (slot.service,), (slot.slot,), lines_max, removed_since_unix_s=now_unix_s
         )
-        lines: list[LogLine] = []
-        try:
-            async with (
-                asyncio.timeout(LOG_TIMEOUT_S),
-                self._environment.relays.open(task.node_id, OpenRelay(logs=query)) as relay,
-            ):
-                async for message in relay.output():
-                    if isinstance(message, LogLines):
-                        lines += [line for line in message.lines if line.task_id == task.task_id]
-        except (DrayError, TimeoutError):  # the log tail is optional
-            return tuple(lines[-lines_max:])
-        return tuple(lines[-lines_max:])
+        lines = await read_log_tail(self._environment.relays, task.node_id, query, LOG_TIMEOUT_S)
+        return tuple(line for line in lines if line.task_id == task.task_id)
+
+    async def _add_output(
+        self,
+        state: ClusterState,
+        diagnosis: Diagnosis,
+        tail: Sequence[LogLine],
+        lines_max: int,
+    ) -> Diagnosis:
+        """Give the first problem the output of a failing task, or of one that is gone."""
+        first, others = diagnosis.problems[:1], diagnosis.problems[1:]
+        if not (first and lines_max):
+            return diagnosis
+        if tail:
+            problem = replace(first[0], log_lines=format_last_output(tail, lines_max))
+        else:
+            relays = self._environment.relays
+            (problem,) = await add_log_tails(relays, state, first, lines_max, LOG_TIMEOUT_S)
+        return replace(diagnosis, problems=(problem, *others))
+
+
+def _diagnose_service(state: ClusterState, key: ServiceKey) -> Diagnosis:
+    """Check the service anew; what other features have found about it is in the problem log."""
+    tracked = (state.snapshot.problem_log or ProblemLog()).problems
+    symptoms = [
+        Symptom(item.topic, 0.0, item.problem)
+        for item in tracked
+        if item.problem.kind in _FOREIGN_KINDS and not item.problem.ended_unix_s
+    ]
+    if state.leader_state is not None:
+        symptoms += list_service_symptoms(state, key, find_newest_runs(state))
+        symptoms += list_route_symptoms(state, key)
+    return diagnose(
+        state,
+        symptoms,
+        tracked,
+        is_wanted=lambda problem: ServiceKey(problem.project, problem.service) == key,
+    )
+
+
+def _explain_restart(
+    state: ClusterState, task: Task, lines: tuple[LogLine, ...]
+) -> RestartExplanation:
+    """Return the attempts and log tail of a task that keeps restarting."""
+    assert task.task_id is not None
+    memory = state.leader_state
+    earlier = memory.earlier_attempts.get(task.task_id, ()) if memory else ()
+    attempts = (*((task.observed,) if task.observed else ()), *earlier)[:LISTED_ATTEMPTS_MAX]
+    return RestartExplanation(task.slot, task.task_id, task.node_name, attempts, lines)
 
 
 def _is_failing(task: Task) -> bool:

@@ -22,7 +22,7 @@ from dray.scheduler.application.feature import Application
 from dray.scheduler.commands.commit import Committer, WriteIntent
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.event_commit import commit_with_events
-from dray.scheduler.features.alerts.log_tails import read_log_tails
+from dray.scheduler.features.projects.log_tails import add_log_tails
 from dray.scheduler.features.takeovers.core import progress, writes
 from dray.scheduler.features.takeovers.node_calls import send_command
 from dray.scheduler.store.core.codec import encode
@@ -186,10 +186,9 @@ class TakeoverLoop:
         """Remove the project, and store why."""
         environment, project = self._environment, takeover.project
         problem = Problem("replicas", project=project, service=service)
-        tails = await read_log_tails(environment.relays, self._states.current(), [problem])
-        lines = (line[:_TEXT_CHARS_MAX].decode(errors="replace") for line in tails.get(problem, ()))
+        (problem,) = await add_log_tails(environment.relays, self._states.current(), [problem])
         failed = replace(
-            takeover, failure=failure[:_TEXT_CHARS_MAX], log_tail=tuple(lines), problem=""
+            takeover, failure=failure[:_TEXT_CHARS_MAX], log_tail=problem.log_lines, problem=""
         )
         request_id = RequestId(environment.ids.new())
         call = WriteContext(request_id, environment.clock.unix_s())

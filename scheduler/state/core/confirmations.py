@@ -179,7 +179,7 @@ def _uses_host_ports(spec: ServiceSpec) -> bool:
 def describe_unconfirmed_routes(
     snapshot: Snapshot, observed: ObservedState, tasks: TaskIndex, service: ServiceKey
 ) -> dict[str, bool]:
-    """Return why a service's routes are not in force, and for each cause whether it is final.
+    """Return why a service's routes are not active, and for each cause whether it is final.
 
     A final cause is a rejection of this service's own routes or certificate: waiting cannot help.
     """
@@ -210,7 +210,7 @@ def describe_unconfirmed_routes(
     is_certificate_changing = bool(causes)  # then a proxy's rejection is of the previous one
     for (cause, is_final), names in sorted(names_by_cause.items()):
         nodes = ", ".join(sorted(names)[:_NAMED_NODES_MAX])
-        causes[f"its routes are not in force on {nodes}{cause}"] = (
+        causes[f"its routes are not active on {nodes}{cause}"] = (
             is_final and not is_certificate_changing
         )
     return causes
@@ -233,4 +233,4 @@ def _describe_missing_certificates(
         if key.issuer == own.issuer and key.problem and key.failures:
             yield f"the certificate of {own.host} is refused: {key.problem}", True
         else:
-            yield f"the certificate of {own.host} is not in force yet", False
+            yield f"the certificate of {own.host} is not in use yet", False

@@ -20,9 +20,9 @@ from dray.scheduler.state.core.ingress.routes import (
     list_routes,
     request_wait_s,
 )
-from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.state.core.symptoms import Symptom, suggest, suggest_for_service
 from dray.scheduler.state.core.traffic import RequestStats, TrafficRates
-from dray.views import Problem, SlotState, Task
+from dray.views import NextAction, Problem, SlotState, Task
 
 FAILURE_RATIO_MIN: Final = 0.9
 FAILURES_MIN: Final = 5  # in the window; one is enough if the port is closed
@@ -122,7 +122,9 @@ def _build_dead_port_symptom(
         grace_s = math.inf  # it may be starting; but a lack of visitors ends no problem
     message = f"requests to {route.url} fail: {_describe_closed_port(route.port, tasks)}"
     topic, _ = build_dead_port_key(key, route.port)
-    return Symptom(topic, grace_s, _build_problem(key, message, "explain"))
+    fix = suggest("dray up", "after correcting the port in the file")
+    problem = _build_problem(key, message, "explain", fix)
+    return Symptom(topic, grace_s, problem, may_follow_update=True)
 
 
 def _has_settled(task: Task, now_unix_s: float) -> bool:
@@ -162,9 +164,14 @@ def _build_failure_symptom(
     topic = f"failing port {route.port}"
     if was_dead and any(count.state is SlotState.UNKNOWN for count in state.count_slots([key])):
         topic, _ = build_dead_port_key(key, route.port)  # a silent node ends no problem
-    return Symptom(topic, grace_s, _build_problem(key, message, "logs"))
+    return Symptom(topic, grace_s, _build_problem(key, message, "logs"), may_follow_update=True)
 
 
-def _build_problem(key: ServiceKey, message: str, command: str) -> Problem:
+def _build_problem(key: ServiceKey, message: str, command: str, *fixes: NextAction) -> Problem:
     name = f"{key.project}/{key.service}"
-    return Problem("route", name, key.project, key.service, "", message, f"dray {command} {name}")
+    return Problem(
+        *("route", name, key.project, key.service, "", message, f"dray {command} {name}"),
+        headline=f"{name} does not serve its route",
+        cause=message,
+        actions=(*fixes, suggest_for_service("logs", key, "read its output")),
+    )

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from dray.views import Problem
+from dray.model import ServiceKey
+from dray.views import NextAction, Problem
 
 ProblemKey = tuple[str, str]
 
@@ -21,12 +22,21 @@ class Symptom:
             it only keeps an existing one from ending.
         problem: Its description, without times.
         earlier_s: How long it had lasted when this leader first saw it; that counts as grace.
+        activity: What a diagnosis shows during the grace period, such as "shop/web is starting";
+            empty: it is a failure from its start. One with an endless grace period never is.
+        is_unknown: The activity is that a node has not reported.
+        is_effect: It follows from another problem, such as that of a dependency.
+        may_follow_update: A deployment of its service can cause it.
     """
 
     topic: str
     grace_s: float
     problem: Problem
     earlier_s: float = 0.0
+    activity: str = ""
+    is_unknown: bool = False
+    is_effect: bool = False
+    may_follow_update: bool = False
 
     @property
     def key(self) -> ProblemKey:
@@ -36,3 +46,14 @@ class Symptom:
 
 Checks: TypeAlias = Mapping[str, Callable[[], Iterable[Symptom]]]
 """By the name under which a check is reported if it crashes."""
+
+
+def suggest_for_service(kind: str, key: ServiceKey, purpose: str) -> NextAction:
+    """Return the action `dray KIND PROJECT/SERVICE`."""
+    command = f"dray {kind} {key.project}/{key.service}"
+    return NextAction(kind, command, purpose, key.project, key.service)
+
+
+def suggest(command: str, purpose: str) -> NextAction:
+    """Return an action that only a terminal can take."""
+    return NextAction(command=command, purpose=purpose)

@@ -18,7 +18,7 @@ from dray.scheduler.planning.placement.eligibility import ineligibility_reason
 from dray.scheduler.planning.reconcile import NodeObservation
 
 CRASH_LOOP_WARNING = "it keeps crashing"
-_CLEAN_EXIT_LOOP_WARNING = (
+CLEAN_EXIT_LOOP_WARNING = (
     'it exits with code 0 and is restarted; if it should run once, write restart: "no"'
 )
 
@@ -60,7 +60,7 @@ def crash_warning(
     ended = (attempt for attempt in (report, *earlier) if attempt.state >= AttemptState.STOPPING)
     last = next(ended, None)
     if last is not None and last.state is AttemptState.COMPLETED:
-        return _CLEAN_EXIT_LOOP_WARNING
+        return CLEAN_EXIT_LOOP_WARNING
     head = CRASH_LOOP_WARNING if is_loop else "it was restarted a moment ago"
     return f"{head}: {last.reason}" if last is not None and last.reason else head
 

@@ -23,6 +23,7 @@ from dray.scheduler.features.projects.core import problems as services
 from dray.scheduler.store.core.keys import alert_target_key
 from dray.utils.backoff import Backoff
 from dray.views import AlertTarget, LogLine, LogLines, Problem
+from dray.views.text import format_last_output
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import FakeRelay, cluster, project_of, running
 from tests.contract.sync.rig import FENCE, run_in_background
@@ -174,7 +175,7 @@ async def test_alerts_to_a_target_that_omits_logs_quote_no_container_output():
         async with run_in_background(made.first.alerts.run(FENCE)):
             message = await receiver.next_accepted()
             assert "password=x" in (await root.list_problems()).problems[0].message
-    assert "keep crashing" in message["text"]
+    assert "shop/web keeps crashing" in message["text"]
     assert "crashing: it keeps crashing: " not in message["text"]
     assert "password" not in json.dumps(message)
 
@@ -229,7 +230,10 @@ async def test_an_alert_target_url_stays_secret():
 async def test_log_lines_cannot_inject_markup_into_alerts():
     """In a mail, and in a chat."""
     problem = Problem("crash-loop", "shop/web", message="it crashes")
-    message = build_message([problem], {problem: [HOSTILE]}, "n1")
+    message = build_message(
+        [replace(problem, log_lines=format_last_output([LogLine(task_id(1), line=HOSTILE)], 5))],
+        "n1",
+    )
     async with receiving() as receiver:
         url = f"mailto://127.0.0.1:{receiver.smtp_port}?from=dray@a.test&to=ops@a.test"
         await send_message(url, message)
@@ -279,7 +283,7 @@ async def test_a_failed_mail_raises_with_the_starttls_or_smtp_error(start, to, c
 async def test_an_alert_is_truncated_to_mattermosts_length_limit(count, last):
     """Mattermost takes 4,000 characters. Problems are listed rather than their log lines."""
     problems = [Problem("crash-loop", f"shop/web{n}", message="@x" * 200) for n in range(count)]
-    message = build_message(problems, dict.fromkeys(problems, [b"y" * 200] * 5), "n1")
+    message = build_message([replace(item, log_lines=("y" * 200,) * 5) for item in problems], "n1")
     async with receiving() as receiver:
         await send_message(receiver.url.replace("http", "mmost"), message)
         chat = (await receiver.next_accepted())["text"]

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import datetime
-import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Final
 from urllib.parse import urlencode
 
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.units import format_duration
 from dray.utils.secret_text import hide_secrets
-from dray.views import Problem
+from dray.views import Problem, RecentChange
+from dray.views.text import format_action, format_recent_change
 
 PROBLEMS_IN_TEXT_MAX: Final = 10
-LOG_LINE_CHARS_MAX: Final = 200
 _SUBJECTS_SHOWN_MAX: Final = 20
-_ESCAPE_SEQUENCE: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,29 +44,24 @@ def sort_problems(problems: Sequence[Problem]) -> list[Problem]:
 
 
 def omit_output(problem: Problem) -> Problem:
-    """Return a service's problem without its cause, which may quote the service's last output."""
+    """Return a service's problem without what may quote its output or its settings."""
     if not problem.service or problem.kind == "certificate":
         return problem
-    return replace(problem, message=problem.message.partition(": ")[0])
+    change = problem.change and replace(problem.change, differences=(), omitted=0)
+    return replace(problem, message=problem.message.partition(": ")[0], cause="", change=change)
 
 
-def build_message(
-    problems: Sequence[Problem],
-    log_tails: Mapping[Problem, Sequence[bytes]],
-    leader: str,
-    web_host: str = "",
-) -> Message:
+def build_message(problems: Sequence[Problem], leader: str, web_host: str = "") -> Message:
     """Return the message for sorted problems; the leader's name tells clusters apart.
 
     With the dashboard's host name, each problem links to its page.
     """
     urls = {problem: _build_url(problem, web_host) for problem in problems}
-    tails = {problem: list(map(_decode_line, lines)) for problem, lines in log_tails.items()}
     first, is_firing = problems[0], not problems[0].ended_unix_s
     count = sum(bool(problem.ended_unix_s) != is_firing for problem in problems)
     more = f" and {count - 1} more" if count > 1 else ""
     title = f"dray{'' if is_firing else ' resolved'}: {first.subject} ({first.kind}){more}"
-    paragraphs = [_describe(p, tails.get(p, ()), urls[p]) for p in problems[:PROBLEMS_IN_TEXT_MAX]]
+    paragraphs = [_describe(p, urls[p]) for p in problems[:PROBLEMS_IN_TEXT_MAX]]
     rest = problems[PROBLEMS_IN_TEXT_MAX:]
     for label, is_ended in (("Also affected", False), ("Also resolved", True)):
         if names := [p.subject for p in rest if bool(p.ended_unix_s) == is_ended]:
@@ -76,7 +69,7 @@ def build_message(
             listed = ", ".join(names[:_SUBJECTS_SHOWN_MAX])
             paragraphs.append(_clean(f"{label}: {listed}" + f" and {hidden} more" * (hidden > 0)))
     paragraphs.append(f"Sent by {leader}. `dray status` lists all problems.")
-    details = [_to_json(problem, tails.get(problem, ()), urls[problem]) for problem in problems]
+    details = [_to_json(problem, urls[problem]) for problem in problems]
     status = "firing" if is_firing else "resolved"
     return Message(status, _clean(title), "\n\n".join(paragraphs), details)
 
@@ -91,37 +84,48 @@ def _build_url(problem: Problem, web_host: str) -> str:
     return f"https://{web_host}/{page}" if web_host else ""
 
 
-def _describe(problem: Problem, log_lines: Sequence[str], url: str) -> str:
+def _describe(problem: Problem, url: str) -> str:
     since = format_time(problem.since_unix_s)
     if problem.ended_unix_s:
         duration = format_duration(round(problem.ended_unix_s - problem.since_unix_s))
         return _clean(f"Resolved after {duration}: {problem.subject}. It was: {problem.message}")
-    lines = [f"{problem.subject}: {problem.message}", f"Since: {since}"]
-    lines += [f"Next: {problem.next_step}"] if problem.next_step else []
+    lines = [f"{problem.subject}: {problem.message}"]
+    if problem.headline:
+        count = f" ({problem.count} times)" if problem.count > 1 else ""
+        lines = [problem.headline + count, *[f"Cause: {problem.cause}"] * bool(problem.cause)]
+    lines.append(f"Since: {since}")
+    lines += [f"Changed: {_describe_change(problem.change)}"] if problem.change else []
+    steps = list(map(format_action, problem.actions)) or filter(None, [problem.next_step])
+    lines += (f"{'Or' if index else 'Next'}: {step}" for index, step in enumerate(steps))
     lines += [f"Open: {url}"] if url else []
-    lines += ["Last output:", *(f"  {line}" for line in log_lines)] if log_lines else []
+    if problem.log_lines:
+        lines += ["Last output:", *(f"  {line}" for line in problem.log_lines)]
     return "\n".join(map(_clean, lines))
 
 
-def _to_json(problem: Problem, log_lines: Sequence[str], url: str) -> dict[str, object]:
+def _describe_change(change: RecentChange) -> str:
+    return format_recent_change(change, f"at {format_time(change.deployed_unix_s)}")
+
+
+def _to_json(problem: Problem, url: str) -> dict[str, object]:
     names = ("kind", "subject", "project", "service", "node", "message", "next_step")
     return {
         **{name: getattr(problem, name) for name in names},
         "message": hide_secrets(problem.message),
         "since": _format_timestamp(problem.since_unix_s),
         "ended": _format_timestamp(problem.ended_unix_s) if problem.ended_unix_s else None,
-        "log_lines": list(log_lines),
+        "log_lines": list(problem.log_lines),
+        "headline": problem.headline,
+        "cause": hide_secrets(problem.cause),
+        "count": problem.count,
+        "change": problem.change and _describe_change(problem.change),
+        "actions": list(map(asdict, problem.actions)),
         **({"url": url} if url else {}),
     }
 
 
 def _format_timestamp(unix_s: float) -> str:
     return f"{datetime.datetime.fromtimestamp(unix_s, datetime.UTC):%FT%TZ}"
-
-
-def _decode_line(line: bytes) -> str:
-    text = line[: 8 * LOG_LINE_CHARS_MAX].decode(errors="replace")
-    return _clean(_ESCAPE_SEQUENCE.sub("", text)).rstrip()[:LOG_LINE_CHARS_MAX]
 
 
 def _clean(line: str) -> str:

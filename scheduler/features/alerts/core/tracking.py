@@ -71,6 +71,14 @@ class ProblemTracker:
         items += [TrackedProblem(key[0], new) for key, new in due.items() if key not in lasting]
         return ProblemLog(_drop_old(items, now_unix_s))
 
+    def find_starts(self, now_s: float, now_unix_s: float) -> dict[ProblemKey, float]:
+        """Return when the symptoms of the last poll were first seen, by the wall clock.
+
+        Of a problem's symptoms the most urgent one counts, as it does when the problem opens.
+        """
+        timers = sorted(self._seen_since_s.items(), key=lambda item: -item[0][1])
+        return {key: now_unix_s - (now_s - since_s) for (key, _), since_s in timers}
+
     def describe(self, item: TrackedProblem) -> Problem:
         """Return a problem for users; once its symptom is gone, its advice could do harm."""
         problem = item.problem
@@ -102,11 +110,13 @@ def _key_of(item: TrackedProblem) -> ProblemKey:
 
 
 def _shorten(problem: Problem, since_unix_s: float) -> Problem:
+    """Return what is stored of a problem; a diagnosis derives the rest anew."""
     message, next_step = (
         text.encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore")
         for text in (problem.message, problem.next_step)
     )
-    return replace(problem, message=message, next_step=next_step, since_unix_s=since_unix_s)
+    names = (problem.kind, problem.subject, problem.project, problem.service, problem.node)
+    return Problem(*names, message, next_step, since_unix_s)
 
 
 def _limit_new_problems(

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
-from dray.model import Availability, FaultKind, NodeCondition
+from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
+from dray.model import Availability, Fault, FaultKind, NodeCondition
 from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.state.core.symptoms import Symptom, suggest
 from dray.scheduler.state.core.warnings import describe_condition
-from dray.views import EtcdStatus, Node, Problem
+from dray.views import EtcdStatus, NextAction, Node, Problem
 
 DOWN_GRACE_S: Final = 30.0
 ZONE_GRACE_S: Final = 5.0  # its nodes go down one after another, having been silent for 30 s
@@ -21,6 +23,10 @@ OVERLOAD_GRACE_S: Final = 600.0
 DISK_USED_FRACTION_MAX: Final = 0.9
 _DISK_FAULTS: Final = frozenset({FaultKind.DISK_FULL, FaultKind.INODES_LOW})
 _PRUNE_COMMAND: Final = "dray system df, then dray system prune"
+_FREE_SPACE: Final = (
+    suggest("dray system df", "see what takes the space"),
+    suggest("dray system prune --all", "remove unused images"),
+)
 
 
 def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
@@ -36,15 +42,43 @@ def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
         elif record.node_id in observed and (zone := observed[record.node_id].cut_off_zone):
             names_by_zone.setdefault(zone, []).append(name)
         else:
-            message = f"{describe_condition(name, node.condition)}: {node.condition_reason}"
-            next_step = f"check the host; if it is gone for good, `dray node rm {name}`"
-            problem = Problem("node-down", name, "", "", name, message, next_step)
+            problem = _describe_absence(node)
+            is_unjudged = node.condition is NodeCondition.UNKNOWN
+            upgrade = state.snapshot.upgrade
+            is_upgrading = upgrade is not None and upgrade.is_running
+            is_expected = is_unjudged or (is_upgrading and node.condition is not NodeCondition.DOWN)
             # The longer timer also runs while it changes condition.
-            yield Symptom("node-down", DISCONNECTED_GRACE_S, problem)
+            yield Symptom(
+                "node-down",
+                DISCONNECTED_GRACE_S,
+                problem,
+                activity=problem.headline if is_expected else "",
+                is_unknown=is_expected,
+            )
             if (down_s := _find_earlier_downtime_s(state, node)) is not None:
                 yield Symptom("node-down", DOWN_GRACE_S, problem, down_s)
     for zone, names in sorted(names_by_zone.items()):
         yield Symptom("zone-down", ZONE_GRACE_S, _describe_zone_outage(zone, names))
+
+
+def _describe_absence(node: Node) -> Problem:
+    name, headline = node.record.name, describe_condition(node.record.name, node.condition)
+    remove = suggest(f"dray node rm {name}", "only if the host is gone for good")
+    actions: tuple[NextAction, ...]
+    if node.condition is NodeCondition.DOWN:
+        actions = (
+            suggest(f"dray ps --node {name}", "see what ran there; then check the host"),
+            remove,
+        )
+    else:
+        actions = (suggest("dray node doctor", f"on {name}: check its daemon and network"),)
+    next_step = f"check the host; if it is gone for good, `dray node rm {name}`"
+    return Problem(
+        *("node-down", name, "", "", name, f"{headline}: {node.condition_reason}", next_step),
+        headline=headline,
+        cause=node.condition_reason,
+        actions=actions,
+    )
 
 
 def _find_earlier_downtime_s(state: ClusterState, node: Node) -> float | None:
@@ -70,27 +104,41 @@ def _describe_zone_outage(zone: str, names: list[str]) -> Problem:
         "check the zone's network and power; "
         "`dray cluster failover-delay` shows when tasks are replaced"
     )
-    return Problem("zone-down", f"zone {zone}", message=message, next_step=next_step)
+    problem = Problem("zone-down", f"zone {zone}", message=message, next_step=next_step)
+    cause = f"its containers may still run on {', '.join(sorted(names))}"
+    return replace(problem, headline=f"zone {zone} is cut off", cause=cause)
 
 
 def _list_fault_symptoms(node: Node) -> Iterator[Symptom]:
     name = node.record.name
     for fault in node.faults:
         if fault.kind in _DISK_FAULTS:
-            yield Symptom(
-                "disk", 0.0, Problem("disk", name, "", "", name, fault.message, _PRUNE_COMMAND)
-            )
+            yield Symptom("disk", 0.0, _describe_full_disk(name, fault.message))
+        elif fault.kind is FaultKind.DAEMON_LATE:
+            problem, activity = _describe_fault(name, fault), f"node {name} is overloaded"
+            yield Symptom("daemon_late", OVERLOAD_GRACE_S, problem, activity=activity)
         elif fault.kind is not FaultKind.LIVE_RESTORE_OFF:  # a setting, which may be intended
-            grace_s = OVERLOAD_GRACE_S if fault.kind is FaultKind.DAEMON_LATE else FAULT_GRACE_S
-            problem = Problem(
-                "node", name, "", "", name, fault.message, "dray node doctor, on that node"
-            )
-            yield Symptom(fault.kind.name.lower(), grace_s, problem)
+            yield Symptom(fault.kind.name.lower(), FAULT_GRACE_S, _describe_fault(name, fault))
     size_bytes = node.info.capacity.disk_bytes if node.info else 0
     if node.usage and size_bytes and node.usage.disk_bytes >= DISK_USED_FRACTION_MAX * size_bytes:
         message = f"Docker's disk is {100 * node.usage.disk_bytes // size_bytes} % full"
-        problem = Problem("disk", name, "", "", name, message, _PRUNE_COMMAND)
-        yield Symptom("disk", FAULT_GRACE_S, problem)
+        yield Symptom("disk", FAULT_GRACE_S, _describe_full_disk(name, message))
+
+
+def _describe_full_disk(name: str, message: str) -> Problem:
+    problem = Problem("disk", name, "", "", name, message, _PRUNE_COMMAND)
+    headline = f"the disk of {name} is nearly full"
+    return replace(problem, headline=headline, cause=message, actions=_FREE_SPACE)
+
+
+def _describe_fault(name: str, fault: Fault) -> Problem:
+    headline = f"node {name} has a fault"
+    actions: tuple[NextAction, ...] = (suggest("dray node doctor", f"on {name}"),)
+    if fault.kind is FaultKind.DOCKER_AWAY:
+        headline = f"Docker on {name} does not respond"
+        actions = (suggest("systemctl restart docker", f"on {name}"), *actions)
+    problem = Problem("node", name, "", "", name, fault.message, "dray node doctor, on that node")
+    return replace(problem, headline=headline, cause=fault.message, actions=actions)
 
 
 def describe_skipped(state: ClusterState) -> Iterator[str]:
@@ -103,13 +151,7 @@ def describe_skipped(state: ClusterState) -> Iterator[str]:
 def list_cluster_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> Iterator[Symptom]:
     """Yield the symptoms of etcd's servers, and what the leader skips."""
     if failing := [server for server in etcd if not server.is_healthy]:
-        spare = len(etcd) - len(failing) - (len(etcd) // 2 + 1)
-        risk = "; one more failure stops all changes and failovers" if spare == 0 else ""
-        message = f"{len(etcd) - len(failing)} of {len(etcd)} etcd servers are healthy{risk}"
-        problem = Problem(
-            "quorum", "etcd", message=_join(message, failing), next_step="dray status"
-        )
-        yield Symptom("quorum", DOWN_GRACE_S, problem)
+        yield Symptom("quorum", DOWN_GRACE_S, _describe_failing_servers(etcd, failing))
     for server in etcd:
         if server.is_healthy and server.problems:
             problem = Problem("cluster", f"etcd {server.endpoint}", message=server.problems[0])
@@ -117,6 +159,19 @@ def list_cluster_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> It
     for message in describe_skipped(state):
         topic = hashlib.sha256(message.partition(":")[0].encode()).hexdigest()[:16]
         yield Symptom(topic, FAULT_GRACE_S, Problem("cluster", "cluster", message=message))
+
+
+def _describe_failing_servers(etcd: Sequence[EtcdStatus], failing: list[EtcdStatus]) -> Problem:
+    healthy = len(etcd) - len(failing)
+    spare = healthy - (len(etcd) // 2 + 1)
+    risk = "; one more failure stops all changes and failovers" if spare == 0 else ""
+    summary = f"{healthy} of {len(etcd)} etcd servers are healthy{risk}"
+    problem = Problem("quorum", "etcd", message=_join(summary, failing), next_step="dray status")
+    if is_quorum_lost(etcd):
+        return replace(describe_lost_quorum(etcd), message=problem.message)
+    causes = (f"{item.endpoint}: {next(iter(item.problems), 'no response')}" for item in failing)
+    action = suggest("dray status --verbose", "see each server; start those that are down")
+    return replace(problem, headline=summary, cause="; ".join(causes), actions=(action,))
 
 
 def _join(message: str, servers: Iterable[EtcdStatus]) -> str:

@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import Final
 
 from dray.model import JOB_KINDS, ONLY_BY_HAND, NodeCondition, ServiceKey, ServiceRecord
+from dray.scheduler.features.projects.core.causes import Cause, find_cause, find_update_obstacle
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.state.core.blockers import describe_stuck_runs
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.confirmations import describe_unconfirmed_routes
+from dray.scheduler.state.core.confirmations import assess_ports, describe_unconfirmed_routes
 from dray.scheduler.state.core.ingress.status import format_time
-from dray.scheduler.state.core.symptoms import Symptom
-from dray.scheduler.state.core.warnings import CRASH_LOOP_WARNING
+from dray.scheduler.state.core.symptoms import Symptom, suggest, suggest_for_service
 from dray.scheduler.store.core.records import RunVerdict
-from dray.views import Problem, RolloutState, SlotState, Task
+from dray.views import NextAction, Problem, RolloutState, SlotState, Task
 
 CRASH_LOOP_GRACE_S: Final = 15.0  # a program may crash a few times until its database is up
 FAILURE_GRACE_S: Final = 30.0
 START_GRACE_S: Final = 600.0  # for pulls, dependencies, slow stops and reboots
 ROUTE_GRACE_S: Final = 60.0  # a proxy may take half of that to load thousands of routes
+PORT_GRACE_S: Final = 60.0
 STUCK_RUN_GRACE_S: Final = 60.0
 DROPPED_TICK_GRACE_S: Final = 600.0  # `overlap: wait` also serves to run a job back to back
 ROLLED_BACK_TTL_S: Final = 3_600.0  # the service is well again, and may not be deployed for long
@@ -53,22 +54,56 @@ def list_service_symptoms(
         for count in state.count_slots([key])
     ):
         yield from _list_slot_symptoms(state, record, key)
-    if record.spec.dray.ingress and state.leader_state is not None:
-        observed = state.leader_state.observed
+    yield from _list_port_symptoms(state, record, key)
+    yield from _list_update_symptoms(state, record, key)
+
+
+def _list_port_symptoms(
+    state: ClusterState, record: ServiceRecord, key: ServiceKey
+) -> Iterator[Symptom]:
+    if state.leader_state is None:
+        return
+    observed, name = state.leader_state.observed, _format_name(key)
+    if record.spec.dray.ingress:
         causes = describe_unconfirmed_routes(state.snapshot, observed, state.task_index, key)
-        if causes:
-            yield Symptom("route", ROUTE_GRACE_S, _describe("route", key, next(iter(causes))))
-    rollout = state.snapshot.rollouts.get(key)
-    if rollout is not None and (
-        rollout.state in (RolloutState.PAUSED, RolloutState.ROLLING_BACK)
-        or (
-            rollout.state is RolloutState.ROLLED_BACK
-            and state.now_unix_s - record.created_unix_s < ROLLED_BACK_TTL_S
+        for text, is_final in list(causes.items())[:1]:
+            action = suggest("dray ingress status", "see the state of the proxies")
+            problem = _describe("route", key, "", text, "does not get its requests", action)
+            activity = "" if is_final else f"the routes of {name} are being loaded"
+            yield Symptom("route", ROUTE_GRACE_S, problem, activity=activity)
+    if record.spec.ports and any(node.busy_ports for node in observed.nodes.values()):
+        ports = assess_ports(state.snapshot, observed, key, state.tasks_of(key), state.now_unix_s)
+        if ports.blocked_reason:
+            action = suggest("dray up", "after changing the port; or stop that program")
+            headline = "cannot publish its port"
+            problem = _describe("port", key, "", ports.blocked_reason, headline, action)
+            yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
+
+
+def _list_update_symptoms(
+    state: ClusterState, record: ServiceRecord, key: ServiceKey
+) -> Iterator[Symptom]:
+    if (rollout := state.snapshot.rollouts.get(key)) is None:
+        return
+    update = f"update to revision {rollout.to_revision}"
+    if rollout.state is RolloutState.RUNNING:
+        if cause := find_update_obstacle(state, key):
+            problem = _describe(
+                "rollout", key, f"the {update} waits", cause.text, "is not updated", *cause.actions
+            )
+            yield _build_symptom("update", START_GRACE_S, problem, cause)
+        return
+    is_old = state.now_unix_s - record.created_unix_s >= ROLLED_BACK_TTL_S
+    outcome = _ROLLOUT_OUTCOMES.get(rollout.state)
+    if outcome and not (rollout.state is RolloutState.ROLLED_BACK and is_old):
+        name, summary = _format_name(key), f"the {update} {outcome}"
+        logs = suggest_for_service("logs", key, "read the output of the failed revision")
+        logs = replace(logs, command=f"{logs.command} --revision {rollout.to_revision}")
+        problem = replace(
+            _describe("rollout", key, summary, rollout.message, "", logs, step="history"),
+            headline=f"the update of {name} {outcome}",
         )
-    ):
-        outcome = _ROLLOUT_OUTCOMES[rollout.state]
-        message = f"the update to revision {rollout.to_revision} {outcome}: {rollout.message}"
-        yield Symptom("rollout", 0.0, _describe("rollout", key, message, "history"))
+        yield Symptom("rollout", 0.0, problem, may_follow_update=True)
 
 
 def _list_slot_symptoms(
@@ -76,24 +111,55 @@ def _list_slot_symptoms(
 ) -> Iterator[Symptom]:
     tasks = state.tasks_of(key)
     if record.spec.mode.kind in JOB_KINDS:
-        if failed := [task for task in tasks if task.state is SlotState.FAILED]:
-            problem = _describe("job", key, f"it has failed: {_find_reason(failed)}", "logs")
-            yield Symptom("job", FAILURE_GRACE_S, problem)
+        yield from _list_job_symptoms(state, key, tasks)
         return
     wanted = {task.slot for task in tasks if not task.is_stopping}
+
+    def build(kind: str, grace_s: float, summary: str, affected: list[Task]) -> Symptom:
+        cause = find_cause(state, key, affected)
+        count = len({task.slot for task in affected})
+        share = f" ({count} of {len(wanted)} replicas)" if len(wanted) > 1 else ""
+        problem = _describe(kind, key, summary, cause.text, cause.effect + share, *cause.actions)
+        return _build_symptom("replicas", grace_s, problem, cause)
+
     if looping := [task for task in tasks if task.is_crash_looping]:
-        count = len({task.slot for task in looping})
-        reason = _find_reason(looping).removeprefix(f"{CRASH_LOOP_WARNING}: ")
-        message = f"{count} of {len(wanted)} replicas keep crashing: {reason}"
-        yield Symptom("replicas", CRASH_LOOP_GRACE_S, _describe("crash-loop", key, message))
+        summary = f"{len({task.slot for task in looping})} of {len(wanted)} replicas keep crashing"
+        yield build("crash-loop", CRASH_LOOP_GRACE_S, summary, looping)
     lacking = wanted - {task.slot for task in tasks if task.state in _SERVING_STATES}
     waiting = [task for task in tasks if task.slot in lacking and not task.is_stopping]
     failing = [task for task in waiting if _is_failing(state, task, is_serving=lacking != wanted)]
-    for grace_s, causes in ((FAILURE_GRACE_S, failing), (START_GRACE_S, waiting)):
-        if causes:
-            running = f"{len(wanted) - len(lacking)} of {len(wanted)} replicas run"
-            problem = _describe("replicas", key, f"{running}: {_find_reason(causes)}")
-            yield Symptom("replicas", grace_s, problem)
+    summary = f"{len(wanted) - len(lacking)} of {len(wanted)} replicas run"
+    for grace_s, affected in ((FAILURE_GRACE_S, failing), (START_GRACE_S, waiting)):
+        if affected:
+            yield build("replicas", grace_s, summary, affected)
+
+
+def _list_job_symptoms(
+    state: ClusterState, key: ServiceKey, tasks: list[Task]
+) -> Iterator[Symptom]:
+    failed = [task for task in tasks if task.state is SlotState.FAILED]
+    unfinished = [task for task in tasks if task.state not in _SERVING_STATES]
+    if not (affected := failed or unfinished):
+        return
+    cause = find_cause(state, key, affected)
+    if failed or not cause.activity:
+        summary = "it has failed" if failed else "it cannot start"
+        problem = _describe(
+            "job", key, summary, cause.text, cause.effect, *cause.actions, step="logs"
+        )
+        yield _build_symptom("job", FAILURE_GRACE_S if failed else START_GRACE_S, problem, cause)
+
+
+def _build_symptom(topic: str, grace_s: float, problem: Problem, cause: Cause) -> Symptom:
+    return Symptom(
+        topic,
+        grace_s,
+        replace(problem, count=cause.count),
+        activity=cause.activity and f"{problem.subject} {cause.activity}",
+        is_unknown=cause.is_unknown,
+        is_effect=cause.is_effect,
+        may_follow_update=cause.may_follow_update,
+    )
 
 
 def _is_failing(state: ClusterState, task: Task, *, is_serving: bool) -> bool:
@@ -119,22 +185,29 @@ def _list_scheduled_job_symptoms(
 ) -> Iterator[Symptom]:
     if record.spec.dray.schedule == ONLY_BY_HAND:  # the user who starts a run sees its result
         return
+    runs = suggest(f"dray jobs {_format_name(key)}", "list its runs")
+
+    def build(grace_s: float, summary: str, cause: str) -> Symptom:
+        problem = _describe("job", key, summary, cause, "misses its schedule", runs, step="jobs")
+        return Symptom("job", grace_s, problem)
+
     for message in describe_stuck_runs(state.snapshot, record, state.tasks_of, state.now_unix_s):
-        yield Symptom("job", STUCK_RUN_GRACE_S, _describe("job", key, message, "jobs"))
+        yield build(STUCK_RUN_GRACE_S, "", message)
     cron = state.snapshot.cron_verdicts.get(key)
     if cron is not None and cron.waits_unix_s:
         for message in _describe_blocking_runs(state, record):
-            yield Symptom("job", 0.0, _describe("job", key, message, "jobs"))
+            yield build(0.0, "", message)
     if cron is not None and cron.skipped_unix_s > (last.ended_unix_s if last else 0.0):
-        message = f"the run of {format_time(cron.skipped_unix_s)} was skipped"
-        yield Symptom(
-            "job", 0.0, _describe("job", key, f"{message}: {cron.skipped_reason}", "jobs")
-        )
+        skipped = f"the run of {format_time(cron.skipped_unix_s)} was skipped"
+        yield build(0.0, "", f"{skipped}: {cron.skipped_reason}")
     elif last is not None and last.exit_code:
-        reason = last.reason or f"exit code {last.exit_code}"
-        yield Symptom(
-            "job", 0.0, _describe("job", key, f"run {last.run.number} failed: {reason}", "logs")
+        number, reason = last.run.number, last.reason or f"exit code {last.exit_code}"
+        actions = (suggest_for_service("logs", key, "read its output"), runs)
+        headline = f"has failed in run {number}"
+        problem = _describe(
+            "job", key, f"run {number} failed", reason, headline, *actions, step="logs"
         )
+        yield Symptom("job", 0.0, problem, may_follow_update=True)
 
 
 def _describe_blocking_runs(state: ClusterState, job: ServiceRecord) -> Iterator[str]:
@@ -154,11 +227,30 @@ def _describe_blocking_runs(state: ClusterState, job: ServiceRecord) -> Iterator
             )
 
 
-def _find_reason(tasks: list[Task]) -> str:
-    reasons = Counter(task.reason or task.state.name.lower() for task in tasks)
-    return reasons.most_common(1)[0][0]
+def _format_name(key: ServiceKey) -> str:
+    return f"{key.project}/{key.service}"
 
 
-def _describe(kind: str, key: ServiceKey, message: str, command: str = "explain") -> Problem:
-    name = f"{key.project}/{key.service}"
-    return Problem(kind, name, key.project, key.service, "", message, f"dray {command} {name}")
+def _describe(
+    kind: str,
+    key: ServiceKey,
+    summary: str,
+    cause: str,
+    effect: str,
+    *actions: NextAction,
+    step: str = "explain",
+) -> Problem:
+    """Return a service's problem.
+
+    Args:
+        summary: The start of its message, which is stored; may be empty.
+        effect: Its headline, after the service's name.
+        step: The command that is stored with it.
+    """
+    name, message = _format_name(key), f"{summary}: {cause}" if summary else cause
+    return Problem(
+        *(kind, name, key.project, key.service, "", message, f"dray {step} {name}"),
+        headline=f"{name} {effect}",
+        cause=cause,
+        actions=actions,
+    )

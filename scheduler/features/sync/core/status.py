@@ -139,6 +139,9 @@ def list_sync_symptoms(state: ClusterState) -> Iterator[Symptom]:
         message = ": ".join((_MESSAGE_BY_STATE[sync.state], *sync.problems[:1]))
         step = "dray sync ls"
         problem = Problem("sync", f"sync {sync.project}", sync.project, "", "", message, step)
-        yield Symptom("sync", STUCK_GRACE_S, problem)  # this timer runs on while its state changes
+        is_busy = sync.state in (SyncState.PENDING, SyncState.PROGRESSING)
+        activity = f"{sync.project} is being deployed from git" if is_busy else ""
+        # This timer runs on while its state changes.
+        yield Symptom("sync", STUCK_GRACE_S, problem, activity=activity)
         if sync.state is SyncState.ERROR:
             yield Symptom("sync", ERROR_GRACE_S, problem)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from dray.compose.project.extensions.schedule import expand_shorthand
@@ -21,7 +22,7 @@ from dray.scheduler.planning.reconcile.data.database_servers import list_server_
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.state.core.ingress.status import format_time
-from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.state.core.symptoms import Symptom, suggest
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Problem
@@ -31,6 +32,11 @@ BACKUP_GRACE_S: Final = 120.0  # the first retry comes after a minute
 WAIT_GRACE_S: Final = 30.0
 HOLD_GRACE_S: Final = 1_800.0  # a large restore may take longer, but its services are down
 RUN_GRACE_S: Final = 86_400.0
+_PURPOSE_BY_COMMAND: Final = {
+    "backup": "try again, once the cause is fixed",
+    "verify": "try again, once the cause is fixed",
+    "list-backups": "compare the sizes of its backups",
+}
 
 
 def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symptom]:
@@ -46,6 +52,7 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
             if cause:
                 subject, step = f"backup target {target.name}", "dray backup-target ls"
                 problem = Problem("backup", subject, message=f"{text}: {cause}", next_step=step)
+                problem = replace(problem, headline=f"{subject}: {text}", cause=cause)
                 yield Symptom(topic, BACKUP_GRACE_S, problem)
     delays = {
         volume.display_name: _explain_missing_backup(snapshot, volume, now_unix_s)
@@ -71,6 +78,13 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
             if cause:
                 step = f"dray volume {command} {name}"
                 problem = Problem("backup", name, view.project, "", "", f"{text}: {cause}", step)
+                problem = replace(
+                    problem,
+                    headline=f"volume {name}: {text}",
+                    cause=cause,
+                    count=view.backups.failures if topic == "backup" else 0,
+                    actions=(suggest(step, _PURPOSE_BY_COMMAND[command]),),
+                )
                 yield Symptom(topic, BACKUP_GRACE_S, problem)
 
 
@@ -153,4 +167,5 @@ def list_operation_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
         else:
             message = f"its operation takes long: {text}"
             grace_s = HOLD_GRACE_S if operation.is_holding else RUN_GRACE_S
-        yield Symptom(topic, grace_s, Problem("volume", name, pin.project, "", "", message, step))
+        problem = Problem("volume", name, pin.project, "", "", message, step)
+        yield Symptom(topic, grace_s, problem, activity=f"volume {name}: {text}")

@@ -27,7 +27,7 @@ OPEN = (IngressRoute("bank.test", 80),)
 CLOSED = (replace(OPEN[0], users=(("bob", "hash"),)),)
 OWN = (replace(OPEN[0], certificate="tls"),)
 PROXY_TASK = a_task(1, SlotKey(PROXY.project, PROXY.service, 1))
-NOT_IN_FORCE = "its routes are not in force on n1"
+NOT_ACTIVE = "its routes are not active on n1"
 
 
 def describe(wanted, loaded, error="", state=AttemptState.RUNNING, rejection=""):
@@ -60,16 +60,16 @@ def describe_state(snapshot, *report):
 @pytest.mark.parametrize(("wanted", "loaded"), [(OPEN, ()), (CLOSED, OPEN), ((), OPEN)])
 def test_a_new_changed_or_removed_route_waits_for_the_proxy(wanted, loaded):
     """With the proxy's reason, if it has one. The rejection of earlier routes does not count."""
-    assert describe(wanted, loaded, rejection="old") == {f"{NOT_IN_FORCE} yet": False}
+    assert describe(wanted, loaded, rejection="old") == {f"{NOT_ACTIVE} yet": False}
     assert describe(wanted, loaded, "no port") == {
-        f"{NOT_IN_FORCE}, whose proxy rejects its configuration: no port": False
+        f"{NOT_ACTIVE}, whose proxy rejects its configuration: no port": False
     }
 
 
 def test_routes_rejected_by_the_proxy_are_a_permanent_failure():
     """The cause is the proxy's error."""
     assert describe(CLOSED, CLOSED, rejection="bad hash") == {
-        f"{NOT_IN_FORCE}, whose proxy rejects them: bad hash": True
+        f"{NOT_ACTIVE}, whose proxy rejects them: bad hash": True
     }
 
 
@@ -99,7 +99,7 @@ def test_a_route_with_a_secret_certificate_is_unconfirmed_until_the_proxy_loads_
         "the certificate of bank.test is refused: no key": True
     }
     stored = make_snapshot(OWN, replace(key, public=b"chain"))
-    assert describe_state(stored, without) == {f"{NOT_IN_FORCE} yet": False}
+    assert describe_state(stored, without) == {f"{NOT_ACTIVE} yet": False}
     assert not describe_state(stored, LoadedRoutes(a_key(), ingress_targets(stored)[0].digest))
 
 

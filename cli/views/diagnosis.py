@@ -1,0 +1,157 @@
+"""Formats a diagnosis: its verdict, and each problem with its cause and the next command."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterable, Sequence
+from dataclasses import asdict, replace
+from typing import Final
+
+from dray.cli.views.problems import problem_to_json
+from dray.cli.views.text import enum_name, format_age, format_timestamp, pluralize
+from dray.utils.terminal_text import escape_line
+from dray.views import Diagnosis, NextAction, Problem, RecentChange, Verdict
+from dray.views.text import format_recent_change
+
+_LABEL_WIDTH: Final = len("  Changed: ")
+_WIDTH_MIN: Final = 40
+
+
+def derive_diagnosis(problems: Iterable[Problem] | None) -> Diagnosis:
+    """Return what an older scheduler's problems tell; None: they are unknown.
+
+    It lists a failure only once that has lasted, so their absence is no proof of health.
+    """
+    lasting = tuple(complete_problem(item) for item in problems or () if not item.ended_unix_s)
+    return Diagnosis(Verdict.FAILING if lasting else Verdict.UNKNOWN, lasting)
+
+
+def complete_problem(problem: Problem) -> Problem:
+    """Return a stored problem with a headline and a cause, as one of a diagnosis has."""
+    if problem.headline:
+        return problem
+    return replace(problem, headline=f"{problem.subject} has a problem", cause=problem.message)
+
+
+def describe_verdict(diagnosis: Diagnosis) -> str:
+    """Return the line that says whether all is well."""
+    match diagnosis.verdict:
+        case Verdict.HEALTHY:
+            return "All is well."
+        case Verdict.CHANGING:
+            return "No problems; changes are under way."
+        case Verdict.UNKNOWN:
+            return "Unknown: not everything has reported."
+        case Verdict.FAILING:
+            silenced = sum(problem.is_silenced for problem in diagnosis.problems)
+            note = f", {silenced} silenced" if silenced else ""
+            return f"Not healthy: {pluralize(len(diagnosis.problems), 'problem')}{note}."
+
+
+def describe_headline(problem: Problem, now_s: float) -> str:
+    """Return "shop/web keeps crashing (5 times, for 2 min)"."""
+    age = format_age(problem.since_unix_s, now_s) if now_s else ""
+    notes = (
+        f"{problem.count} times" * (problem.count > 1),
+        f"for {age}" * bool(age),
+        "silenced" * problem.is_silenced,
+    )
+    text = ", ".join(filter(None, notes))
+    return f"{problem.headline} ({text})" if text else problem.headline
+
+
+def describe_change(change: RecentChange, now_s: float) -> str:
+    """Return "revision 4, deployed 2 min ago by anna: image: a → b"."""
+    age = format_age(change.deployed_unix_s, now_s) if now_s else ""
+    when = f"{age} ago" if age else f"at {format_timestamp(change.deployed_unix_s)}"
+    return format_recent_change(change, when)
+
+
+def list_actions(problem: Problem) -> Sequence[NextAction]:
+    """Return what helps; a problem without actions may have advice as text."""
+    return problem.actions or [NextAction(purpose=problem.next_step)] * bool(problem.next_step)
+
+
+def format_problem(
+    problem: Problem, now_s: float, width: int = 0, *, cause_lines_max: int | None = None
+) -> list[str]:
+    """Return a problem's lines: what, why, what to do, what has changed, and the last output.
+
+    Args:
+        now_s: The wall clock; 0: ages are left out.
+        width: Columns at which lines are wrapped; 0: they are not.
+        cause_lines_max: A wrapped cause is cut after so many lines.
+    """
+    lines = [escape_line(describe_headline(problem, now_s))]
+    lines += _format_field("Cause:", problem.cause, width, cause_lines_max)
+    for index, action in enumerate(list_actions(problem)):
+        lines += _format_action("Or:" if index else "Next:", action, width)
+    if problem.change is not None:
+        lines += _format_field("Changed:", describe_change(problem.change, now_s), width)
+    if problem.log_lines:
+        lines += ["  Last output:", *(f"    {escape_line(line)}" for line in problem.log_lines)]
+    return lines
+
+
+def format_activity(activity: Problem) -> str:
+    """Return "shop/web is starting: pulling nginx"."""
+    return escape_line(": ".join(filter(None, (activity.headline, activity.cause))))
+
+
+def _format_action(label: str, action: NextAction, width: int) -> list[str]:
+    """Never wrap a command, so that it can be copied with its comment."""
+    if not action.command:
+        return _format_field(label, action.purpose, width)
+    command = f"  {label}".ljust(_LABEL_WIDTH) + escape_line(action.command)
+    if not action.purpose:
+        return [command]
+    comment = f"# {escape_line(action.purpose)}"
+    if not width or len(command) + len(comment) + 2 <= width:
+        return [f"{command}  {comment}"]
+    return [command, " " * _LABEL_WIDTH + comment]
+
+
+def _format_field(label: str, text: str, width: int, lines_max: int | None = None) -> list[str]:
+    head, text = f"  {label}".ljust(_LABEL_WIDTH), escape_line(text)
+    if not (text and width):
+        return [head + text] * bool(text)
+    return textwrap.wrap(
+        text,
+        max(width, _WIDTH_MIN),
+        initial_indent=head,
+        subsequent_indent=" " * _LABEL_WIDTH,
+        break_on_hyphens=False,
+        max_lines=lines_max,
+        placeholder=" …",
+    )
+
+
+def diagnosis_to_json(diagnosis: Diagnosis) -> dict[str, object]:
+    """Return an object."""
+    return {
+        "verdict": enum_name(diagnosis.verdict),
+        "problems": list(map(_diagnosed_to_json, diagnosis.problems)),
+        "activities": list(map(_diagnosed_to_json, diagnosis.activities)),
+    }
+
+
+def _diagnosed_to_json(problem: Problem) -> dict[str, object]:
+    change = problem.change
+    return {
+        **problem_to_json(problem),
+        "headline": problem.headline,
+        "cause": problem.cause,
+        "count": problem.count,
+        "change": None
+        if change is None
+        else {
+            "revision": change.revision,
+            "deployed": format_timestamp(change.deployed_unix_s),
+            "by": change.by,
+            "differences": list(change.differences),
+            "omitted": change.omitted,
+        },
+        "log_lines": list(problem.log_lines),
+        "actions": list(map(asdict, problem.actions)),
+        "is_new": problem.is_new,
+    }

@@ -1,0 +1,233 @@
+"""Decides why the tasks of a service do not serve, whether that is a failure, and what helps."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.cluster.crash_loops import restart_count
+from dray.cluster.memory import format_memory
+from dray.model import AttemptReport, AttemptState, FaultKind, NodeCondition, ServiceKey
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reason_text import describe, describe_all
+from dray.scheduler.state.core.blockers import describe_dead_dependency
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.symptoms import suggest, suggest_for_service
+from dray.scheduler.state.core.warnings import CLEAN_EXIT_LOOP_WARNING
+from dray.views import NextAction, SlotState, Task
+
+RETRY_PATIENCE_S: Final = 15.0  # for a step of a start that the node repeats
+_KILLED_EXIT_CODE: Final = 137
+_FAILED_ATTEMPTS: Final = frozenset({AttemptState.FAILED, AttemptState.REJECTED})
+_PREPARING_ATTEMPTS: Final = frozenset({AttemptState.CREATING, AttemptState.STARTING})
+_UNJUDGED_CONDITIONS: Final = frozenset({NodeCondition.READY, NodeCondition.UNKNOWN})
+_NoRoom = reasons.NoSuitableNode | reasons.TooManyReplicas
+_LostData = (
+    reasons.VolumeLost
+    | reasons.CannotStartEmpty
+    | reasons.VolumesNeedRecovery
+    | reasons.AnonymousDatabaseLost
+    | reasons.DataSplit
+    | reasons.ReplicaDataSplit
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Cause:
+    """Why tasks do not serve. `Symptom` describes the attributes of the same names.
+
+    Attributes:
+        effect: What it does to the service, as the rest of a sentence: "keeps crashing".
+        text: The cause, on one line.
+        count: How often containers have failed.
+    """
+
+    effect: str
+    text: str
+    actions: tuple[NextAction, ...]
+    count: int = 0
+    activity: str = ""
+    is_unknown: bool = False
+    is_effect: bool = False
+    may_follow_update: bool = True
+
+
+def find_cause(state: ClusterState, key: ServiceKey, tasks: Sequence[Task]) -> Cause:
+    """Return the most frequent cause among some tasks; any failure goes before a wait."""
+    # One task stands for all that report the same, as a service may have thousands.
+    groups: dict[tuple[SlotState, str], list[Task]] = {}
+    for task in tasks:
+        groups.setdefault((task.state, task.reason), []).append(task)
+    largest = Counter({name: len(group) for name, group in groups.items()}).most_common(10)
+    causes = (_find_task_cause(state, key, groups[name][0]) for name, _ in largest)
+    cause = min(causes, key=lambda item: bool(item.activity))
+    return replace(cause, count=sum(map(_count_failures, tasks))) if cause.count else cause
+
+
+def find_update_obstacle(state: ClusterState, key: ServiceKey) -> Cause | None:
+    """Return the failure that holds up a running update while the old containers serve."""
+    if (memory := state.leader_state) is None:
+        return None
+    tasks = state.tasks_of(key)
+    pending = (memory.pending_reasons.get(task.slot) for task in tasks)
+    for reason in dict.fromkeys((*_get_notes(state, key), *pending)):
+        if isinstance(reason, reasons.ImagePending) and reason.failure:
+            return _blame_image(describe(reason))
+        if isinstance(reason, _NoRoom):
+            return _blame_placement(key, describe(reason))
+    if dead := describe_dead_dependency(state, key):
+        return _blame_dependency(key, dead)
+    revision = state.snapshot.services[key].revision
+    new = [
+        task
+        for task in tasks
+        if task.runs_revision == revision and task.observed and not task.is_stopping
+        if task.state not in (SlotState.RUNNING, SlotState.COMPLETED)
+    ]
+    cause = find_cause(state, key, new) if new else None
+    return None if cause is None or cause.activity else cause
+
+
+def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
+    text = task.reason or task.state.name.lower()
+    if task.state is SlotState.UNKNOWN:
+        return _find_node_cause(state, key, task)
+    if task.state is SlotState.PENDING:
+        return _find_pending_cause(state, key, task)
+    logs = suggest_for_service("logs", key, "read its output")
+    report = task.observed
+    if report is None:
+        is_failed = task.state is SlotState.FAILED  # a job's verdict outlives its task
+        return Cause("has failed", text, (logs,)) if is_failed else _wait(key, text)
+    if task.state is SlotState.UNHEALTHY and not task.is_crash_looping:
+        if report.awaits_ports:
+            fix = suggest("dray up", "after correcting the port in the file")
+            return Cause("does not listen on its port", text, (fix, logs))
+        restart = suggest_for_service("restart", key, "replace its containers")
+        return Cause("is unhealthy", text, (logs, restart))
+    if report.state is AttemptState.PULLING and report.reason:
+        return _blame_image(report.reason)
+    if failure := _find_last_failure(state, task, report):
+        return _blame_attempt(state, key, task, failure)
+    if task.is_crash_looping or task.state is SlotState.FAILED:  # a new leader has no history
+        return Cause("keeps crashing", text, (logs,), _count_failures(task))
+    is_stuck = state.now_unix_s - report.since_unix_s >= RETRY_PATIENCE_S
+    if report.state in _PREPARING_ATTEMPTS and report.reason and is_stuck:
+        return replace(_wait(key, text), activity="")
+    return _wait(key, text)
+
+
+def _find_last_failure(
+    state: ClusterState, task: Task, report: AttemptReport
+) -> AttemptReport | None:
+    """Return the attempt that has failed last, also while the next one starts."""
+    memory = state.leader_state
+    earlier = memory.earlier_attempts.get(report.task_id, ()) if memory else ()
+    last = next((item for item in (report, *earlier) if item.state > AttemptState.STOPPING), None)
+    if last is None or last.interruption:
+        return None
+    return last if last.state in _FAILED_ATTEMPTS or task.is_crash_looping else None
+
+
+def _blame_attempt(
+    state: ClusterState, key: ServiceKey, task: Task, failure: AttemptReport
+) -> Cause:
+    text, count = failure.reason or task.reason, max(1, _count_failures(task))
+    logs = suggest_for_service("logs", key, "read its output")
+    if failure.state is AttemptState.REJECTED:
+        if not failure.image_digest:
+            return _blame_image(text)
+        return Cause("cannot start", text, (suggest("dray up", "after correcting the file"),))
+    if failure.state is AttemptState.COMPLETED:
+        return Cause("keeps exiting", CLEAN_EXIT_LOOP_WARNING, (logs,), count)
+    actions: tuple[NextAction, ...] = (logs,)
+    limit_bytes = state.snapshot.services[key].spec.task.container.limits.memory_bytes
+    if failure.exit_code == _KILLED_EXIT_CODE and limit_bytes:
+        purpose = f"after raising its memory limit of {format_memory(limit_bytes)}"
+        actions = (suggest("dray up", purpose), logs)
+    if task.is_crash_looping:
+        return Cause("keeps crashing", text, actions, count)
+    if failure is task.observed and not failure.next_attempt_unix_s:
+        restart = suggest_for_service("restart", key, "start it again unchanged")
+        return Cause("has failed and is not restarted", text, (*actions, restart), count)
+    return Cause("has failed and is restarted", text, actions, count)
+
+
+def _find_pending_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
+    reason = state.leader_state.pending_reasons.get(task.slot) if state.leader_state else None
+    if lost := _blame_lost_data(state, key, reason):
+        return lost
+    if isinstance(reason, _NoRoom):
+        return _blame_placement(key, task.reason)
+    if dead := describe_dead_dependency(state, key):
+        return _blame_dependency(key, dead)
+    return _wait(key, task.reason)
+
+
+def _find_node_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
+    """Return the cause for a task of which its node reports nothing."""
+    memory = state.leader_state
+    node = memory.observed.nodes.get(task.node_id) if memory and task.node_id else None
+    explain = suggest_for_service("explain", key, "see what it waits for")
+    cause = Cause("may be down", task.reason, (explain,), is_effect=True, may_follow_update=False)
+    is_lost = task.node_id not in state.snapshot.nodes or (
+        node is not None and node.condition is NodeCondition.DOWN
+    )
+    if is_lost:
+        return _blame_lost_data(state, key, None) or replace(cause, effect="has lost its node")
+    # Its containers may well run; the node has a problem of its own if it is at fault.
+    is_judged = node is not None and (
+        node.condition not in _UNJUDGED_CONDITIONS
+        or any(fault.kind is FaultKind.DOCKER_AWAY for fault in node.faults)
+    )
+    activity = "is in an unknown state" if is_judged else "has not been reported yet"
+    return replace(cause, activity=activity, is_unknown=True)
+
+
+def _blame_lost_data(
+    state: ClusterState, key: ServiceKey, pending: reasons.Reason | None
+) -> Cause | None:
+    losses = [pending] if isinstance(pending, _LostData) else []
+    losses = losses or [note for note in _get_notes(state, key) if isinstance(note, _LostData)]
+    if not losses:
+        return None
+    # No command that gives up data is offered as the next step: its node may come back.
+    action = suggest(f"dray volume ls -p {key.project}", "see where its data and its copies are")
+    text = describe_all(losses)
+    return Cause("waits for its data", text, (action,), is_effect=True, may_follow_update=False)
+
+
+def _blame_image(text: str) -> Cause:
+    fix = suggest("dray up", "after correcting the image, or `docker login`")
+    return Cause("cannot get its image", text, (fix,))
+
+
+def _blame_placement(key: ServiceKey, text: str) -> Cause:
+    explain = suggest_for_service("explain", key, "see what each node lacks")
+    fix = suggest("dray up", "after changing the file; or add a node")
+    return Cause("fits on no node", text, (explain, fix))
+
+
+def _blame_dependency(key: ServiceKey, text: str) -> Cause:
+    action = suggest(f"dray logs -p {key.project}", "read the dependency's output")
+    return Cause("waits in vain", text, (action,), is_effect=True, may_follow_update=False)
+
+
+def _wait(key: ServiceKey, text: str) -> Cause:
+    explain = suggest_for_service("explain", key, "see what it waits for")
+    return Cause("does not start", text, (explain,), activity="is starting")
+
+
+def _get_notes(state: ClusterState, key: ServiceKey) -> tuple[reasons.Reason, ...]:
+    notes = state.leader_state.planning_notes if state.leader_state else {}
+    return notes.get(f"{key.project}/{key.service}", ())
+
+
+def _count_failures(task: Task) -> int:
+    """Return how often a task's containers have ended; a restart counts once it is decided."""
+    if (report := task.observed) is None:
+        return 0
+    is_final = report.state is AttemptState.FAILED and not report.next_attempt_unix_s
+    return restart_count(report) + is_final

@@ -1,0 +1,176 @@
+"""Turns the symptoms of this moment into the diagnosis that every command and dashboard shows.
+
+A failure counts at once, without the grace period of its alert. A symptom that may be part of a
+normal start or update is an activity until its grace period is over.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
+from typing import Final
+
+from dray.model import JOB_KINDS, ServiceKey
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.recent_changes import add_recent_change
+from dray.scheduler.state.core.symptoms import ProblemKey, Symptom
+from dray.scheduler.store.core.alert_records import TrackedProblem
+from dray.views import Diagnosis, Problem, RolloutState, Verdict
+
+LISTED_MAX: Final = 500
+CHANGES_MAX: Final = 30  # problems whose service's history is searched
+# Likely causes come before their effects. A kind that is not listed comes after "job".
+_KIND_ORDER: Final = (
+    *("quorum", "zone-down", "node-down", "node", "disk", "memory"),
+    *("database", "crash-loop", "port", "replicas", "route", "job", "", "rollout"),
+)
+_DOWN_KINDS: Final = frozenset({"crash-loop", "replicas", "port"})
+_HEADLINE_BY_KIND: Final = {
+    "alerts": "{} fails",
+    "certificate": "the certificate of {} is not renewed",
+    "database": "the database of {} is at risk",
+    "memory": "node {} lacks memory",
+    "replication": "volume {} is not fully replicated",
+    "sync": "{} does not deploy",
+    "volume": "an operation on volume {} does not finish",
+}
+
+
+def diagnose(
+    state: ClusterState,
+    symptoms: Iterable[Symptom],
+    tracked: Iterable[TrackedProblem],
+    *,
+    since_by_key: Mapping[ProblemKey, float] | None = None,
+    is_wanted: Callable[[Problem], bool] = lambda _: True,
+) -> Diagnosis:
+    """Return the verdict, the problems and what is under way.
+
+    Args:
+        symptoms: Those of this moment.
+        tracked: The problems that have lasted long enough for an alert.
+        since_by_key: When symptoms were first seen, by the wall clock.
+        is_wanted: Selects what the diagnosis is about, such as one project.
+    """
+    lasting = {
+        (item.topic, item.problem.subject): item.problem
+        for item in tracked
+        if not item.problem.ended_unix_s and is_wanted(item.problem)
+    }
+    by_key: dict[ProblemKey, Symptom] = {}
+    # The most serious symptom of a problem describes it.
+    for symptom in sorted(symptoms, key=lambda item: (bool(item.activity), item.grace_s)):
+        if is_wanted(symptom.problem):
+            by_key.setdefault(symptom.key, symptom)
+    failures: list[Symptom] = []
+    activities: list[Symptom] = []
+    for key, symptom in by_key.items():
+        known = lasting.get(key)
+        since_unix_s = known.since_unix_s if known else (since_by_key or {}).get(key, 0.0)
+        problem = replace(symptom.problem, since_unix_s=since_unix_s, is_new=known is None)
+        if symptom.activity:
+            is_failure = known is not None and state.now_unix_s - since_unix_s >= symptom.grace_s
+        else:
+            is_failure = known is not None or symptom.grace_s < math.inf
+        if is_failure:
+            failures.append(replace(symptom, problem=problem))
+        elif symptom.activity:
+            activities.append(replace(symptom, problem=problem))
+    for key, problem in lasting.items():
+        if key not in by_key and state.leader_state is not None:
+            ended = replace(problem, message="", next_step="")
+            activities.append(Symptom(key[0], 0.0, ended, activity=_describe_recovery(problem)))
+    activities += _list_progress(state, is_wanted)
+    return _summarize(state, _drop_effects(state, failures), activities)
+
+
+def complete_problem(state: ClusterState, symptom: Symptom, *, with_change: bool = True) -> Problem:
+    """Return a symptom's problem with a headline, a recent deployment, and the best next step."""
+    problem = symptom.problem
+    if not problem.headline:
+        headline = _HEADLINE_BY_KIND.get(problem.kind, "{} has a problem").format(problem.subject)
+        problem = replace(problem, headline=headline, cause=problem.message)
+    if symptom.may_follow_update and with_change:
+        problem = add_recent_change(state, problem)
+    if problem.actions and problem.actions[0].kind in ("revert", "scale"):
+        problem = replace(problem, next_step=problem.actions[0].command)
+    return problem
+
+
+def _summarize(
+    state: ClusterState, failures: list[Symptom], activities: list[Symptom]
+) -> Diagnosis:
+    failures.sort(key=_rank)
+    problems = tuple(
+        complete_problem(state, symptom, with_change=index < CHANGES_MAX)
+        for index, symptom in enumerate(failures[:LISTED_MAX])
+    )
+    shown = {problem.subject for problem in problems if problem.kind in _DOWN_KINDS}
+    by_subject: dict[str, Problem] = {}
+    for symptom in sorted(activities, key=lambda item: not item.is_unknown):
+        if (problem := symptom.problem).subject not in shown:
+            activity = replace(problem, headline=symptom.activity, next_step="", actions=())
+            by_subject.setdefault(problem.subject, activity)
+    if problems:
+        verdict = Verdict.FAILING
+    elif state.leader_state is None or any(symptom.is_unknown for symptom in activities):
+        verdict = Verdict.UNKNOWN
+    else:
+        verdict = Verdict.CHANGING if activities else Verdict.HEALTHY
+    return Diagnosis(verdict, problems, tuple(by_subject.values())[:LISTED_MAX])
+
+
+def _rank(symptom: Symptom) -> tuple[bool, int, str]:
+    kind = symptom.problem.kind
+    place = _KIND_ORDER.index(kind if kind in _KIND_ORDER else "")
+    return symptom.is_effect, place, symptom.problem.subject
+
+
+def _drop_effects(state: ClusterState, failures: list[Symptom]) -> list[Symptom]:
+    """Keep one problem of a service that is down: its routes and its update fail because of it."""
+    causes: dict[str, Symptom] = {}
+    for symptom in sorted(failures, key=_rank):
+        if symptom.problem.kind in _DOWN_KINDS and symptom.problem.service:
+            causes.setdefault(symptom.problem.subject, symptom)
+
+    def is_effect(symptom: Symptom) -> bool:
+        problem = symptom.problem
+        if causes.get(problem.subject, symptom) is symptom:
+            return False
+        rollout = state.snapshot.rollouts.get(ServiceKey(problem.project, problem.service))
+        if problem.kind == "rollout" and rollout is not None:
+            return rollout.state in (RolloutState.RUNNING, RolloutState.PAUSED)
+        return problem.kind in _DOWN_KINDS or problem.kind == "route"
+
+    return [symptom for symptom in failures if not is_effect(symptom)]
+
+
+def _describe_recovery(problem: Problem) -> str:
+    return f"{problem.subject} had a problem until a moment ago ({problem.kind})"
+
+
+def _list_progress(state: ClusterState, is_wanted: Callable[[Problem], bool]) -> Iterator[Symptom]:
+    """Yield what is no symptom, but keeps the verdict from being that all is well."""
+    if (memory := state.leader_state) is None:
+        return
+    for node_id in memory.silent_nodes & state.snapshot.nodes.keys():
+        name = state.snapshot.nodes[node_id].name
+        if is_wanted(problem := Problem("node-down", name, node=name)):
+            activity = f"node {name} is late to respond"
+            yield Symptom("progress", math.inf, problem, activity=activity, is_unknown=True)
+    for key, record in state.snapshot.services.items():
+        problem = Problem("replicas", f"{key.project}/{key.service}", key.project, key.service)
+        if record.spec.mode.kind in JOB_KINDS or record.spec.dray.run or not is_wanted(problem):
+            continue
+        rollout = state.snapshot.rollouts.get(key)
+        desired, ready, _ = state.count_replicas(key)
+        if rollout is not None and rollout.state is RolloutState.RUNNING and desired:
+            activity, cause = f"is being updated to revision {rollout.to_revision}", rollout.message
+        elif ready < desired:
+            reasons = (task.reason for task in state.tasks_of(key) if task.reason)
+            activity, cause = "is starting", next(reasons, "")
+        else:
+            continue
+        problem = replace(problem, cause=cause)
+        yield Symptom("progress", math.inf, problem, activity=f"{problem.subject} {activity}")

@@ -1,0 +1,74 @@
+"""Finds the deployment that came just before a problem, and the command that undoes it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from dray.cluster.revisions import last_working_revision
+from dray.model import ProjectSpec, RevisionOutcome, ServiceKey, ServiceRecord
+from dray.scheduler.state.core.changes import service_changes
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.outcomes import RevisionOutcomes, observed_outcome
+from dray.scheduler.state.core.symptoms import suggest_for_service
+from dray.views import NextAction, Problem, RecentChange, RolloutState
+from dray.views.text import format_difference
+
+RECENT_S: Final = 900.0  # before the problem began; an older revision counts if it never served
+DIFFERENCES_MAX: Final = 3
+ACTIONS_MAX: Final = 3
+_UNPROVEN: Final = frozenset({RevisionOutcome.FAILED, RevisionOutcome.NEVER_SERVED})
+_UNDONE: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
+
+
+def add_recent_change(state: ClusterState, problem: Problem) -> Problem:
+    """Return a problem that a deployment can cause, with that deployment and its undoing."""
+    key = ServiceKey(problem.project, problem.service)
+    if (newest := state.snapshot.services.get(key)) is None:
+        return problem
+    outcomes = RevisionOutcomes(state.snapshot, partial(observed_outcome, state))
+    history = outcomes.revision_history(newest)
+    began_unix_s = problem.since_unix_s or state.now_unix_s
+    is_recent = began_unix_s - newest.created_unix_s < RECENT_S
+    if len(history) < 2 or not (is_recent or history[0].outcome in _UNPROVEN):
+        return problem
+    undo = _suggest_undo(state, key, history)
+    actions = (undo, *problem.actions)[:ACTIONS_MAX] if undo else problem.actions
+    return replace(problem, change=_describe_change(history[1], newest), actions=actions)
+
+
+def _describe_change(before: ServiceRecord, after: ServiceRecord) -> RecentChange:
+    specs = (ProjectSpec(after.project, (record.spec,)) for record in (before, after))
+    _, changes = service_changes(*specs).get(after.spec.name, (None, ()))
+    differences = tuple(map(format_difference, changes[:DIFFERENCES_MAX]))
+    omitted = len(changes) - len(differences)
+    return RecentChange(after.revision, after.created_unix_s, after.by, differences, omitted)
+
+
+def _suggest_undo(
+    state: ClusterState, key: ServiceKey, history: list[ServiceRecord]
+) -> NextAction | None:
+    """Return the command that brings back what served; None: nothing did, or it is back."""
+    newest, before = history[:2]
+    rollout = state.snapshot.rollouts.get(key)
+    if newest.reverted_from or (rollout is not None and rollout.state in _UNDONE):
+        return None
+    if newest.spec.keeps_tasks_of(before.spec) and before.outcome is RevisionOutcome.SERVED:
+        replicas = before.spec.mode.replicas
+        if not 0 < replicas < newest.spec.mode.replicas:
+            return None if newest.spec.dray == before.spec.dray else _suggest_revert(key, before)
+        scale = suggest_for_service("scale", key, "go back to the earlier number of replicas")
+        return replace(scale, command=f"{scale.command}={replicas}", replicas=replicas)
+    if (served := last_working_revision(history)) is None:
+        return None
+    revert = _suggest_revert(key, served)
+    is_paused = rollout is not None and rollout.state is RolloutState.PAUSED
+    if rollout is not None and is_paused and rollout.from_revision != served.revision:
+        return replace(revert, command=f"{revert.command} {served.revision}")  # not the default
+    return revert
+
+
+def _suggest_revert(key: ServiceKey, target: ServiceRecord) -> NextAction:
+    revert = suggest_for_service("revert", key, f"go back to revision {target.revision}")
+    return replace(revert, revision=target.revision)
