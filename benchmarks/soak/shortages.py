@@ -33,20 +33,22 @@ _SHRINK_ATTEMPTS_MAX: Final = 100
 
 
 @contextlib.contextmanager
-def create_lab_with_own_disks(hosts: int) -> Iterator[Lab]:
+def create_lab_with_own_disks(hosts: int, spare_disks: int = 0) -> Iterator[Lab]:
     """Run a lab in which each host's disk is a tmpfs, so that one can be full alone.
 
+    `spare_disks` are for hosts that are added later.
     The calling thread keeps a mount namespace of its own: no mount outlives a killed run.
     """
     with Lab.up(1, images=()) as lab, contextlib.ExitStack() as stack:
         lab.host(1).power_off()
         inside.unshare(inside.CLONE_NEWNS)
         inside.mount("none", "/", flags=inside.MS_REC | inside.MS_PRIVATE)
-        for index in range(1, hosts + 1):
+        for index in range(1, hosts + spare_disks + 1):
             disk = Host(lab, index).disk
             disk.mkdir(parents=True, exist_ok=True)
             inside.mount("disk", str(disk), "tmpfs", data=f"size={DISK_BYTES},mode=755")
             stack.callback(subprocess.run, ["umount", "--lazy", disk], check=False)
+        stack.callback(lab.cgroups.kill)  # or the switch's mount namespace would count as a trace
         lab.add_hosts(hosts - 1)
         lab.host(1).boot()
         yield lab
@@ -60,17 +62,18 @@ def full_disk(host: Host) -> Iterator[None]:
     for _ in range(_SHRINK_ATTEMPTS_MAX):
         status = os.statvfs(host.disk)
         with contextlib.suppress(OSError):  # more was written meanwhile
-            _resize(host, (status.f_blocks - status.f_bfree) * status.f_frsize)
+            resize_disk(host, (status.f_blocks - status.f_bfree) * status.f_frsize)
             break
     else:
         raise LabError(f"the disk of {host.name} cannot be shrunk")
     try:
         yield
     finally:
-        _resize(host, DISK_BYTES)
+        resize_disk(host, DISK_BYTES)
 
 
-def _resize(host: Host, size_bytes: int) -> None:
+def resize_disk(host: Host, size_bytes: int) -> None:
+    """Change the size of a host's own disk."""
     inside.mount("disk", str(host.disk), flags=_MS_REMOUNT, data=f"size={size_bytes}")
 
 

@@ -1,0 +1,1 @@
+"""A year of builds, jobs, projects and node replacements in an hour, on small disks."""
