@@ -252,9 +252,12 @@ class LocalDirectories:
         """Remove the versions that neither the leader nor a container has used for long."""
         projects = await self._call("", lambda: [path.name for path in self._root.glob("*")])
         for project in projects:
-            containers = await self._runtime.list_mounts()
+            store = VersionStore(self._root, project)
+            # The manifests of removed projects stay for long, and need no request to the engine.
+            has_trees = await self._call(project, store.has_trees)
+            containers = await self._runtime.list_mounts() if has_trees else ()
             mounted = {path for container in containers for path in container.read_only_paths}
-            await self._call(project, VersionStore(self._root, project).sweep, now_unix_s, mounted)
+            await self._call(project, store.sweep, now_unix_s, mounted)
 
     def _locate_marker(self, project: str, volume: VolumeSpec, path: str) -> Path:
         name = hashlib.sha256(f"{volume.name} {path}".encode()).hexdigest()

@@ -100,6 +100,10 @@ class VersionStore:
                 hint="free disk space on the node",
             )
 
+    def has_trees(self) -> bool:
+        """Return whether any version is unpacked for containers."""
+        return bool(self._list("trees"))
+
     def sweep(self, now_unix_s: float, mounted: Collection[str]) -> None:
         """Remove what has not been used for long; `mounted` are the paths that containers have."""
         for path, used_unix_s in self._list("trees"):
@@ -122,6 +126,9 @@ class VersionStore:
         for path, used_unix_s in self._list("incoming"):
             if now_unix_s - used_unix_s > CONTENT_TTL_S:
                 remove_tree(str(path))
+        for path in (*self.directory.glob("*"), self.directory):  # the project may be gone
+            with contextlib.suppress(OSError):  # it is not empty
+                path.rmdir()
 
     def _list(self, kind: str) -> list[tuple[Path, float]]:
         """Return the paths of a kind with the time of their last use, the latest first."""

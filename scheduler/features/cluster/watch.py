@@ -173,6 +173,9 @@ class _ObjectReader:
         return objects
 
     def _watched_objects(self, state: ClusterState) -> Iterator[tuple[_ObjectKey, Any]]:
+        # A dashboard watches for months, and every run of a job is a new service.
+        for removed in self._stripped_records.keys() - state.snapshot.services.keys():
+            del self._stripped_records[removed]
         for key, value in _watched_objects(state, self._kinds, self._request):
             if isinstance(value, Service) and self._request.without_environment:
                 yield key, replace(value, record=self._without_environment(value.record))

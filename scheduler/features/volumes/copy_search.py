@@ -53,6 +53,9 @@ class CopySearch:
             self._inputs = (snapshot.volume_pins, snapshot.services)
             if (keys := frozenset(list_database_pins(snapshot))) != self._keys:
                 self._keys = keys
+        for node_id in self._due_at_s.keys() - snapshot.nodes.keys():
+            del self._due_at_s[node_id]
+            self._settled.pop(node_id, None)
         due = (
             node_id
             for node_id in sorted(snapshot.nodes, key=lambda node: self._due_at_s.get(node, 0.0))

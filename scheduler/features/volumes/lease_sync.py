@@ -84,6 +84,10 @@ class LeaseSync:
         assignments, now_s = self._build_assignments(view), self._term.clock.monotonic_s()
         outdated = {node for group in self._list_outdated(view) for node in _list_nodes(group)}
         grants = self._build_grants(view)
+        for node_id in self._nodes.keys() - view.snapshot.nodes.keys():
+            del self._nodes[node_id]
+        unreachable = self._unreachable_until_s.items()
+        self._unreachable_until_s = {pair: at_s for pair, at_s in unreachable if now_s < at_s}
         for node_id in node_ids:
             state, wanted = self._nodes[node_id], assignments.get(node_id, LeaseAssignment())
             if (

@@ -49,6 +49,9 @@ class NodeCleanup:
     ) -> Iterator[NodeId]:
         """Yield those of the nodes that `clean_up` should be called for."""
         self._read_pins(view.snapshot)
+        for node_id in self._nodes.keys() - view.snapshot.nodes.keys():
+            del self._nodes[node_id]
+            self._term.promotion_counts.pop(node_id, None)
         now_s = self._term.clock.monotonic_s()
         for node_id in node_ids:
             state = self._nodes[node_id]
@@ -82,7 +85,7 @@ class NodeCleanup:
     async def _retire(self, node_id: NodeId, stored: PoolVolume) -> None:
         """Plan again and execute, once no promotion can make this copy the current one."""
         term = self._term
-        async with term.copy_locks[node_id, stored.project]:
+        async with term.lock_copies(node_id, stored.project):
             await term.confirm_pin(VolumeKey(stored.project, stored.name))
             for command in self._plan(node_id, stored) or ():
                 kept = (await term.execute(node_id, command)).kept_volumes

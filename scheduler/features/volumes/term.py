@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from itertools import islice
 from typing import Final
+from weakref import WeakValueDictionary
 
 from dray.cluster.replication import ReplicaCommand, ReplicaReport
 from dray.errors import FailedPrecondition, NotLeader, Unavailable
@@ -59,7 +60,6 @@ class Term:
     """One leader term.
 
     Attributes:
-        copy_locks: By node and project; held while a promotion or a clean-up changes its copies.
         round_locks: By group and holder; held while a snapshot is sent.
         promotion_counts: The promotions that were attempted on each node.
     """
@@ -73,7 +73,7 @@ class Term:
         self.trials = TrialPlacement(environment.placement_rules)
         self.clock = environment.clock
         self.epoch_number = (epoch.generation << 48) + epoch.create_revision  # in the same order
-        self.copy_locks: defaultdict[tuple[NodeId, str], asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._copy_locks = WeakValueDictionary[tuple[NodeId, str], asyncio.Lock]()
         self.round_locks: defaultdict[tuple[VolumeKey, str, NodeId], asyncio.Lock] = defaultdict(
             asyncio.Lock
         )
@@ -124,6 +124,10 @@ class Term:
     def health_of(self, group: VolumeGroup) -> GroupHealth:
         """Return what is known of a group's present copies."""
         return self._health.setdefault(_identify(group), GroupHealth())
+
+    def lock_copies(self, node_id: NodeId, project: str) -> asyncio.Lock:
+        """Return the lock that a promotion or a clean-up holds while it changes a node's copies."""
+        return self._copy_locks.setdefault((node_id, project), asyncio.Lock())
 
     def lock_round(self, group: VolumeGroup, holder_id: NodeId) -> asyncio.Lock:
         """Return the lock of the rounds to one holder."""

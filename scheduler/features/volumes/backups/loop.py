@@ -49,6 +49,7 @@ EXPIRY_DELAY_MAX_S: Final = 3_600.0  # then backups wait, so that a busy target 
 EXPIRY_OVERDUE_S: Final = 86_400.0  # then a target that is never free is reported
 EXPIRY_RETRY_INTERVAL_S: Final = 3_600.0
 VERIFICATION_RETRIES_MAX: Final = 2  # each downloads a whole backup
+_REMEMBERED_RUNS_MAX: Final = 10_000  # the latest ones; volumes come and go
 _STATUS_WRITES_MAX: Final = 50  # in one poll
 
 
@@ -172,7 +173,10 @@ class BackupLoop:
             )
         finally:
             del self._running[run.name]
+        self._started_unix_s.pop(run.name, None)
         self._started_unix_s[run.name] = started_s
+        if len(self._started_unix_s) > _REMEMBERED_RUNS_MAX:
+            del self._started_unix_s[next(iter(self._started_unix_s))]
 
     async def _operate(self, kind: Kind, volume: PolicyVolume, target: BackupTargetRecord) -> None:
         """Store a backup or a verification, and wait for its end.

@@ -182,7 +182,7 @@ async def clone_source(attempt: Attempt) -> None:
     event = EventDraft(
         EventKind.VOLUME, EventLevel.INFO, name, text, "volume forked", by=operation.by
     )
-    async with term.copy_locks[node_id, key.project]:
+    async with term.lock_copies(node_id, key.project):
         try:
             report = await term.execute(node_id, clone, None)  # plain data is copied into the pool
             kept = tuple(f"{key.project}/{item}" for item in report.kept_volumes)

@@ -162,7 +162,7 @@ async def _switch(
         return pins, [*describe(view, now), *kept]
 
     age_s, loss_max_s = takeover.snapshot.age_s, takeover.loss_max_s
-    async with term.copy_locks[node_id, group.key.project]:
+    async with term.lock_copies(node_id, group.key.project):
         try:
             report = await term.execute(node_id, clone)
             await attempt.finish(

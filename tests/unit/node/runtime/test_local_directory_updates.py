@@ -22,7 +22,7 @@ from dray.deploy.directories.scan import DiskSource, ScanOptions, read_version
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.node.volumes.local import merge
 from dray.node.volumes.local.merge import VolumeDirectory, ensure_tree
-from dray.node.volumes.local.store import CONTENT_TTL_S, Upload, VersionStore
+from dray.node.volumes.local.store import CONTENT_TTL_S, MANIFEST_TTL_S, Upload, VersionStore
 
 SQLITE = "SQLite format 3\0"
 
@@ -328,6 +328,20 @@ def test_unused_versions_are_removed_but_not_mounted_trees(rig):
     rig.store.sweep(later_unix_s, [])
     with pytest.raises(NotFound):
         ensure_tree(rig.store, digest)
+
+
+def test_a_project_leaves_no_directory_once_its_manifests_have_expired(rig):
+    """Previews come and go."""
+    write(rig.local, {"a": "1"})
+    ensure_tree(rig.store, rig.upload(key="").digest)
+    assert rig.store.has_trees()
+    rig.store.sweep(time.time() + CONTENT_TTL_S + 1, [])
+    assert not rig.store.has_trees()
+    assert [path.name for path in rig.store.directory.iterdir()] == ["manifests"]
+    rig.store.sweep(time.time() + MANIFEST_TTL_S + 1, [])
+    assert not rig.store.directory.exists()
+    ensure_tree(rig.store, rig.upload(key="").digest)
+    assert rig.store.has_trees()
 
 
 def test_an_upload_refuses_content_that_does_not_match_its_manifest(rig):
