@@ -113,10 +113,12 @@ def _digest(reference):
 
 
 def _report(task, spec, now_unix_s):
-    state = AttemptState.COMPLETED if spec.mode.kind in JOB_KINDS else AttemptState.RUNNING
-    return AttemptReport(
-        task.task_id, 1, state, Health.HEALTHY, address="10.192.2.2", started_unix_s=now_unix_s
+    report = AttemptReport(
+        task.task_id, 1, AttemptState.RUNNING, Health.HEALTHY, started_unix_s=now_unix_s
     )
+    if spec.mode.kind in JOB_KINDS:
+        return replace(report, state=AttemptState.COMPLETED, exit_code=0)
+    return replace(report, address="10.192.2.2")
 
 
 def run_command(words, environment):
@@ -169,7 +171,8 @@ def measure(directory, arguments):
     with tempfile.TemporaryDirectory() as scratch, contextlib.chdir(directory):
         environment = {"HOME": scratch, "USER": "root", "PATH": scratch, "PWD": str(directory)}
         environment["DOCKER_HOST"] = f"unix://{scratch}/no-engine"
-        with mock.patch.dict(os.environ, environment, clear=True):
+        logs = contextlib.redirect_stdout(io.StringIO())  # the scheduler's
+        with mock.patch.dict(os.environ, environment, clear=True), logs:
             words = remove_builds(shlex.split(arguments), environment, Path(scratch))
             return asyncio.run(deploy(words, environment, Path(scratch)))
 

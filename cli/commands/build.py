@@ -56,7 +56,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     environment = dict(context.settings.environment)
     options = DeployOptions(args.services, no_deps=not args.with_dependencies)
     try:
-        loaded = Deployment(select_files(args), options, environment, context).select_services()
+        deployment = Deployment(select_files(args), options, environment, context)
+        deployment.notices.report()
+        loaded = deployment.select_services()
     except UsageError as error:  # an unknown service or a missing file; Compose exits with 1
         raise NotFound(error.message, hint=error.hint) from error
     if not loaded.builds:

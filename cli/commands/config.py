@@ -50,6 +50,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format_flag(parser, OutputFormat.YAML, OutputFormat.JSON)
     parser.add_argument("--no-interpolate", action="store_true", help="do not replace variables")
     parser.add_argument(
+        "--no-env-resolution",
+        action="store_true",
+        help="print `env_file` instead of reading the files into `environment`",
+    )
+    parser.add_argument(
         "--deployed",
         nargs="?",
         const="",
@@ -171,6 +176,7 @@ def _print_compose_files(args: argparse.Namespace, context: Context) -> ExitCode
     request = replace(
         request, interpolate=not args.no_interpolate, secret_scope=scope, services=tuple(args.names)
     )
+    request = replace(request, reads_env_files=not args.no_env_resolution)
     reading = read_project(request, files, sources)
     canonical = reading.canonical
     if canonical is None or (reading.problems and not request.interpolate):
@@ -185,7 +191,8 @@ def _print_compose_files(args: argparse.Namespace, context: Context) -> ExitCode
             return status
     config = select_services(canonical.config, args.names) if args.names else canonical.config
     if request.interpolate and args.hash is None:  # digests stay those of earlier releases
-        config = shape_for_output(config if args.all_resources else drop_unused_resources(config))
+        config = config if args.all_resources else drop_unused_resources(config)
+        config = shape_for_output(config, has_env_files=args.no_env_resolution)
     if args.lists_profiles:
         _print_lines(context, sorted(canonical.profiles))
     elif args.environment:

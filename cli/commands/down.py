@@ -168,6 +168,12 @@ def _list_volume_keys(services: Iterable[ServiceSpec]) -> set[str]:
     return {mount.source for mount in mounts if mount.kind is MountKind.VOLUME and mount.source}
 
 
+def _name_cluster(context: Context) -> str:
+    """Return the cluster as the user knows it: by its context, and an address."""
+    saved, address = context.settings.context, context.settings.hosts[0]
+    return f"the cluster {saved.name} at {address}" if saved else f"the cluster at {address}"
+
+
 async def _remove_project_and_wait(
     client: Client,
     args: argparse.Namespace,
@@ -190,6 +196,8 @@ async def _remove_project_and_wait(
     )
     from dray.deploy.removed import wait_until_project_gone
 
+    if args.volumes:
+        context.warn(f"removing project {project} with its volumes from {_name_cluster(context)}")
     before = await try_fetch_inventory(client) if args.volumes and not args.detach else None
     reply: RemoveProjectResponse | TearDownProjectResponse
     if selection is None:

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 EXAMPLES = {
     "dray up": "deploy compose.yaml of this directory, and wait until it runs",
     "dray up --dry-run": "preview the changes",
+    "dray up --dry-run --notes": "also list all notes, warnings and risks of the project",
     "dray up -f compose.yaml -f prod.yaml --pull always": "merge two files; re-resolve tags",
     "dray up --exit-code-from tests": "run the tests, stop the rest, and return their exit code",
 }
@@ -117,6 +118,11 @@ def _add_reporting_flags(parser: argparse.ArgumentParser) -> None:
         "--yes",
         action="store_true",
         help="do not ask before replacing a project that was deployed from other files",
+    )
+    parser.add_argument(
+        "--notes",
+        action="store_true",
+        help="print all notes and warnings (default: only new ones that need an action)",
     )
     parser.add_argument("--quiet-pull", action="store_true", help="no effect: this is the default")
     parser.add_argument("--no-color", action="store_true", help="no colours, as with $NO_COLOR")
@@ -199,6 +205,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         recreate_deps=args.always_recreate_deps,
         no_recreate=args.no_recreate,
         quiet_build=args.quiet_build,
+        all_notices=args.notes,
     )
     environment = dict(context.settings.environment)
     try:
@@ -219,7 +226,10 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
             "no service is selected: all have profiles", hint="add --profile NAME"
         )
     deployment.build_images()
-    return asyncio.run(_apply(args, context, deployment))
+    try:
+        return asyncio.run(_apply(args, context, deployment))
+    finally:
+        deployment.report_risks()
 
 
 async def _prepare(context: Context, deployment: Deployment, client: Client) -> str:
@@ -289,10 +299,11 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
                 for line in change_lines(project.name, reply.services, show_values=show_values)
             )
             _print_urls(context, project)
+            deployment.report_risks()
             return await foreground.follow(reply.services)
         is_plain = not (args.detach or args.wait or args.watch)
         if is_plain and deployment.is_first and context.err.isatty():
-            context.warn("note: `dray up` does not follow the logs; `dray logs -f` does")
+            _print_next_commands(context, deployment.notices.count_hidden())
         view = ChangesView(project.name, reply.revision, reply.services, project)
         status = await report_changes_and_wait(client, context, args, project.name, view)
         if hooks is not None:
@@ -310,12 +321,17 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         if proxies is not None and not args.detach:
             status = await auto_enable.wait_for_proxies(client, context, proxies, args.timeout)
         if status is ExitCode.CONVERGED:
-            _print_urls(context, project)
             if not args.detach and any(service.dray.ingress for service in project.services):
                 from dray.cli.workflows.ingress.port_probes import warn_of_closed_ports
 
                 await warn_of_closed_ports(client, context, project)
+            _print_urls(context, project)
         return status
+
+
+def _print_next_commands(context: Context, hidden_count: int) -> None:
+    more = "; for differences from Compose: dray up --notes" if hidden_count else ""
+    print(f"for the logs: dray logs -f{more}", file=context.err)
 
 
 def _print_urls(context: Context, project: ProjectSpec) -> None:

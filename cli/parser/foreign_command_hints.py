@@ -102,7 +102,6 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
         "--lock-image-digests": _DIGESTS_HINT,
         "--models": "dray does not run models",
         "--no-consistency": "name all files of the project with -f; it is always checked",
-        "--no-env-resolution": _RESOLVED_CONFIG_HINT,
         "--no-normalize": _RESOLVED_CONFIG_HINT,
         "--no-path-resolution": _RESOLVED_CONFIG_HINT,
         "--resolve-image-digests": _DIGESTS_HINT,

@@ -28,6 +28,12 @@ __all__ = [
 ]
 
 _UPDATE_REASONS: Final = ("new revision", "rolled back")  # as the scheduler words them
+# JSON and stored events keep the scheduler's terms.
+_TEXT_BY_REASON: Final = {
+    "new slot": "new replica",
+    "slot held twice": "the replica runs twice",
+    "another task of the slot serves": "another container of the replica serves",
+}
 
 
 def change_summary_lines(
@@ -172,14 +178,14 @@ class PlanView:
     def table(self) -> Table:
         """Return one row per action."""
         return Table(
-            ("SLOT", "ACTION", "FROM", "TO", "REASON"),
+            ("REPLICA", "ACTION", "FROM", "TO", "REASON"),
             tuple(
                 (
                     f"{action.slot.project}/{action.slot.service}.{action.slot.slot}",
                     "replace" if is_replacement(action) else enum_name(action.kind),
                     action.from_node,
                     action.to_node,
-                    action.reason,
+                    _TEXT_BY_REASON.get(action.reason, action.reason),
                 )
                 for action in self.actions
             ),

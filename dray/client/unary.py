@@ -36,6 +36,7 @@ class Write:
         stop_grace_s: Replaces `stop_grace_period` for the containers of the services that this
             write stops, removes or replaces.
         with_risks: The dry run of an apply also warns of what a lost node would take down.
+        summarizes_risks: One of those warnings stands for all outages that lose no data.
     """
 
     request_id: RequestId | None = None
@@ -43,6 +44,7 @@ class Write:
     dry_run: bool = False
     stop_grace_s: float | None = None
     with_risks: bool = False
+    summarizes_risks: bool = False
 
 
 DEFAULT_WRITE: Final[Write] = Write()
@@ -95,6 +97,7 @@ class UnaryCalls(ClientCore):
             dry_run=write.dry_run,
             stop_grace_s=write.stop_grace_s,
             with_risks=write.with_risks,
+            summarizes_risks=write.summarizes_risks,
         )
 
     async def _list_with_retries(self, request: Any, reply_class: type[_V], items: str) -> _V:

@@ -8,6 +8,7 @@ from collections import UserDict
 from collections.abc import Mapping, MutableMapping
 from typing import Final
 
+from dray.cluster.notices import NoticeKind
 from dray.compose.parse.dotenv import (
     ENV_FILE_BYTES_MAX,
     EnvFileError,
@@ -307,6 +308,7 @@ class LoadSession:
                 key,
                 f"{variable} is not set: an empty string is used",
                 "set it, or put the value in single quotes to keep the dollar sign",
+                NoticeKind.UNSET_IN_ENV_FILE,
             )
             self.env_warnings[warning] = None
 

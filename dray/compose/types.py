@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias
 
+from dray.cluster.notices import NoticeKind
 from dray.model import ProjectSpec, StringMap
 from dray.names import pre_start_name
 
@@ -98,6 +99,7 @@ class LoadRequest:
         warnings: Warnings about the choice of the files; they are passed on to `Loaded.warnings`.
         directory_link: The symbolic link through which the user entered the project directory.
         is_partial: Only `services` and their dependencies are used; others may lack env files.
+        reads_env_files: Whether the `env_file` of a service is added to its `environment`.
     """
 
     files: tuple[str, ...]
@@ -114,6 +116,7 @@ class LoadRequest:
     warnings: tuple[Problem, ...] = ()
     directory_link: str = ""
     is_partial: bool = False
+    reads_env_files: bool = True
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -138,12 +141,14 @@ class Problem:
         path: What, as a path of keys: "services.web.ports[0]"; empty for the file as a whole.
         message: What is wrong with it.
         hint: What to do.
+        kind: As a warning, with which others it is grouped, and when it is shown.
     """
 
     position: Position | None
     path: str
     message: str
     hint: str = ""
+    kind: NoticeKind = field(default=NoticeKind.FILE, compare=False, repr=False)
 
     def __str__(self) -> str:
         """Return the problem as one line for display."""
@@ -180,7 +185,7 @@ class Loaded:
         refusals: Unsupported settings, which make `dray up` refuse. With
             `LoadRequest.allow_ignored` only those remain that cannot be ignored.
         ignored: What has no effect here, with the reason.
-        warnings: Unset or ignored variables, and misspelled extensions.
+        warnings: Unset or ignored variables, and misspelled or misplaced extensions.
         used_files: Every file that was read.
         local_sources: Absolute sources of the bind mounts that were written relative to this host:
             as a relative path, or with `~`, `$HOME` or `$PWD`.

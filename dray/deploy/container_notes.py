@@ -1,4 +1,4 @@
-"""Finds what a new service's containers would get under `docker compose`, and lack here."""
+"""Finds what a service's containers would get under `docker compose`, and lack here."""
 
 from __future__ import annotations
 
@@ -7,10 +7,12 @@ import os
 import re
 import stat
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from dray.access.registry_logins import has_default_proxy
 from dray.cluster.label_proxies import is_label_proxy_service
+from dray.cluster.notices import Notice, NoticeKind
 from dray.compose import Loaded
 from dray.deploy.host_notes import check_host_assumptions
 from dray.model import EndpointMode, PullPolicy, ServiceSpec
@@ -23,11 +25,22 @@ _DISCOVERY_PATTERN: Final = re.compile(rb"dns_sd_configs|server-template")
 _LABEL_PATTERN: Final = re.compile(rb"com[._]docker[._]compose[._]")
 
 
-def list_container_warnings(
+def list_container_notices(
     loaded: Loaded, deployed: Collection[str], environment: Mapping[str, str]
-) -> list[str]:
-    """Return warnings about the services that are not deployed yet; blocks."""
-    services = [service for service in loaded.project.services if service.name not in deployed]
+) -> list[Notice]:
+    """Return the warnings about a project, of which some services are deployed; blocks."""
+    services = loaded.project.services
+    added = [service for service in services if service.name not in deployed]
+    new = set(_check_services(added, loaded, environment))
+    return [
+        replace(notice, is_deployed=notice not in new)
+        for notice in _check_services(services, loaded, environment)
+    ]
+
+
+def _check_services(
+    services: Sequence[ServiceSpec], loaded: Loaded, environment: Mapping[str, str]
+) -> list[Notice]:
     return [
         *_check_proxy(services, environment),
         *_check_file_modes(services, loaded),
@@ -37,46 +50,58 @@ def list_container_warnings(
         *check_host_assumptions(services, loaded.project),
         *_check_local_images(services, loaded),
         *(
-            f"the replicas of {service.name} share its container_name as a DNS name"
+            Notice(
+                NoticeKind.SHARED_NAME,
+                service.name,
+                f"the replicas of {service.name} share its container_name as a DNS name",
+            )
             for service in services
             if service.task.container_name and service.mode.replicas > 1
         ),
     ]
 
 
-def _check_proxy(services: Sequence[ServiceSpec], environment: Mapping[str, str]) -> Iterator[str]:
+def _check_proxy(
+    services: Sequence[ServiceSpec], environment: Mapping[str, str]
+) -> Iterator[Notice]:
     sets_proxy = any(
         variable.name.lower() in ("http_proxy", "https_proxy", "all_proxy")
         for service in services
         for variable in service.task.container.environment
     )
     if services and not sets_proxy and has_default_proxy(environment):
-        yield (
+        yield Notice(
+            NoticeKind.CLIENT_PROXY,
+            "",
             "containers do not get the proxies of Docker's config.json; "
-            "if they need them, set http_proxy, https_proxy and no_proxy under `environment`"
+            "if they need them, set http_proxy, https_proxy and no_proxy under `environment`",
         )
 
 
-def _check_empty_commands(services: Sequence[ServiceSpec]) -> Iterator[str]:
+def _check_empty_commands(services: Sequence[ServiceSpec]) -> Iterator[Notice]:
     for service in services:
         if service.task.container.command == () and service.task.container.entrypoint is None:
-            yield (
+            yield Notice(
+                NoticeKind.EMPTY_COMMAND,
+                service.name,
                 f"the empty command of {service.name} clears its image's, which `docker compose` "
-                "would run; to run it, remove `command`"
+                "would run; to run it, remove `command`",
             )
 
 
-def _check_local_images(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
+def _check_local_images(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[Notice]:
     images = (service.task.container.image for service in services)
     local = {image.reference for image in images if image.pull_policy is PullPolicy.NEVER}
     for reference in sorted(local - {build.image for build in loaded.builds}):
-        yield (
+        yield Notice(
+            NoticeKind.LOCAL_IMAGE,
+            reference,
             f"{reference} is not sent to the nodes, and a rebuild replaces no container; "
-            "`build` gives you both"
+            "`build` gives you both",
         )
 
 
-def _check_file_modes(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
+def _check_file_modes(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[Notice]:
     for section in ("configs", "secrets"):
         entries = loaded.config.get(section)
         mounts = [mount for spec in services for mount in getattr(spec.task.container, section)]
@@ -84,11 +109,14 @@ def _check_file_modes(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterat
         writable = {mount.source for mount in mounts if mount.mode & _WRITE_BITS}
         for key, entry in entries.items() if isinstance(entries, dict) else ():
             if key in writable and entry and not (entry.get("file") or entry.get("external")):
-                yield f"{section}.{key} is mounted read-only, whatever its mode; edit a copy of it"
+                text = f"{section}.{key} is mounted read-only, whatever its mode; edit a copy of it"
+                yield Notice(NoticeKind.READ_ONLY_FILE, f"{section}.{key}", text)
             if key in sources and entry and _is_executable(entry.get("file", "")):
-                yield (
+                yield Notice(
+                    NoticeKind.EXECUTABLE_FILE,
+                    f"{section}.{key}",
                     f"{section}.{key} is executable here, but not in containers; "
-                    "to run it, add `mode: 0555` where a service mounts it"
+                    "to run it, add `mode: 0555` where a service mounts it",
                 )
 
 
@@ -98,7 +126,7 @@ def _is_executable(path: str) -> bool:
     return False
 
 
-def _check_discovery(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
+def _check_discovery(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[Notice]:
     words = {
         word
         for config in loaded.project.configs
@@ -109,10 +137,11 @@ def _check_discovery(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterato
         name = service.name
         is_balanced = service.mode.replicas > 1 and service.endpoint_mode is EndpointMode.VIP
         if is_balanced and name.encode() in words and f"tasks.{name}".encode() not in words:
-            yield f"{name} resolves to one virtual IP; to discover its replicas, use tasks.{name}"
+            text = f"{name} resolves to one virtual IP; to discover its replicas, use tasks.{name}"
+            yield Notice(NoticeKind.VIRTUAL_IP, name, text)
 
 
-def _check_compose_labels(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
+def _check_compose_labels(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[Notice]:
     configs = {item.key for item in loaded.project.configs if _LABEL_PATTERN.search(item.content)}
     for service in services:
         if is_label_proxy_service(service):  # Docker's socket shows it these labels
@@ -126,7 +155,9 @@ def _check_compose_labels(services: Sequence[ServiceSpec], loaded: Loaded) -> It
         )
         has_config = any(mount.source in configs for mount in container.configs)
         if has_config or _LABEL_PATTERN.search(ascii(settings).encode()):
-            yield (
+            yield Notice(
+                NoticeKind.COMPOSE_LABELS,
+                service.name,
                 f"{service.name} mentions com.docker.compose.* labels, which dray does not set; "
-                "use dray.project, dray.service and dray.slot"
+                "use dray.project, dray.service and dray.slot",
             )

@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Any
 from dray.access.registry_logins import read_registry_credentials
 from dray.access.secret_sources import SecretSources
 from dray.client import Client, Write
+from dray.cluster.notices import Notice, NoticeKind
 from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
 from dray.compose.stored_secrets import list_other_refusals, use_stored_secrets
 from dray.compose.variables import is_enabled
-from dray.deploy.container_notes import list_container_warnings
+from dray.deploy.container_notes import list_container_notices
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_command import order_builds_by_dependency
 from dray.deploy.images.image_pins import pin_images
@@ -29,10 +30,13 @@ from dray.deploy.notes import (
     describe_not_rerun,
     hide_values,
     list_backup_notes,
-    list_lifecycle_notes,
+    list_file_notices,
+    list_lifecycle_notices,
     list_replication_notes,
+    list_unprotected_databases,
 )
-from dray.deploy.open_ports import list_open_database_warnings
+from dray.deploy.notice_log import NoticeLog
+from dray.deploy.open_ports import list_open_databases
 from dray.deploy.options import DeployOptions
 from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
 from dray.deploy.recreation import (
@@ -53,7 +57,7 @@ from dray.deploy.volume_checks import (
 from dray.errors import DrayError, FailedPrecondition, InvalidCompose, NotFound, UsageError
 from dray.files import DiskFiles
 from dray.images import registry_of
-from dray.model import ProjectSpec, ServiceModeKind, ServiceSpec
+from dray.model import JOB_KINDS, ProjectSource, ProjectSpec, ServiceModeKind, ServiceSpec
 from dray.names import pre_start_name
 from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange
 
@@ -73,6 +77,7 @@ class Deployment:
     Attributes:
         loaded: The project, as the steps so far have left it.
         directory: The project directory.
+        notices: The notes and warnings so far.
     """
 
     def __init__(
@@ -81,8 +86,13 @@ class Deployment:
         options: DeployOptions,
         environment: Mapping[str, str],
         output: DeployOutput,
+        *,
+        shows_details: bool = False,
     ) -> None:
         """Load the files, with their secrets; blocks.
+
+        Args:
+            shows_details: New notices are reported even if they need no action.
 
         Raises:
             InvalidCompose: The files have errors or unsupported settings.
@@ -96,13 +106,13 @@ class Deployment:
         loaded = load(request, files, sources)
         if isinstance(loaded, Rejected):
             raise _build_compose_error(loaded.problems)
-        for problem in loaded.warnings:
-            output.warn(f"warning: {problem}")
+        self.notices = NoticeLog(
+            output.warn, shows_all=options.all_notices, shows_details=shows_details
+        )
+        self.notices.add(list_file_notices(loaded))
         if list_other_refusals(loaded):
+            self.notices.report()  # an unset variable may be the cause
             raise _build_compose_error(loaded.refusals)
-        for problem in loaded.ignored:
-            if not problem.path.endswith((".attach", ".develop")):  # some flags read them
-                output.warn(f"ignored: {problem}")
         self._declared_builds = loaded.builds
         self.loaded = loaded
         self.directory = request.project_directory or os.path.dirname(request.files[0])
@@ -125,6 +135,7 @@ class Deployment:
         self._targets: Targets = {}
         self._directories: CheckoutDirectories | None = None
         self._kept_sources: set[str] = set()  # local paths that become no volumes
+        self._risks: list[Notice] = []  # known after `apply`
 
     async def prepare(self, client: Client) -> str:
         """Read the deployed project, and add copies of the local files that nodes lack.
@@ -135,16 +146,24 @@ class Deployment:
         Raises:
             InvalidCompose: A bind mount cannot work in this cluster.
         """
+        try:
+            return await self._prepare(client)
+        finally:
+            self.notices.report()
+
+    async def _prepare(self, client: Client) -> str:
         name, old_source, lasting = self.loaded.project.name, None, None
         with contextlib.suppress(NotFound):
             response = await client.get_project(name, with_environment=False)
             self._deployed = response.spec
             if response.project is not None and not response.project.is_removing:
                 old_source, lasting = response.project.source, response.spec
+        self.notices.recall(old_source)
         self._use_stored_secrets(lasting)
         loaded, self._directories = await resolve_local_mounts(
             client,
             self._output,
+            self.notices,
             self.loaded,
             self._deployed,
             self.directory,
@@ -166,12 +185,12 @@ class Deployment:
                 )
             self._targets = await fetch_targets(client, self.loaded.project, self._deployed)
         deployed = {service.name for service in self._deployed.services} if self._deployed else ()
-        for warning in await asyncio.to_thread(
-            list_container_warnings, self.loaded, deployed, self._environment
-        ):
-            self._output.warn(f"warning: {warning}")
-        for warning in list_open_database_warnings(self._deployed, self.loaded.project):
-            self._output.warn(f"warning: {warning}")
+        self.notices.add(
+            await asyncio.to_thread(
+                list_container_notices, self.loaded, deployed, self._environment
+            )
+        )
+        self.notices.add(list_open_databases(self._deployed, self.loaded.project))
         return describe_source_change(name, old_source, self._source)
 
     def _use_stored_secrets(self, deployed: ProjectSpec | None) -> None:
@@ -179,8 +198,7 @@ class Deployment:
         self.loaded, notes = use_stored_secrets(self.loaded, deployed, services)
         if self.loaded.refusals:
             raise _build_compose_error(self.loaded.refusals)
-        for note in notes:
-            self._output.warn(f"note: {note}")
+        self.notices.add(Notice(NoticeKind.STORED_SECRET, note.path, str(note)) for note in notes)
 
     def select_services(self) -> Loaded:
         """Return the project with the selected services and their builds; needs no cluster."""
@@ -235,6 +253,7 @@ class Deployment:
         await _warn_about_unresolved_hosts(client, output, self.loaded, expects_proxies)
         for warning in await collect_gap_warnings(client, self.loaded.project):
             output.warn(f"warning: {warning}")
+        self._report_lifecycle(self.loaded.project)
         others = self._list_other_services()
         try:
             await self._choose_replacements(client, others, rerun)
@@ -252,15 +271,11 @@ class Deployment:
         if is_confidential := self.loaded.has_encrypted_variables:
             changes = list(map(hide_values, changes))
         kept = {change.service for change in response.services if change.kind is ChangeKind.KEPT}
-        protected = await fetch_protected_sources(client, self.loaded.project)
         for note in list_backup_notes(
-            self._deployed,
-            self.loaded.project,
-            kept,
-            is_confidential=is_confidential,
-            protected=protected,
+            self._deployed, self.loaded.project, kept, is_confidential=is_confidential
         ):
             output.warn(note)
+        self._risks = await self._find_unprotected_databases(client)
         before = None if self._options.dry_run else self._deployed
         replicated = await fetch_changed_replication(client, before, self.loaded.project)
         for note in list_replication_notes(
@@ -270,14 +285,35 @@ class Deployment:
             replicated=replicated,
         ):
             output.warn(note)
-        for note in list_lifecycle_notes(self._deployed, self.loaded.project, self.loaded.config):
-            output.warn(note)
         if not self._options.dry_run:
             await warn_about_overwritten_changes(
                 client, output, name, changes, read_ago_s, is_confidential=is_confidential
             )
         await self._update_directories(client, self.loaded.project)
         return dataclasses.replace(response, services=tuple(changes))
+
+    def report_risks(self) -> None:
+        """Report the databases without a backup; call it last, whatever became of `apply`."""
+        self.notices.add(self._risks)
+        self._risks = []
+        self.notices.report()
+
+    async def _find_unprotected_databases(self, client: Client) -> list[Notice]:
+        project, kept = self.loaded.project, {spec.name for spec in self._list_other_services()}
+        protected = await fetch_protected_sources(client, project)
+        return list(list_unprotected_databases(self._deployed, project, kept, protected))
+
+    def _report_lifecycle(self, applied: ProjectSpec) -> None:
+        self.notices.add(list_lifecycle_notices(self._deployed, applied, self.loaded.config))
+        self.notices.report()
+
+    async def _record_notices(self, client: Client) -> ProjectSource:
+        """Return the source to store, with which the next deployment tells what is new."""
+        risks = await self._find_unprotected_databases(client)
+        is_partial = any(
+            spec.name in self.loaded.declared_services for spec in self._list_other_services()
+        )
+        return self.notices.record_in(self._source, risks, is_partial=is_partial)
 
     async def _update_directories(self, client: Client, applied: ProjectSpec) -> None:
         if self._directories is not None:
@@ -296,13 +332,23 @@ class Deployment:
     async def note_exited_containers(
         self, client: Client, changes: Sequence[ServiceChange]
     ) -> None:
-        """Name the services whose exited containers stay: Compose would run them again."""
+        """Name the services whose exited containers stay: Compose would run them again.
+
+        For jobs that is a detail, unless the deployment changes a service that may need them.
+        """
         project, kinds = self.loaded.project.name, (ChangeKind.UNCHANGED, ChangeKind.UPDATED)
         declared: Any = self.loaded.config["services"]  # no `pre_start` steps
         kept = {change.service for change in changes if change.kind in kinds} & set(declared)
         with contextlib.suppress(DrayError):  # the write succeeded; the note is optional
             tasks = (await client.list_tasks(project)).tasks if kept else ()
-            if names := kept & {task.slot.service for task in tasks if has_ended(task)}:
+            names = kept & {task.slot.service for task in tasks if has_ended(task)}
+            if all(change.kind in (ChangeKind.UNCHANGED, ChangeKind.KEPT) for change in changes):
+                services = self.loaded.project.services
+                jobs = names & {spec.name for spec in services if spec.mode.kind in JOB_KINDS}
+                self.notices.add(Notice(NoticeKind.COMPLETED_JOB, name) for name in sorted(jobs))
+                self.notices.report()
+                names -= jobs
+            if names:
                 self._output.warn(describe_not_rerun(project, names))
 
     async def warn_if_unprotected(self, client: Client, *, wait: bool) -> None:
@@ -342,10 +388,11 @@ class Deployment:
             client,
             project,
             credentials,
-            lambda text: output.warn(f"warning: {text}"),
+            lambda notice: self.notices.add([notice]),
             pull=pull,
             recreated=self._recreated,
         )
+        self.notices.report()
         if not options.dry_run:  # these fail before anything is changed
             await check_existing_compose_volumes(client, project)
             if self._built_images:
@@ -370,6 +417,7 @@ class Deployment:
         project, credentials = await self._send_images(client)
         orphans = self.loaded.list_orphans(self._deployed)
         is_whole = {spec.name for spec in project.services} >= self.loaded.declared_services
+        source = await self._record_notices(client)
         return await retry_after_removal(
             client,
             output,
@@ -381,12 +429,13 @@ class Deployment:
                     dry_run=options.dry_run,
                     stop_grace_s=options.stop_grace_s,
                     with_risks=options.dry_run,
+                    summarizes_risks=options.dry_run and self.notices.is_brief,
                 ),
                 remove_absent_services=self._removes_orphans and is_whole,
                 removed=[f"services.{name}" for name in orphans if self._removes_orphans],
                 force_replace=self._recreates_all,
                 registry_credentials=credentials,
-                source=self._source,
+                source=source,
                 orphans=orphans,
             ),
         )

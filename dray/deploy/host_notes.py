@@ -13,6 +13,7 @@ from dray.cluster.host_ties import (
     list_host_ports_called,
 )
 from dray.cluster.label_proxies import SCOPE_LABEL, is_label_proxy_service
+from dray.cluster.notices import Notice, NoticeKind
 from dray.cluster.port_ranges import expand_ports
 from dray.model import GLOBAL_KINDS, MountKind, ProjectSpec, PublishMode, ServiceKey, ServiceSpec
 
@@ -23,7 +24,9 @@ _COMMON_DEVICES: Final = tuple(
 _PIN_HINT: Final = "choose its node with deploy.placement.constraints"
 
 
-def check_host_assumptions(services: Sequence[ServiceSpec], project: ProjectSpec) -> Iterator[str]:
+def check_host_assumptions(
+    services: Sequence[ServiceSpec], project: ProjectSpec
+) -> Iterator[Notice]:
     """Yield warnings about these services of a project, unless the file says where they run."""
     if not services:
         return
@@ -38,34 +41,39 @@ def check_host_assumptions(services: Sequence[ServiceSpec], project: ProjectSpec
         yield from _check_socket(service)
         # Without a port, `localhost` is usually the service's own public name.
         if name not in served and list_host_ports_called(service) - everywhere - {0}:
-            yield (
+            yield Notice(
+                NoticeKind.HOST_PROGRAMS,
+                name,
                 f"{name} names its host, where it reaches published ports, but only those programs "
-                f"on the host's network that run on the same node; {_PIN_HINT}"
+                f"on the host's network that run on the same node; {_PIN_HINT}",
             )
         if container.security.pid_mode == "host":
-            yield f"{name} sees only the processes of its node; make it global, or {_PIN_HINT}"
+            text = f"{name} sees only the processes of its node; make it global, or {_PIN_HINT}"
+            yield Notice(NoticeKind.HOST_PROCESSES, name, text)
         paths = [device.source for device in container.devices]
         paths += [mount.source for mount in container.mounts if mount.kind is MountKind.BIND]
         for path in paths:
             if path.startswith("/dev/") and not path.startswith(_COMMON_DEVICES):
-                yield f"{name} uses {path}, which not every node may have; {_PIN_HINT}"
+                text = f"{name} uses {path}, which not every node may have; {_PIN_HINT}"
+                yield Notice(NoticeKind.DEVICE, f"{path} for {name}", text)
 
 
-def _check_socket(service: ServiceSpec) -> Iterator[str]:
+def _check_socket(service: ServiceSpec) -> Iterator[Notice]:
     container = service.task.container
     if SCOPE_LABEL in dict(container.labels):
         return
     if acts_on_local_containers(service):
-        yield (
-            f"through Docker's socket, {service.name} reaches only the containers of its node; "
-            f"for all, set deploy.mode: global, or on a proxy the label {SCOPE_LABEL}=cluster"
-        )
+        fix = f"for all, set deploy.mode: global, or on a proxy the label {SCOPE_LABEL}=cluster"
+        text = f"through Docker's socket, {service.name} reaches only the containers of its node"
+        yield Notice(NoticeKind.LOCAL_SOCKET, service.name, f"{text}; {fix}", fix)
     elif (
         is_label_proxy_service(service)
         and (access := access_of(container))
         and not access.is_read_only
     ):
-        yield (
+        yield Notice(
+            NoticeKind.WRITABLE_SOCKET,
+            service.name,
             f"{service.name} sees the containers of all nodes, but can change only those of its "
-            "own; if it only reads, mount Docker's socket with `:ro`"
+            "own; if it only reads, mount Docker's socket with `:ro`",
         )

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
+from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.mounts.directory_plan import plan_directories
 from dray.compose.mounts.generated_files import mount_generated_files
 from dray.compose.mounts.imported_files import find_imported_mounts, replace_bind_mounts
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.compose import Loaded
     from dray.deploy.directories.checkout import CheckoutDirectories
+    from dray.deploy.notice_log import NoticeLog
     from dray.deploy.options import DeployOptions, DeployOutput
     from dray.model import ProjectSpec
     from dray.views import Node
@@ -154,6 +156,7 @@ def _list_files(directory: str) -> tuple[str, ...]:
 async def resolve_local_mounts(
     client: Client,
     output: DeployOutput,
+    notices: NoticeLog,
     loaded: Loaded,
     deployed: ProjectSpec | None,
     directory: str,
@@ -178,7 +181,8 @@ async def resolve_local_mounts(
     if imported := await asyncio.to_thread(find_imported_mounts, project, files, deployed):
         paths = {mount.source for (name, _), mount in imported.items() if name in services}
         for path in sorted(paths):
-            output.warn(f"note: {path} stays mounted from its node; with `:ro`, it is copied")
+            text = f"{path} stays mounted from its node; with `:ro`, it is copied"
+            notices.add([Notice(NoticeKind.IMPORTED_PATH, path, text)])
         loaded = dataclasses.replace(loaded, project=replace_bind_mounts(project, imported))
     cluster = await fetch_cluster_facts(client, deployed)
     cluster = await _add_directory_facts(client, project.name, cluster, options, output)
@@ -195,7 +199,7 @@ async def resolve_local_mounts(
         cluster = dataclasses.replace(cluster, node_paths=cluster.node_paths | node_paths)
     loaded = await asyncio.to_thread(
         _apply_mount_plan,
-        output,
+        notices,
         dataclasses.replace(loaded, project=plan.project),
         files,
         cluster,
@@ -205,6 +209,7 @@ async def resolve_local_mounts(
     if loaded.refusals or not plan.paths:
         return loaded, None
     project = await directories.prepare(client, loaded.project, services)
+    notices.add(directories.notices)
     return dataclasses.replace(loaded, project=project), directories
 
 
@@ -271,7 +276,7 @@ def _read_cluster_facts(
 
 
 def _apply_mount_plan(
-    output: DeployOutput,
+    notices: NoticeLog,
     loaded: Loaded,
     files: LocalMountSources,
     cluster: ClusterFacts,
@@ -285,8 +290,7 @@ def _apply_mount_plan(
     )
     if plan.refusals:
         return dataclasses.replace(loaded, refusals=tuple(plan.refusals))
-    for note in plan.notes:
-        output.warn(note)
+    notices.add(plan.notices)
     if cluster.is_only_this_host and not plan.copied_mounts:
         return loaded
     return dataclasses.replace(

@@ -1,4 +1,4 @@
-"""Reports what a deployment changes about backups, replication and restarts. Pure.
+"""Reports on a deployment's files, backups, replication and restarts. Pure.
 
 Values that may come from an encrypted env file are hidden.
 """
@@ -9,6 +9,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from dray.cluster.notices import Notice, NoticeKind
+from dray.compose import Loaded
 from dray.compose.changes.diff import Change, diff_backups, diff_replication
 from dray.compose.checks.backups import find_source_problem, merge_backups, normalize_volume
 from dray.compose.checks.databases import find_database_mounts
@@ -28,6 +30,23 @@ from dray.views.text import join_truncated
 # A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
 _VISIBLE_PATHS: Final = ("image", "deploy.replicas", "deploy.resources", "secrets", "configs")
 _NAMES_SHOWN_MAX: Final = 5
+_BACKUP_HINT: Final = "run `dray cluster protect`, or add x-dray.backup"
+
+
+def list_file_notices(loaded: Loaded) -> list[Notice]:
+    """Return the loader's warnings, and the keys that have no effect."""
+    ignored = (  # some flags read these two
+        replace(problem, kind=NoticeKind.IGNORED_KEY)
+        for problem in loaded.ignored
+        if not problem.path.endswith((".attach", ".develop"))
+    )
+    notices = []
+    for problem in (*loaded.warnings, *ignored):
+        # Not the position, which differs between checkouts.
+        is_named = problem.kind in (NoticeKind.UNSET_VARIABLE, NoticeKind.UNSET_IN_ENV_FILE)
+        subject = problem.path if is_named else str(replace(problem, position=None))
+        notices.append(Notice(problem.kind, subject, str(problem)))
+    return notices
 
 
 def list_backup_notes(
@@ -36,58 +55,66 @@ def list_backup_notes(
     kept_names: Collection[str],
     *,
     is_confidential: bool = False,
-    protected: Collection[str] = (),
 ) -> list[str]:
-    """Return the lines about backups for a deployment.
+    """Return a line for each backup policy that a deployment changes.
 
     Args:
         deployed: The project before it; None: it is new.
         kept_names: The deployed services that it leaves alone.
         is_confidential: Values may come from an encrypted env file, so none is shown.
-        protected: The volumes and paths that the cluster backs up, also by default.
     """
     old = deployed or ProjectSpec(project.name)
-    kept = [service for service in old.services if service.name in kept_names]
-    volumes = (*project.volumes, *(old.volumes if kept else ()))
-    backups = merge_backups(old.backups, project, kept, {volume.key for volume in volumes})
-    changes = diff_backups(old.backups, backups)
+    changes = diff_backups(old.backups, _merge_policies(old, project, kept_names))
     if is_confidential:
         changes = [
             Change(change.path, change.before and HIDDEN, change.after and HIDDEN)
             for change in changes
         ]
-    defaults = (BackupPolicy(source, "") for source in protected)
-    names = dict.fromkeys(_find_unprotected_databases(old, project, (*backups, *defaults)))
-    return [
-        *(f"note: {change}" for change in changes),
-        *(f"note: {name} holds a database and has no backup; see x-dray.backup" for name in names),
-    ]
+    return [f"note: {change}" for change in changes]
 
 
-def _find_unprotected_databases(
-    deployed: ProjectSpec, project: ProjectSpec, backups: Sequence[BackupPolicy]
-) -> Iterator[str]:
-    """Yield the volumes and paths that a database mounts for the first time, and could back up."""
+def _merge_policies(
+    old: ProjectSpec, project: ProjectSpec, kept_names: Collection[str]
+) -> Sequence[BackupPolicy]:
+    kept = [service for service in old.services if service.name in kept_names]
+    volumes = (*project.volumes, *(old.volumes if kept else ()))
+    return merge_backups(old.backups, project, kept, {volume.key for volume in volumes})
+
+
+def list_unprotected_databases(
+    deployed: ProjectSpec | None,
+    project: ProjectSpec,
+    kept_names: Collection[str],
+    protected: Collection[str] = (),
+) -> Iterator[Notice]:
+    """Yield the volumes and paths of databases that could have a backup, and have none.
+
+    Args:
+        protected: The volumes and paths that the cluster backs up, also by default.
+    """
+    old = deployed or ProjectSpec(project.name)
     known = {
         (service.name, mount.source)
-        for service in deployed.services
+        for service in old.services
         for mount in service.task.container.mounts
     }
     volumes = {volume.key: volume for volume in project.volumes}
+    sources = (*(item.volume for item in _merge_policies(old, project, kept_names)), *protected)
     # The policy of a directory covers what is below it.
-    covered = tuple(f"{normalize_volume(policy.volume)}/" for policy in backups)
+    covered = tuple(f"{normalize_volume(source)}/" for source in sources)
     for service in project.services:
         if service.mode.kind in GLOBAL_KINDS | JOB_KINDS:
             continue
         for mount in find_database_mounts(service.task.container):
             source = mount.source
             if (
-                (service.name, source) not in known
-                and not f"{normalize_volume(source)}/".startswith(covered)
+                not f"{normalize_volume(source)}/".startswith(covered)
                 and find_source_problem(source, volumes.get(source)) is None
             ):
-                is_bind = mount.kind is MountKind.BIND
-                yield source if is_bind else f"{project.name}/{source}"
+                name = source if mount.kind is MountKind.BIND else f"{project.name}/{source}"
+                text = f"{name} holds a database and has no backup; {_BACKUP_HINT}"
+                is_deployed = (service.name, source) in known
+                yield Notice(NoticeKind.NO_BACKUP, name, text, _BACKUP_HINT, is_deployed)
 
 
 def list_replication_notes(
@@ -130,23 +157,23 @@ def list_replication_notes(
     return notes
 
 
-def list_lifecycle_notes(
+def list_lifecycle_notices(
     deployed: ProjectSpec | None, project: ProjectSpec, config: Mapping[str, Any]
-) -> list[str]:
-    """Return the lines about new services that restart or stop unlike in `docker compose`."""
+) -> list[Notice]:
+    """Return the details about services that restart or stop unlike in `docker compose`."""
     known = {service.name for service in deployed.services} if deployed else set()
-    new = [service for service in project.services if service.name not in known]
+    services = project.services
     recreated = [
         service.name
-        for service in new
+        for service in services
         if service.task.restart.condition is not RestartCondition.NONE
         if service.mode.kind not in JOB_KINDS and not service.task.container.security.read_only
     ]
-    restarting = [service.name for service in new if has_implied_restart(service, config)]
-    hooked = [service.name for service in new if service.task.container.pre_stop]
+    restarting = [service.name for service in services if has_implied_restart(service, config)]
+    hooked = [service.name for service in services if service.task.container.pre_stop]
     jobs = {  # those that only `service_completed_successfully` has made jobs
         service.name: service.task.restart
-        for service in new
+        for service in services
         if service.mode.kind in JOB_KINDS and not service.dray.schedule
         if (written := config["services"].get(service.name))
         if not (written.get("deploy") or {}).get("mode")
@@ -156,17 +183,17 @@ def list_lifecycle_notes(
         for name, policy in jobs.items()
         if policy.always_restarts(is_success=False) and not config["services"][name].get("restart")
     ]
-    notes = {
-        "these services are jobs, whose containers are removed when they end": list(jobs),
-        'without `restart: "no"`, these jobs are retried until they succeed': retried,
-        "with `deploy:` in the file, these services always restart, as in Swarm": restarting,
-        "only files in volumes are kept when these restart after a crash or a reboot": recreated,
-        "pre_stop also runs when these services are updated, moved or scaled down": hooked,
+    names_by_kind = {
+        NoticeKind.JOB: list(jobs),
+        NoticeKind.RETRIED_JOB: retried,
+        NoticeKind.IMPLIED_RESTART: restarting,
+        NoticeKind.RECREATED: recreated,
+        NoticeKind.PRE_STOP: hooked,
     }
     return [
-        f"note: {text}: {join_truncated(names, _NAMES_SHOWN_MAX)}"
-        for text, names in notes.items()
-        if names
+        Notice(kind, name, is_deployed=name in known)
+        for kind, names in names_by_kind.items()
+        for name in names
     ]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.checks.databases import is_known_server
 from dray.model import ProjectSpec, PublishedPort, PublishMode, ServiceSpec
 
@@ -16,26 +17,28 @@ _DATABASE_PORTS: Final = frozenset(
 _ALL_ADDRESSES: Final = ("", "0.0.0.0", "::")  # noqa: S104 - compared, not bound
 
 
-def list_open_database_warnings(deployed: ProjectSpec | None, project: ProjectSpec) -> list[str]:
-    """Return a warning for each database with such a port that `deployed` does not have yet."""
+def list_open_databases(deployed: ProjectSpec | None, project: ProjectSpec) -> list[Notice]:
+    """Return a notice for each such port; `deployed` is the project before the deployment."""
     known = {
-        (service.name, port.published, port.target)
+        (service.name, published, port.target)
         for service in (deployed.services if deployed else ())
         for port in _find_open_ports(service)
+        for published in (port.published, 0)  # 0: the cluster has chosen it
     }
-    warnings = []
+    notices = []
     for service in project.services:
         for port in _find_open_ports(service):
-            if (service.name, port.published, port.target) not in known:
-                where = "its node" if port.mode is PublishMode.HOST else "every node"
-                number = port.published or port.target
-                warnings.append(
-                    f"{service.name} publishes a database's port {number} on all addresses of "
-                    f"{where}, and ufw does not close it; services reach it without `ports`, and "
-                    f'"127.0.0.1:{number}:{port.target}" keeps other hosts out'
-                )
-                break
-    return warnings
+            where = "its node" if port.mode is PublishMode.HOST else "every node"
+            number = port.published or port.target
+            text = (
+                f"{service.name} publishes a database's port {number} on all addresses of "
+                f"{where}, and ufw does not close it; services reach it without `ports`, and "
+                f'"127.0.0.1:{number}:{port.target}" keeps other hosts out'
+            )
+            is_deployed = (service.name, port.published, port.target) in known
+            subject = f"{service.name}:{number}"
+            notices.append(Notice(NoticeKind.OPEN_DATABASE, subject, text, where, is_deployed))
+    return notices
 
 
 def _find_open_ports(service: ServiceSpec) -> Iterator[PublishedPort]:

@@ -38,6 +38,7 @@ class DeployOptions:
     quiet_build: bool = False
     stop_grace_s: float | None = None
     send_data: bool = False
+    all_notices: bool = False
     existing_directory: ExistingDirectory | None = None
 
     def __post_init__(self) -> None:

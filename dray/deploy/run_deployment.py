@@ -12,7 +12,6 @@ from dray.compose.mounts.local_mounts import MountSourceKind
 from dray.compose.mounts.mount_plan import iter_bind_mounts
 from dray.deploy.deployment import Deployment, add_source_position
 from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
-from dray.deploy.notes import list_lifecycle_notes
 from dray.deploy.removed import retry_after_removal
 from dray.deploy.run_overrides import RunOverrides
 from dray.deploy.run_plan import plan_run
@@ -121,8 +120,7 @@ class RunDeployment(Deployment):
             is_scaled = written.get(spec.name) not in (None, spec.mode.replicas)
             if is_scaled and not (spec.is_stopped or spec.dray.autoscale):
                 self._output.warn(f"note: {spec.name} keeps its number of replicas as deployed")
-        for note in list_lifecycle_notes(self._deployed, plan.project, self.loaded.config):
-            self._output.warn(note)
+        self._report_lifecycle(plan.project)
         await self._update_directories(client, plan.project)
         return plan.service, response.services
 

@@ -63,12 +63,17 @@ async def deploy_project(
     unshown = io.StringIO()
     output = _LoggedOutput(progress or unshown)
     environment = {**read_process_environment(), **variables}
-    deployment = await asyncio.to_thread(Deployment, selection, options, environment, output)
+    deployment = await asyncio.to_thread(
+        Deployment, selection, options, environment, output, shows_details=True
+    )
     if source_change := await deployment.prepare(client):
         output.warn(source_change)
     await asyncio.to_thread(deployment.build_images)
     build_output_length = unshown.tell()
-    response = await deployment.apply(client)
+    try:
+        response = await deployment.apply(client)
+    finally:
+        deployment.report_risks()
     # Image transfers print their warnings between the lines of their progress.
     for warning in _WARNING_PATTERN.findall(unshown.getvalue(), build_output_length):
         output.warn(warning)

@@ -63,7 +63,7 @@ async def check_existing_compose_volumes(client: Client, project: ProjectSpec) -
         raise FailedPrecondition(
             f"Docker on this host has {volumes} from `docker compose`, and dray may run "
             f"{services} on another node, with an empty volume; nothing was changed",
-            hint="to keep using the data, pin the service to this node with "
+            hint="to keep using the data, run the service on this node with "
             "`deploy.placement.constraints: [node.hostname == NAME]`; `dray node ls` shows "
             "the NAME",
         ) from None

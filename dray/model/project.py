@@ -241,12 +241,15 @@ class ProjectSource:
             root itself; empty: unknown.
         git_url: The repository that the cluster fetched the files from, without credentials; empty:
             a client sent them.
+        notice_digests: Four bytes for each warning that held when the files were deployed; empty:
+            unknown.
     """
 
     files: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
     directory: str = ""
     git_url: str = ""
+    notice_digests: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from dray.convert.fields import LIST_ITEMS_MAX
 from dray.model import NO_EPOCH, ServiceKey, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement import PlacementResult, UnplacedSlots
+from dray.scheduler.planning.reasons import Awaited, DependencyWait
 from dray.scheduler.planning.rebalance import (
     plan_allowed_moves,
     snapshot_after_moves,
@@ -26,6 +27,7 @@ from dray.scheduler.planning.reconcile import (
     MoveTask,
     Plan,
     PlanScope,
+    StatusNote,
     StopTask,
     TaskIndex,
 )
@@ -151,7 +153,7 @@ class DryRunPlanner:
         planned, _ = plan_with_fault_isolation(
             part, after, PlanScope(task_index, frozenset(services))
         )
-        plan = _restrict_to_project(planned.plan, project) if project else planned.plan
+        plan = _restrict_to_project(planned.plan, after, project) if project else planned.plan
         unplaced = [
             group for group in planned.placement.unplaced if project in ("", group.slots[0].project)
         ]
@@ -185,7 +187,7 @@ class DryRunPlanner:
         )
 
 
-def _restrict_to_project(plan: Plan, project: str) -> Plan:
+def _restrict_to_project(plan: Plan, after: Snapshot, project: str) -> Plan:
     """Return the part of a plan that a change of one project accounts for."""
     return replace(
         plan,
@@ -194,9 +196,24 @@ def _restrict_to_project(plan: Plan, project: str) -> Plan:
             for action in plan.actions
             if action.slot.project == project or action.reason is ActionReason.DISPLACED
         ),
-        notes=tuple(note for note in plan.notes if note.subject.partition("/")[0] == project),
+        notes=tuple(
+            note
+            for note in plan.notes
+            if note.subject.partition("/")[0] == project
+            and not _restates_dependency(note, after, project)
+        ),
         failures=tuple(failure for failure in plan.failures if failure.project == project),
     )
+
+
+def _restates_dependency(note: StatusNote, after: Snapshot, project: str) -> bool:
+    """Return whether a service only waits its turn, as its `depends_on` says."""
+    wait = note.reason
+    if not isinstance(wait, DependencyWait):
+        return False
+    record = after.services.get(ServiceKey(project, wait.service))
+    is_stuck = wait.awaited in (Awaited.HEALTH_WITHOUT_CHECK, Awaited.FAILED_UPDATE)
+    return record is not None and not record.spec.mode.is_off and not is_stuck
 
 
 def _task_index_for(memory: LeaderState, after: Snapshot) -> TaskIndex:
@@ -273,7 +290,7 @@ def truncate_slots(pending: PendingExplanation) -> PendingExplanation:
     more = len(pending.slots) - LIST_ITEMS_MAX
     if more <= 0:
         return pending
-    summary = f"{pending.summary} ({more} further slots are not listed)"
+    summary = f"{pending.summary} ({more} further replicas are not listed)"
     return replace(pending, slots=pending.slots[:LIST_ITEMS_MAX], summary=summary)
 
 

@@ -7,7 +7,7 @@ up-does-not-attach:
   compose: "`up` follows the logs until Ctrl-C, which stops the containers"
   dray: returns when the services run or have completed, unless [a flag follows the logs](#running-in-the-foreground)
   reason: a deployment outlives its terminal
-  says: does not follow the logs
+  says: dray logs -f
 
 detach-returns-at-once:
   compose: "`up -d` returns when the containers have started"
@@ -135,7 +135,7 @@ stopped-services-stay-stopped:
   says: stays stopped
 crash-discards-files:
   compose: restarts the same container after a crash or a reboot
-  dray: "[creates a new one](#stopping-and-starting), and says so at the service's first `up`"
+  dray: "[creates a new one](#stopping-and-starting), as `up --notes` says"
   reason: a restart behaves like a failover
   says: restart after a crash or a reboot
 renamed-network-replaces-containers:

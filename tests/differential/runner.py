@@ -63,7 +63,7 @@ class Program:
     @classmethod
     def for_dray(cls, cluster):
         """Return dray, connected to a cluster."""
-        return cls(cluster.lab, DRAY, DRAY_LABELS, cluster.access)
+        return cls(cluster.lab, DRAY, DRAY_LABELS, {**cluster.access, "ALL_NOTES": "--notes"})
 
 
 class Shell:

@@ -52,13 +52,13 @@ def drop_unused_resources(config: Mapping[str, Any]) -> dict[str, Any]:
     return result
 
 
-def shape_for_output(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a config in Compose's order of sections, without the env files that it has read."""
+def shape_for_output(config: Mapping[str, Any], *, has_env_files: bool = False) -> dict[str, Any]:
+    """Return a config in Compose's order of sections, by default without `env_file`."""
     services = {
         name: {
             key: service[key]
             for key in sorted(service, key=lambda key: key.replace("_", "~"))  # labels, label_file
-            if key != "env_file"
+            if has_env_files or key != "env_file"
         }
         for name, service in config["services"].items()
     }

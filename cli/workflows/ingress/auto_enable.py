@@ -44,7 +44,7 @@ async def start_proxies(client: Client, context: Context) -> RolloutTracker | No
     except AlreadyExists as error:  # a service publishes their ports
         context.warn(f"warning: ingress was not enabled: {error.message}")
         return None
-    context.warn("enabling ingress: each node runs a proxy on ports 80 and 443")
+    print("enabling ingress: each node runs a proxy on ports 80 and 443", file=context.err)
     await clear_on_demand_label(client)
     return RolloutTracker(select_awaited_revisions(reply.services))
 

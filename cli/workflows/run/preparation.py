@@ -119,7 +119,8 @@ def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
         quiet_build=args.quiet_build or args.quiet,
     )
     try:
-        return RunDeployment(selection, options, dict(context.settings.environment), context)
+        environment = dict(context.settings.environment)
+        return RunDeployment(selection, options, environment, context, shows_details=True)
     except InvalidCompose as error:
         error.hint = f"`dray run PROJECT/{name}` runs the deployed service without reading files"
         raise

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Set
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from dray.cluster.notices import NoticeKind, format_notices
 from dray.compose.mounts.directory_plan import DirectoryPlan, plan_directories
 from dray.compose.mounts.imported_files import mark_as_imported, replace_bind_mounts
 from dray.compose.mounts.local_mounts import (
@@ -77,6 +78,8 @@ async def resolve_local_paths(
     source = None if checkout else _SingleFiles(node_files)
     directories = CheckoutDirectories(plan, mapping.files, cluster, options, output, source)
     project = await directories.prepare(client, project, running.services)
+    for line in format_notices(directories.notices):
+        output.warn(line)
     volumes = {volume.key: volume for volume in project.volumes}
     claims = (
         DirectoryClaim(volumes[path.key], mapping.locate(path.path))
@@ -119,9 +122,9 @@ class _NodePaths:
         written = {b.path for b in iter_bind_mounts(project) if not b.mount.read_only} & unfit
         cluster = replace(cluster, node_paths=frozenset(written))
         mounts = plan_mounts(plan.project, self._loaded.config, self.files, cluster)
-        for note in mounts.notes:
-            if note.startswith("copied"):
-                output.warn(f"note: {note}")
+        copies = (NoticeKind.COPIED, NoticeKind.COPIED_READ_ONLY)
+        for line in format_notices(item for item in mounts.notices if item.kind in copies):
+            output.warn(line)
         project = replace_mounts_with_copies(plan.project, self.files, mounts.copied_mounts)
         return plan, self._rebase(project, written, output)
 

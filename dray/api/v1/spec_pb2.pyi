@@ -3506,6 +3506,7 @@ class ProjectSource(_message.Message):
     ENV_FILES_FIELD_NUMBER: _builtins.int
     DIRECTORY_FIELD_NUMBER: _builtins.int
     GIT_URL_FIELD_NUMBER: _builtins.int
+    NOTICE_DIGESTS_FIELD_NUMBER: _builtins.int
     directory: _builtins.str
     """The project directory relative to the root of its git repository, "." for the root itself.
     Empty: unknown.
@@ -3513,6 +3514,10 @@ class ProjectSource(_message.Message):
     git_url: _builtins.str
     """The repository that the cluster fetched the files from, without credentials. Empty: a client
     sent them.
+    """
+    notice_digests: _builtins.bytes
+    """Four bytes for each warning that held when the files were deployed, so that `dray up` shows
+    only new ones. Empty: unknown. An older scheduler drops it.
     """
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -3529,10 +3534,11 @@ class ProjectSource(_message.Message):
         env_files: _abc.Iterable[_builtins.str] | None = ...,
         directory: _builtins.str = ...,
         git_url: _builtins.str = ...,
+        notice_digests: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory", b"directory", "env_files", b"env_files", "files", b"files", "git_url", b"git_url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory", b"directory", "env_files", b"env_files", "files", b"files", "git_url", b"git_url", "notice_digests", b"notice_digests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

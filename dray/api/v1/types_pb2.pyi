@@ -256,6 +256,7 @@ class WriteOptions(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     STOP_GRACE_S_FIELD_NUMBER: _builtins.int
     WITH_RISKS_FIELD_NUMBER: _builtins.int
+    SUMMARIZES_RISKS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.bytes
     """Chosen by the caller, new for every intent, the same for a retry of it: a repeated call
     returns the first one's result. Kept for 1 h. Must be set.
@@ -273,6 +274,10 @@ class WriteOptions(_message.Message):
     """
     with_risks: _builtins.bool
     """The dry run of an apply also warns of what the loss of a node would take down afterwards."""
+    summarizes_risks: _builtins.bool
+    """With `with_risks`: one warning names the services whose outage loses no data. An older
+    scheduler lists each risk.
+    """
     def __init__(
         self,
         *,
@@ -281,10 +286,11 @@ class WriteOptions(_message.Message):
         dry_run: _builtins.bool = ...,
         stop_grace_s: _builtins.float | None = ...,
         with_risks: _builtins.bool = ...,
+        summarizes_risks: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "if_revision", b"if_revision", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "dry_run", b"dry_run", "if_revision", b"if_revision", "request_id", b"request_id", "stop_grace_s", b"stop_grace_s", "with_risks", b"with_risks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "dry_run", b"dry_run", "if_revision", b"if_revision", "request_id", b"request_id", "stop_grace_s", b"stop_grace_s", "summarizes_risks", b"summarizes_risks", "with_risks", b"with_risks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015

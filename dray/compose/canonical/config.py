@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from dray.cluster.notices import NoticeKind
 from dray.compose.canonical.contents import find_mounted_entries, read_configs_and_secrets
 from dray.compose.canonical.implied import fill_implied_values, normalise_project_name
 from dray.compose.canonical.shape import convert_to_canonical_types
@@ -178,7 +179,8 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
     check_env_files_size(session, config)
     unused = _find_unused_services(request, config["services"])
     for name, service in config["services"].items():
-        _read_env_files(session, name, service, environment, is_used=name not in unused)
+        if request.reads_env_files:
+            _read_env_files(session, name, service, environment, is_used=name not in unused)
         _read_label_files(session, name, service)
     problems.prune_rejected(config)
     warnings = [
@@ -251,6 +253,7 @@ def _unset_variable_warning(name: str, mark: SourceMark | None) -> Problem:
         name,
         "is not set: an empty string is used",
         "set it, or write $$ for a dollar sign",
+        NoticeKind.UNSET_VARIABLE,
     )
 
 

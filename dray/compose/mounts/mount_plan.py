@@ -19,6 +19,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from dray.cluster.notices import Notice, NoticeKind
 from dray.compose import Position, Problem
 from dray.compose.checks.databases import find_database_mounts
 from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind, is_data_file
@@ -29,7 +30,6 @@ _NODE_IDENTITY_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id",
 _CONFIG_FILE_NAME_PATTERN: Final = re.compile(
     r".*\.(cfg|cnf|conf|crt|env|ini|js|json|key|pem|properties|py|sh|sql|toml|xml|ya?ml)|Caddyfile"
 )
-_PATHS_LISTED_MAX: Final = 5  # paths in one message
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,12 +67,12 @@ class MountPlan:
 
     Attributes:
         copied_mounts: Mounts that travel as read-only copies, as (service, target).
-        notes: Lines for the user about what was decided.
+        notices: What was decided, for the user.
         refusals: Mounts that would be an empty directory in place of what the user means.
     """
 
     copied_mounts: set[tuple[str, str]] = field(default_factory=set)
-    notes: list[str] = field(default_factory=list)
+    notices: list[Notice] = field(default_factory=list)
     refusals: list[Problem] = field(default_factory=list)
 
 
@@ -103,15 +103,12 @@ def plan_mounts(
         project: The whole project.
         config: Its canonical config, for positions.
         is_recreated: All tasks are replaced anyway, so deployed read-only mounts may be copied.
-        services: Only these get notes and refusals; None: all.
+        services: Only these get notices and refusals; None: all.
     """
     planner = _MountPlanner(project, files, cluster, is_recreated)
     plan = MountPlan()
-    notes: dict[str, dict[str, None]] = {}
     refused: set[str] = set()
     backed_up = {policy.volume for policy in project.backups}
-    deployed = cluster.deployed_project.services if cluster.deployed_project else ()
-    deployed_names = {service.name for service in deployed}
     for bind in planner.local_binds:
         if is_copied := planner.is_copied(bind):
             plan.copied_mounts.add((bind.service.name, bind.mount.target))
@@ -122,23 +119,18 @@ def plan_mounts(
             message = f"{path} is copied to the containers, so no node has it to back up"
             plan.refusals.append(make_mount_problem(config, bind, message, "remove x-dray.backup"))
         elif is_copied:
-            if not bind.mount.read_only or not files.is_in_project_directory(bind.path):
-                notes.setdefault("copied to the containers, read-only", {})[path] = None
-            elif bind.service.name not in deployed_names:
-                notes.setdefault("copied, so an edit needs another `dray up`", {})[path] = None
+            is_plain = bind.mount.read_only and files.is_in_project_directory(bind.path)
+            kind = NoticeKind.COPIED if is_plain else NoticeKind.COPIED_READ_ONLY
+            is_deployed = (bind.service.name, bind.mount.target) in planner.deployed_copies
+            plan.notices.append(Notice(kind, path, is_deployed=is_deployed))
         elif refusal := planner.find_refusal(bind):
             if path not in refused:
                 plan.refusals.append(
                     make_mount_problem(config, bind, f"{path} {refusal[0]}", refusal[1])
                 )
             refused.add(path)
-        elif note := planner.find_warning(bind):
-            notes.setdefault(note, {})[path] = None
-    for note, paths in notes.items():
-        more = (
-            f" and {len(paths) - _PATHS_LISTED_MAX} more" if len(paths) > _PATHS_LISTED_MAX else ""
-        )
-        plan.notes.append(f"{note}: {', '.join(list(paths)[:_PATHS_LISTED_MAX])}{more}")
+        elif notice := planner.find_notice(bind):
+            plan.notices.append(notice)
     return plan
 
 
@@ -164,7 +156,7 @@ class _MountPlanner:
             (bind.service.name, bind.mount.target): bind for bind in deployed
         }
         self._deployed_paths = {bind.path for bind in deployed} | cluster.node_paths
-        self._deployed_copies = get_config_and_secret_targets(cluster.deployed_project)
+        self.deployed_copies = get_config_and_secret_targets(cluster.deployed_project)
         # To add `:ro` to a mount is how a user asks for a copy of it.
         read_only = {
             (bind.service.name, bind.path) for bind in self.local_binds if bind.mount.read_only
@@ -205,7 +197,7 @@ class _MountPlanner:
         ):
             return False
         is_file = source.kind is MountSourceKind.FILE
-        if is_file and (bind.service.name, bind.mount.target) in self._deployed_copies:
+        if is_file and (bind.service.name, bind.mount.target) in self.deployed_copies:
             return True
         if bind.path in self._paths_kept_on_nodes:
             return False
@@ -250,25 +242,25 @@ class _MountPlanner:
             )
         return None
 
-    def find_warning(self, bind: ServiceBindMount) -> str:
-        """Return a warning about a mount that is kept; empty if none is needed."""
+    def find_notice(self, bind: ServiceBindMount) -> Notice | None:
+        """Return a warning about a mount that is kept, if one is needed."""
         if runs_on_this_host(self._cluster_facts, bind.service) or not _creates_missing_source(
             bind.mount
         ):
-            return ""
+            return None
         source = self._sources.read_source(bind.mount.source)
+        path = self._sources.format_path(bind.path)
         if bind.path not in self._deployed_paths:
-            return "warning: kept on the service's node, and created empty unless a node has it"
+            return Notice(NoticeKind.EMPTY_PATH, path)
         if not source.has_content:
-            return ""
-        note = "warning: already mounted from the node's disk, and not copied from this host"
-        if (
+            return None
+        can_be_copied = (
             bind.mount.read_only
             and source.files is not None
             and not self._find_overlapping_writable_bind(bind)
-        ):
-            note += " (--force-recreate copies it)"
-        return note
+        )
+        hint = " (--force-recreate copies it)" if can_be_copied else ""
+        return Notice(NoticeKind.NOT_COPIED, path, cause=hint)
 
     def _find_overlapping_writable_bind(self, bind: ServiceBindMount) -> ServiceBindMount | None:
         """Return a writable mount above a source, of the source itself, or inside it."""

@@ -376,9 +376,7 @@ def _check_key(value: object, path: KeyPath, parent: _TrieNode) -> Iterator[Unap
     branch = parent.children.get(_LIST_ITEM_SEGMENT if isinstance(step, int) else step)
     if branch is None and isinstance(step, str):
         if step.startswith(_EXTENSION_PREFIX):
-            if step == "x-dray":  # misplaced; the others are YAML anchors, or for other tools
-                yield UnappliedKey(path, _OTHER_EXTENSION_SUPPORT)
-            return
+            return  # a YAML anchor, or for another tool; `near_misses` finds dray's own
         branch = parent.children.get(_WILDCARD)
     if branch is None:
         yield UnappliedKey(path, _UNKNOWN_KEY_SUPPORT)

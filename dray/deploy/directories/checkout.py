@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dray.cluster.directories import make_directory_key
+from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath
 from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose.mounts.mount_plan import (
@@ -33,13 +34,11 @@ from dray.errors import FailedPrecondition
 from dray.model import GLOBAL_KINDS, ProjectSpec, VolumeSpec
 from dray.units import format_size
 from dray.views import DirectoryClaim, DirectoryReport
-from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
     from dray.client import Client
     from dray.deploy.options import DeployOptions, DeployOutput
 
-_PATHS_SHOWN_MAX: Final = 5
 _ANNOUNCED_BYTES_MIN: Final = 1_000_000  # smaller uploads take no time
 
 
@@ -67,6 +66,7 @@ class CheckoutDirectories:
         self._claims: list[DirectoryClaim] = []
         self._locations: dict[str, DirectoryReport] = {}
         self._shipping = Shipping(self._project, (), self._source, output.warn)
+        self.notices: list[Notice] = []  # of `prepare`
 
     async def locate(self, client: Client, services: Collection[str]) -> frozenset[str]:
         """Return the paths of new volumes at which another node has the project's data."""
@@ -111,11 +111,8 @@ class CheckoutDirectories:
         adopted = {key for key, location in self._locations.items() if location.left_unix_s}
         unsent = (item for item in shipments if not (item.volume and item.volume.key in adopted))
         data = [self._label(path) for item in unsent for path in item.version.data_paths]
-        if data and not self._cluster.is_takeover:
-            self._output.warn(
-                "warning: not sent, because it looks like data (--send-data sends it): "
-                + join_truncated(data, _PATHS_SHOWN_MAX)
-            )
+        if not self._cluster.is_takeover:
+            self.notices += [Notice(NoticeKind.DATA_NOT_SENT, path) for path in data]
         return project
 
     async def send(self, client: Client) -> None:
@@ -243,8 +240,4 @@ class CheckoutDirectories:
             label = f"{self._project}/{claim.volume.key}"
             verb = "starts as" if claim.volume.local and claim.volume.local.is_file else "is"
             self._output.warn(f"note: volume {label} {verb} {claim.path} on {claim.nodes[0]}")
-        if new:
-            self._output.warn(
-                "note: writable, so kept as volumes on the node of their services: "
-                + join_truncated(new, _PATHS_SHOWN_MAX)
-            )
+        self.notices += [Notice(NoticeKind.DIRECTORY_VOLUME, key) for key in new]

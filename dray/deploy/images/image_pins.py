@@ -42,6 +42,7 @@ from dray.views import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from dray.cluster.notices import Notice
     from dray.model import ImagePin, ProjectSpec, ServiceSpec
 
 
@@ -59,7 +60,7 @@ async def pin_images(
     client: ImageCalls,
     project: ProjectSpec,
     credentials: Mapping[str, bytes],
-    warn: Callable[[str], None],
+    warn: Callable[[Notice], None],
     *,
     pull: str,
     clock: Clock | None = None,

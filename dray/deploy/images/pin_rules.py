@@ -6,6 +6,7 @@ import enum
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
+from dray.cluster.notices import Notice, NoticeKind
 from dray.images import abbreviate_digests, imported_reference, is_digest, is_sent, names_registry
 from dray.model import ImagePin, PullPolicy, ServiceSpec
 from dray.views import ImageInfo
@@ -44,12 +45,12 @@ class PinDecision:
     """The pin of a service (None: it has none), and what its user should know.
 
     Attributes:
-        warning: Why there is none, or why it was not checked; empty: nothing to say.
+        warning: Why there is none, or why it was not checked.
         is_pull_failed: The newest image was wanted, and its registry did not name it.
     """
 
     pin: ImagePin | None = None
-    warning: str = ""
+    warning: Notice | None = None
     is_pull_failed: bool = False
 
 
@@ -141,10 +142,11 @@ def decide_pin(
     if need is PinLookup.RUNNING_IMAGE and (in_use := _get_images_in_use(evidence)):
         outcome = _pin_running_image(service, in_use, evidence, now_unix_s)
         if outcome.pin is None and not outcome.warning and _is_tag_reassigned(evidence):
-            return PinDecision(
-                warning=f"{reference} names another image now; that alone replaces no container, "
+            text = (
+                f"{reference} names another image now; that alone replaces no container, "
                 f"but `dray up --force-recreate {service.name}` does"
             )
+            return PinDecision(warning=Notice(NoticeKind.STALE_IMAGE, reference, text))
         return outcome
     is_same, pin = _has_same_tag(service, stored), get_stored_pin(service, stored)
     if need is not PinLookup.LATEST_DIGEST and _is_local_build(service, evidence):
@@ -154,12 +156,14 @@ def decide_pin(
     if not newest:
         problem = _get_registry_error(reference, evidence)
         if pin is not None:
-            return PinDecision(pin, f"cannot check for a newer {reference}: {problem}", True)
+            text = f"cannot check for a newer {reference}: {problem}"
+            return PinDecision(pin, Notice(NoticeKind.STALE_IMAGE, reference, text), True)
         outcome = _decide_unpinned(reference, evidence, problem)
         is_pulled = bool(outcome.warning) and not _is_present_but_never_pulled(evidence)
-        return PinDecision(
-            None, outcome.warning, is_pull_failed=need is PinLookup.LATEST_DIGEST and is_pulled
-        )
+        if need is PinLookup.LATEST_DIGEST and is_pulled:
+            text = f"cannot check for a newer {reference}: {problem}"
+            return PinDecision(None, Notice(NoticeKind.STALE_IMAGE, reference, text), True)
+        return outcome
     if pin is not None:
         return PinDecision(pin if pin.digest == newest else ImagePin(newest, now_unix_s))
     is_in_use = is_same and all(newest in image.digests for image in _get_images_in_use(evidence))
@@ -185,10 +189,11 @@ def _pin_running_image(
     if shared:
         return _decide_unpinned(reference, evidence, _get_registry_error(shared[0], evidence))
     if len({image.image_id for image in in_use}) > 1 and any(image.digests for image in in_use):
-        return PinDecision(
-            warning=f"the nodes of {service.name} have different images for {reference}; "
+        text = (
+            f"the nodes of {service.name} have different images for {reference}; "
             "`dray up --pull` gives all tasks the newest one"
         )
+        return PinDecision(warning=Notice(NoticeKind.STALE_IMAGE, reference, text))
     return _decide_unpinned(reference, evidence, "the nodes' image is not known to its registry")
 
 
@@ -258,7 +263,4 @@ def _decide_unpinned(reference: str, evidence: ImageLookupResults, reason: str) 
     is_pulled = any(set(image.digests) - {image.image_id} for image in evidence.node_images)
     if len(ids) == 1 and "" not in ids and not is_pulled and not names_registry(reference):
         return PinDecision()
-    return PinDecision(
-        warning=f"{reference} is not pinned to a digest, so nodes may run different images: "
-        + reason
-    )
+    return PinDecision(warning=Notice(NoticeKind.UNKNOWN_DIGEST, reference, cause=reason))

@@ -17,7 +17,12 @@ from dray.views import (
     Service,
     SlotState,
 )
-from dray.views.text import format_canary_requests, format_ports, format_slot_counts
+from dray.views.text import (
+    format_canary_requests,
+    format_ports,
+    format_replica_counts,
+    format_slot_counts,
+)
 
 PORTS_SHOWN_MAX: Final = 5  # of one service in its line
 PROBLEMS_SHOWN_MAX: Final = 3  # of one service when the wait is over
@@ -417,9 +422,7 @@ def _brief_status(service: Service) -> str:
     """Return a service's status for a line that already shows its bar and counts."""
     if not service.is_converged:
         requests = format_canary_requests(service.rollout) if service.rollout is not None else ""
-        return "; ".join(
-            filter(None, (_status_text(service).removesuffix(f" of {service.desired}"), requests))
-        )
+        return "; ".join(filter(None, (_status_text(service, with_total=False), requests)))
     counts = format_slot_counts(service.slots)
     return "  ".join(
         filter(None, (counts or "nothing to run", format_ports(_ports_to_show(service))))
@@ -430,7 +433,7 @@ def _ports_to_show(service: Service) -> tuple[PublishedPort, ...]:
     return service.record.spec.ports[:PORTS_SHOWN_MAX]
 
 
-def _status_text(service: Service) -> str:
+def _status_text(service: Service, *, with_total: bool = True) -> str:
     counts = format_slot_counts(service.slots)
     rollout = service.rollout
     note = f"; {rollout.message}" if rollout is not None and rollout.message else ""
@@ -443,8 +446,10 @@ def _status_text(service: Service) -> str:
         # Only the monitor period remains; say so, or the wait looks like a hang.
         return f"{counts}, watched for {service.record.spec.update.monitor_s:g} s{note}"
     if (update := _rollout_in_progress(service)) is not None and update.total:
-        return f"{update.updated} of {update.total} updated, {counts or 'no slots yet'}{note}"
-    return f"{counts or 'no slots yet'} of {service.desired}{note}"
+        return f"{update.updated} of {update.total} updated, {counts or 'none running'}{note}"
+    if not with_total or not service.desired:  # 0: a global service that has no nodes yet
+        return f"{counts or 'waiting'}{note}"
+    return f"{format_replica_counts(service.slots, service.desired)}{note}"
 
 
 def _restart_loop_hint(service: Service) -> str:

@@ -42,7 +42,7 @@ from dray.scheduler.features.volumes.core.releases import (
 )
 from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
-from dray.scheduler.state.core.lookup import find_project, services_of
+from dray.scheduler.state.core.lookup import find_project, project_spec, services_of
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RunOptions, ServiceSelection, SnapshotProjectResponse
@@ -105,15 +105,18 @@ class ProjectWriteHandlers(Handlers):
             except _ContentsChangedError:
                 continue  # compare with what is there now
             snapshot = result.state.snapshot
+            deployed = project_spec(before, spec.name) if spec.name in before.projects else None
             notes = (
                 *list_empty_volume_warnings(before, snapshot, spec.name, set(request.orphans)),
                 *list_missing_target_warnings(snapshot, spec),
-                *list_ipv6_warnings(snapshot.cluster, spec),
+                *list_ipv6_warnings(snapshot.cluster, spec, deployed),
                 *list_set_notes(before, result.state, spec.name, self._environment.ids),
             )
             if request.write.dry_run and request.write.with_risks:
-                notes += (
-                    *await self._app.get(RiskHandlers).preview_risks(result.state, spec.name),
+                notes += tuple(
+                    await self._app.get(RiskHandlers).preview_risks(
+                        result.state, spec.name, is_brief=request.write.summarizes_risks
+                    )
                 )
             return result.with_warnings(notes)
         raise RevisionConflict(

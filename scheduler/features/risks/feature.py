@@ -9,6 +9,8 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from dray.api.v1 import cluster_pb2
+from dray.cluster.notices import Notice, NoticeKind, format_notices
+from dray.deploy.open_ports import list_open_databases
 from dray.errors import DrayError, InvalidRequest, NotLeader
 from dray.model import NodeCondition
 from dray.names import NodeId
@@ -17,7 +19,13 @@ from dray.scheduler.access.core.visibility import find_tenant_scope
 from dray.scheduler.application.feature import Application, Feature, Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.features.risks.core.drains import check_drain
-from dray.scheduler.features.risks.core.effects import ASSUMPTION, INTERRUPTION, UNKNOWN
+from dray.scheduler.features.risks.core.effects import (
+    ASSUMPTION,
+    DEGRADED,
+    INTERRUPTION,
+    OUTAGE,
+    UNKNOWN,
+)
 from dray.scheduler.features.risks.core.losses import Baseline
 from dray.scheduler.features.risks.core.prediction import list_failure_domains, predict_risks
 from dray.scheduler.features.risks.core.rehearsal import Steps, rehearse_deployment
@@ -25,8 +33,9 @@ from dray.scheduler.features.risks.survey import gather_facts
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.lookup import find_node, find_project
+from dray.scheduler.state.core.lookup import find_node, find_project, project_spec
 from dray.scheduler.state.environment import HandlerResult
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import CheckDrainResponse, ListRisksResponse, Risk
 from dray.views.text import describe_risk
 
@@ -86,7 +95,11 @@ class RiskHandlers(Handlers):
             omitted=max(0, len(risks) - RISKS_MAX),
             age_s=age_s,
         )
-        return HandlerResult(reply, state)
+        if request.is_quick:
+            return HandlerResult(reply, state)
+        projects = list(filter(is_wanted, sorted(state.snapshot.projects)))
+        warnings = await asyncio.to_thread(_describe_open_databases, state.snapshot, projects)
+        return HandlerResult(reply, state, warnings)
 
     @Rpc("CheckDrain", Right.INSPECT, Routing.LEADER, forward_timeout_s=TIMEOUT_S + 3)
     async def check_drain(self, request: cluster_pb2.CheckDrainRequest) -> HandlerResult:
@@ -110,8 +123,14 @@ class RiskHandlers(Handlers):
         base = await self._survey(self._build_context(state), lambda _: True, {label: nodes})
         return await self._run(check_drain(base))
 
-    async def preview_risks(self, state: ClusterState, project: str) -> list[str]:
-        """Return warnings about the risks that a project would have in the state of a dry run."""
+    async def preview_risks(
+        self, state: ClusterState, project: str, *, is_brief: bool
+    ) -> list[str]:
+        """Return warnings about the risks that a project would have in the state of a dry run.
+
+        Args:
+            is_brief: One warning names the services whose outage loses no data.
+        """
         if len(state.snapshot.nodes) < 2:
             return []  # everything depends on the only node
         try:
@@ -131,13 +150,20 @@ class RiskHandlers(Handlers):
             return [
                 f"its risks are unknown; after deploying, run `dray cluster risks -p {project}`"
             ]
-        texts = [
-            describe_risk(risk)
-            for risk in filter(_is_lasting, risks)
-            if risk.project == project or (not risk.project and risk.severity == UNKNOWN)
-        ]
+        texts: list[str] = []
+        outages: list[Notice] = []
+        for risk in filter(_is_lasting, risks):
+            is_own = risk.project == project
+            if is_own and is_brief and risk.services and risk.severity in (OUTAGE, DEGRADED):
+                outages += [Notice(NoticeKind.OUTAGE, name) for name in risk.services]
+            elif is_own or (not risk.project and risk.severity == UNKNOWN):
+                texts.append(describe_risk(risk))
         more = len(texts) - _PREVIEW_RISKS_MAX
-        return texts[:_PREVIEW_RISKS_MAX] + ([f"{more} more risks"] if more > 0 else [])
+        return [
+            *texts[:_PREVIEW_RISKS_MAX],
+            *([f"{more} more risks"] if more > 0 else []),
+            *format_notices(outages, is_labelled=False),
+        ]
 
     def _build_context(self, state: ClusterState) -> PlanningContext:
         memory = state.leader_state
@@ -187,6 +213,17 @@ class RiskHandlers(Handlers):
                         await idle.wait()
                 if results := await asyncio.to_thread(advance):
                     return results[0]
+
+
+def _describe_open_databases(snapshot: Snapshot, projects: Sequence[str]) -> tuple[str, ...]:
+    """Return what `dray up` has warned of once, and is still so."""
+    return tuple(
+        f"project {project}: {line}"
+        for project in projects
+        for line in format_notices(
+            list_open_databases(None, project_spec(snapshot, project)), is_labelled=False
+        )
+    )
 
 
 def _is_lasting(risk: Risk) -> bool:

@@ -32,7 +32,7 @@ async def test_a_dry_run_omits_other_projects_and_shows_an_update_as_replace(
         made.lead()
         status, out, err = await run_command(made, "up", "-f", str(file), "--dry-run")
         assert status == 0, err
-        assert "shop/api: waits for the update of web" in err
+        assert "waits for" not in err  # it would restate `depends_on`
         assert "blog" not in out + err
         assert out.splitlines()[-1].split()[:2] == ["shop/web.1", "replace"]
 

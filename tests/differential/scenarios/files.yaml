@@ -33,6 +33,12 @@ env-files-precedence:
     - COMPOSE_ENV_FILES=one.env,two.env compose config --images
     - compose --env-file missing.env config -q
 
+env-files-stay-unresolved:
+  compose: {services: {web: {image: a, env_file: [one.env, missing.env], environment: [B=inline, C]}}}
+  files: {.env: C=dot, one.env: "A=one\nB=one"}
+  steps:
+    - compose -p shop config --no-env-resolution --format json | $PYTHON -m json.tool --sort-keys --compact
+
 env-file-syntax:
   compose: *one
   files:

@@ -66,7 +66,7 @@ def test_up_sends_built_images_to_the_nodes_and_an_identical_rebuild_changes_not
             assert said.count("pushing ") == 1, said
             expected = [f"{word} {word} private conf"] * 2
             assert words(cluster, "web") == words(cluster, "pushed") == expected
-            assert "read-only: motd\n" in said
+            assert ("read-only: motd\n" in said) == (word == "one")
         for file_in_it in ("/etc/motd", "/etc/conf.d/new"):
             write = ("exec", "shop/web.1", "sh", "-c", f"echo x >{file_in_it}")
             status, _, said = cluster.try_dray(*write)

@@ -164,3 +164,14 @@ def test_output_drops_env_files_and_unused_secrets_but_keeps_route_certificates(
     config = yaml.safe_load(capsys.readouterr().out)
     assert list(config["secrets"]) == ["pem"]
     assert config["services"]["web"].keys() & {"env_file", "environment"} == {"environment"}
+
+
+def test_no_env_resolution_prints_env_files_without_reading_them(tmp_path, capsys):
+    """As in Compose, they may be missing."""
+    (tmp_path / "a.env").write_text("A=hunter2")
+    file = tmp_path / "compose.yaml"
+    file.write_text("services: {web: {image: x, env_file: [a.env, b.env], environment: [B=1]}}")
+    assert main(["config", "-f", str(file), "--no-env-resolution", "--format", "json"], {}) == 0
+    service = json.loads(capsys.readouterr().out)["services"]["web"]
+    assert service["environment"] == {"B": "1"}
+    assert service["env_file"] == [{"path": str(tmp_path / name)} for name in ("a.env", "b.env")]

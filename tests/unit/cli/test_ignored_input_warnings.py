@@ -34,6 +34,34 @@ def test_a_misspelled_x_ports_gets_a_suggestion(check, key):
     assert "did you mean 'x-ports'?" in check(f"services: {{web: {{image: x, {key}: []}}}}")
 
 
+@pytest.mark.parametrize(
+    ("keys", "path"),
+    [
+        ("deploy: {x-ports: [a.test:80]}", "deploy.x-ports"),
+        ("deploy: {x-port: [a.test:80]}", "deploy.x-port"),
+        ("deploy: {x-dray: {policy: spread}}", "deploy.x-dray"),
+        ("deploy: {placement: {x-drey: {}}}", "deploy.placement.x-drey"),
+        ("healthcheck: {disable: true, x-ports: []}", "healthcheck.x-ports"),
+        ("ports: [{target: 80, x-ports: []}]", "ports[0].x-ports"),
+        ("networks: {default: {x-dray: {}}}", "networks.default.x-dray"),
+    ],
+)
+def test_an_extension_at_a_wrong_level_gets_one_warning_and_the_file_loads(check, keys, path):
+    """It names the right place."""
+    [line] = check(f"services: {{web: {{image: x, {keys}}}}}").splitlines()
+    assert line.startswith("dray: warning: ")
+    assert f"services.web.{path}: has no effect" in line
+    assert line.endswith("it belongs directly under services.web)")
+
+
+def test_x_ports_outside_a_service_gets_a_warning_unless_it_is_an_anchor(check):
+    """Names that users choose, and other tools' extensions, are left alone."""
+    assert "directly under a service" in check(f"x-ports: [a.test:80]\n{WEB}")
+    assert "directly under a service" in check(f"volumes: {{v: {{x-ports: []}}}}\n{WEB}")
+    assert check(f"x-ports: &p [a.test:80]\nx-base: {{deploy: {{x-ports: []}}}}\n{WEB}") == ""
+    assert check("services: {web: {image: x, labels: {x-ports: a}, x-ports: [a.test:80]}}") == ""
+
+
 @pytest.mark.parametrize("line", ["x-port: 80", "x-ray: 1", "x-drays: &a {}", "x-dray-base: {}"])
 def test_unrelated_extensions_get_no_warning(check, line):
     """Anchors and other tools' keys are no typos."""

@@ -179,7 +179,7 @@ def test_unchanged_progress_is_printed_once() -> None:
     """A service that stands as before gives no line."""
     progress = RolloutTracker({"web": 1})
     change = ObjectChange(service=a_service_view())
-    assert progress.apply_changes([change]) == ["web: 1 starting of 1"]
+    assert progress.apply_changes([change]) == ["web: 0 of 1 running, 1 starting"]
     assert progress.apply_changes([change]) == []
     done = ObjectChange(service=a_service_view(is_converged=True))
     assert progress.apply_changes([done]) == ["web: converged, 1 starting"]
@@ -204,7 +204,7 @@ def test_a_progress_line_shows_what_blocks_the_service() -> None:
     progress = RolloutTracker({"web": 1, "db": 1})
     blocked = a_service_view(problems=("no node has a GPU",))
     assert progress.apply_changes([ObjectChange(service=blocked)]) == [
-        "web: 1 starting of 1; no node has a GPU"
+        "web: 0 of 1 running, 1 starting; no node has a GPU"
     ]
     unknown, web = progress.service_progress()
     assert (unknown.service, unknown.ready_slots, unknown.status_text) == ("db", 0, "waits")
@@ -255,7 +255,10 @@ def test_pull_progress_updates_live_only_on_a_terminal() -> None:
         lines += progress.apply_changes([ObjectChange(service=a_service_view(problems=problems))])
         [web] = progress.service_progress()
         drawn += web.problems
-    assert lines == ["web: 1 starting of 1; pulling nginx:1.29", "web: 1 starting of 1"]
+    assert lines == [
+        "web: 0 of 1 running, 1 starting; pulling nginx:1.29",
+        "web: 0 of 1 running, 1 starting",
+    ]
     assert drawn == [f"pulling {pull}" for pull in pulls]
 
 
@@ -279,7 +282,7 @@ def test_problems_of_a_converged_service_are_still_reported() -> None:
     web = a_service_view(is_converged=True, problems=told)
     progress.apply_changes([ObjectChange(service=web), ObjectChange(service=a_service_view("db"))])
     assert progress.warning_lines() == [f"web: {told[0]}"]
-    assert progress.problem_lines() == ["db: 1 starting of 1"]
+    assert progress.problem_lines() == ["db: 0 of 1 running, 1 starting"]
 
 
 def test_a_blocked_service_ends_the_wait_and_its_cause_is_named_first() -> None:
@@ -335,7 +338,7 @@ def test_a_completed_task_of_a_non_job_service_gets_a_note_that_it_is_restarted(
     assert "restarted" in progress.problem_lines()[0]
     job = replace(service.record.spec, mode=ServiceMode(ServiceModeKind.REPLICATED_JOB))
     working = replace(service, record=replace(service.record, spec=job))
-    assert progress.apply_changes([ObjectChange(service=working)]) == ["web: 1 completed of 1"]
+    assert progress.apply_changes([ObjectChange(service=working)]) == ["web: 1 of 1 completed"]
 
 
 def test_a_small_terminal_hides_finished_services_first() -> None:

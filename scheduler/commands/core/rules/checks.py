@@ -155,18 +155,25 @@ def check_replica_capacity(
             )
 
 
-def list_ipv6_warnings(cluster: ClusterRecord, project: ProjectSpec) -> list[str]:
-    """Return a warning that names the first key without effect, if there is one."""
-    keys = [f"networks.{spec.key}.enable_ipv6" for spec in project.networks if spec.enable_ipv6]
-    keys += [
-        f"the IPv6 address in services.{service.name}.ports"
-        for service in project.services
-        if any(":" in port.host_ip for port in service.ports)
-    ]
+def list_ipv6_warnings(
+    cluster: ClusterRecord, project: ProjectSpec, deployed: ProjectSpec | None = None
+) -> list[str]:
+    """Return a warning that names the first new key without effect, if there is one."""
+    known = _list_ipv6_keys(deployed) if deployed else ()
+    keys = [key for key in _list_ipv6_keys(project) if key not in known]
     if cluster.range6_cidr or not keys:
         return []
     return [
         f"{keys[0]} has no effect while the cluster's IPv6 is off: `dray cluster network ipv6 on`"
+    ]
+
+
+def _list_ipv6_keys(project: ProjectSpec) -> list[str]:
+    keys = [f"networks.{spec.key}.enable_ipv6" for spec in project.networks if spec.enable_ipv6]
+    return keys + [
+        f"the IPv6 address in services.{service.name}.ports"
+        for service in project.services
+        if any(":" in port.host_ip for port in service.ports)
     ]
 
 

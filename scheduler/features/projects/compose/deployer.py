@@ -12,6 +12,7 @@ from dray import views
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, spec_pb2, stream_pb2, types_pb2
 from dray.cluster.directories import may_be_directory_volume
+from dray.cluster.notices import Notice, format_notices
 from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.deploy.directories.shipping import Shipping
 from dray.deploy.images.image_pins import pin_images
@@ -160,9 +161,11 @@ class ComposeDeployer(Handlers):
         """Pin the images, and pull the new ones: a misspelt tag must not stop a container."""
         calls, clock = SchedulerImageCalls(self._app, request.header), self._environment.clock
         logins = {login.registry: login.auth for login in request.registry_credentials}
+        notices: list[Notice] = []
         project = await pin_images(
-            calls, loaded.project, logins, warnings.append, pull=loaded.pull, clock=clock
+            calls, loaded.project, logins, notices.append, pull=loaded.pull, clock=clock
         )
+        warnings += format_notices(notices, is_labelled=False)
         if not request.write.dry_run:
             warnings += await prepull_images(calls, None, project, logins, _PULL_TIMEOUT_S)
         return project

@@ -200,7 +200,7 @@ async def test_an_image_that_the_registry_refuses_is_not_pinned() -> None:
         assert await cluster.up() is None
         assert await cluster.up(web(f"{TAG}@{OLD}")) is None
         (warning,) = cluster.warnings
-        assert "not pinned" in warning
+        assert "no digest is known" in warning
         assert "unauthorized" in warning
 
 
@@ -225,7 +225,7 @@ async def test_an_image_only_on_nodes_is_not_pinned_and_warns_if_the_nodes_diffe
     assert not cluster.warnings
     cluster.tagged["n2"] = ImageInfo(image_id="other-id")
     assert await cluster.up(web("app:1")) is None
-    assert "not pinned" in cluster.warnings[0]
+    assert "no digest is known" in cluster.warnings[0]
 
 
 async def test_a_locally_built_image_in_the_containerd_store_is_not_pinned() -> None:

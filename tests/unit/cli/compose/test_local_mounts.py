@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from dray.cluster.notices import format_notices
 from dray.compose import Loaded
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_FILES_MAX,
@@ -70,9 +71,9 @@ def test_bind_mounted_project_files_become_configs_or_secrets_by_file_mode(tmp_p
     )
     contents = {config.key: config.content for config in project.configs}
     assert [contents[each.source] for each in container.configs] == [b"nginx.conf", b"start.sh"]
-    assert plan.notes == [
-        "copied, so an edit needs another `dray up`: nginx.conf, tls.key",
-        "copied to the containers, read-only: start.sh",
+    assert format_notices(plan.notices) == [
+        "note: copied, so an edit needs another `dray up`: nginx.conf, tls.key",
+        "note: copied to the containers, read-only: start.sh",
         "warning: kept on the service's node, and created empty unless a node has it: new",
     ]
     assert not plan.refusals

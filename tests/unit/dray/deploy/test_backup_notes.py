@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.deploy.deployment import select_services
-from dray.deploy.notes import list_backup_notes
+from dray.deploy.notes import list_backup_notes, list_unprotected_databases
 from tests.unit.dray.compose.loading import load_project
 
 DATA = "/var/lib/postgresql/data"
@@ -30,10 +30,9 @@ def build_project(mount=f"pgdata:{DATA}", volume="", db=""):
 )
 def test_a_database_without_backup_is_mentioned_once(project, name):
     """When its service first mounts the volume, also in an existing project."""
-    note = f"note: {name} holds a database and has no backup; see x-dray.backup"
-    assert list_backup_notes(None, project, ()) == [note]
-    assert list_backup_notes(select_services(project, ["web"]), project, ()) == [note]
-    assert list_backup_notes(project, project, ()) == []
+    for deployed in (None, select_services(project, ["web"]), project):
+        [notice] = list_unprotected_databases(deployed, project, ())
+        assert (notice.subject, notice.is_deployed) == (name, deployed is project)
 
 
 @pytest.mark.parametrize(
@@ -49,7 +48,7 @@ def test_a_database_without_backup_is_mentioned_once(project, name):
 )
 def test_no_note_if_a_backup_exists_or_is_impossible(project):
     """The note would name a key that is refused."""
-    assert not [note for note in list_backup_notes(None, project, ()) if "database" in note]
+    assert not list(list_unprotected_databases(None, project, ()))
 
 
 def test_a_removed_policy_is_reported_and_a_kept_one_is_not():

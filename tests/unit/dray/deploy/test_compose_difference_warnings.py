@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.compose import Loaded
-from dray.deploy.container_notes import list_container_warnings
+from dray.deploy.container_notes import list_container_notices
 from tests.support.compose_configs import project_of
 
 SCALED = {"scale": 2, "configs": [{"source": "c", "mode": "0400"}]}
@@ -42,7 +42,9 @@ def test_differences_from_compose_warn_only_for_services_not_yet_deployed(
     )
     loaded = Loaded(converted.project, {"configs": {"c": {"file": str(tmp_path / "script")}}})
     environment = {"DOCKER_CONFIG": str(tmp_path)}
-    warnings = list_container_warnings(loaded, (), environment)
+    warnings = list_container_notices(loaded, (), environment)
     assert len(warnings) == bool(expected)
-    assert all(expected in warning for warning in warnings)
-    assert list_container_warnings(loaded, {"web"}, environment) == []
+    assert all(expected in str(warning) and not warning.is_deployed for warning in warnings)
+    assert all(
+        notice.is_deployed for notice in list_container_notices(loaded, {"web"}, environment)
+    )

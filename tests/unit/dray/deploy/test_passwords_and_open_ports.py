@@ -11,7 +11,7 @@ from dray.cli.views.changes import DiffView
 from dray.deploy.images import docker_client
 from dray.deploy.images.build_command import BuildCommand
 from dray.deploy.notes import hide_values
-from dray.deploy.open_ports import list_open_database_warnings
+from dray.deploy.open_ports import list_open_databases
 from dray.errors import FailedPrecondition
 from dray.scheduler.state.core.changes import service_changes
 from dray.views import ChangeKind, ServiceChange, SpecChange
@@ -88,6 +88,6 @@ def test_build_output_hides_secret_arguments(monkeypatch: pytest.MonkeyPatch) ->
 def test_a_newly_published_database_gets_a_warning(keys: str, count: int) -> None:
     """Also when a deployed service gains the port, but not at every deployment."""
     project = load_service(keys)
-    assert len(list_open_database_warnings(None, project)) == count
-    assert len(list_open_database_warnings(load_service("image: postgres"), project)) == count
-    assert list_open_database_warnings(project, project) == []
+    for deployed in (None, load_service("image: postgres"), project):
+        notices = list_open_databases(deployed, project)
+        assert [notice.is_deployed for notice in notices] == [deployed is project] * count

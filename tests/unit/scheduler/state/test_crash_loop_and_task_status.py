@@ -218,7 +218,9 @@ def test_up_stops_waiting_with_a_crash_loop_outcome_after_the_timeout() -> None:
         worker.crash(12)
     progress.apply_changes([ObjectChange(service=worker.service())], worker.now_s)
     assert progress.outcome() is WaitOutcome.CRASH_LOOP
-    assert lines == ["web: 1 crash-loop of 1; it keeps crashing: it failed with exit code 1"]
+    assert lines == [
+        "web: 0 of 1 running, 1 in a crash loop; it keeps crashing: it failed with exit code 1"
+    ]
 
 
 def test_up_converges_with_a_warning_if_a_task_restarted_before_staying_up() -> None:

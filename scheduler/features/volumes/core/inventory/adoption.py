@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from typing import Final, TypeAlias
 
 from dray.cluster.directories import is_directory_key
+from dray.cluster.notices import Notice, NoticeKind, format_notices
 from dray.cluster.upgrade_rules import format_names
 from dray.compose.checks.databases import (
     guess_engine,
@@ -114,17 +115,20 @@ class _Decision:
         for group in _group_by_node([use for use in self._search.uses if self._is_local(use)]):
             if uses := [use for use in group if id(use) in wanted]:
                 self._decide_group(group, sorted(uses, key=self._weigh, reverse=True))
+        anonymous = []
         for record in self._search.new_services:
             if not (self._takeover and self._takeover.is_running):  # it brings all of their data
                 self._check_compose_directories(record)
                 leftovers = list(self._list_compose_leftovers(record))
                 self._result.warnings += leftovers or self._list_orphans(record)
             if has_anonymous_database(record.spec):
-                self._result.warnings.append(
+                text = (
                     f"{record.spec.name} keeps its database in an anonymous volume, which has no "
                     "backup, cannot leave its node, and stays behind after a rename: mount a "
                     "named volume"
                 )
+                anonymous.append(Notice(NoticeKind.ANONYMOUS_DATABASE, record.spec.name, text))
+        self._result.warnings += format_notices(anonymous, is_labelled=False)
         for mount in self._search.volume_binds:
             self._check_volume_bind(mount)
         self._result.warnings += self._list_unasked_nodes()

@@ -13,7 +13,7 @@ from dray.compose.checks.replication import find_failover_groups
 from dray.compose.export import export_project
 from dray.compose.schema.json_schema import compose_schema
 from dray.convert import from_bytes, to_bytes
-from dray.deploy.notes import list_backup_notes, list_replication_notes
+from dray.deploy.notes import list_replication_notes, list_unprotected_databases
 from dray.model import VolumeLoss, VolumeSpec
 from dray.views import Replica, ReplicatedVolume
 from tests.support.json_schema import violations
@@ -140,7 +140,7 @@ def test_only_turning_replication_on_or_off_notes_a_service_stop(check_text):
     assert list_replication_notes(two, three) == [f"note: {COPIES}: 2 → 3"]
     assert "3" not in list_replication_notes(two, three, is_confidential=True)[0]
     assert list_replication_notes(None, two) == list_replication_notes(two, two) == []
-    assert "has no backup" in list_backup_notes(None, two, ())[0]
+    assert "has no backup" in str(next(list_unprotected_databases(None, two, ())))
 
 
 def test_explicit_opt_outs_of_cluster_defaults_are_stored_and_replace_no_task():

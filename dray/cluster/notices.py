@@ -1,0 +1,243 @@
+"""Defines the notes and warnings of a deployment as values, and turns them into lines."""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from dray.views.text import join_truncated
+
+DIGEST_BYTES: Final = 4
+_SUBJECTS_SHOWN_MAX: Final = 5
+_CHOOSE_NODE: Final = "choose the node with deploy.placement.constraints"
+
+
+class Importance(enum.IntEnum):
+    """When a notice is shown without `--notes`."""
+
+    DETAIL = enum.auto()
+    """Never: it explains, and needs no action."""
+    ADVICE = enum.auto()
+    """When it is new."""
+    DANGER = enum.auto()
+    """When it is new, with all its subjects: it concerns data or security."""
+    UNMET = enum.auto()
+    """Always: the cluster does not do what the files ask for."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Style:
+    """How a kind is shown; `template` words a group, with its `{names}` and `{cause}`."""
+
+    importance: Importance
+    template: str = ""
+    label: str = "warning"
+
+
+def _detail(text: str) -> _Style:
+    return _Style(Importance.DETAIL, text + ": {names}", "note")
+
+
+class NoticeKind(enum.Enum):
+    """What a notice is about. Its name is part of the digests that clusters store."""
+
+    # The files.
+    FILE = _Style(Importance.ADVICE)
+    IGNORED_KEY = _Style(Importance.ADVICE, label="ignored")
+    MISPLACED_EXTENSION = _Style(Importance.UNMET)
+    UNSET_VARIABLE = _Style(  # it may be a password
+        Importance.DANGER,
+        "these variables are not set, so empty strings are used: {names} (set them, or write $$ "
+        "for a dollar sign)",
+    )
+    UNSET_IN_ENV_FILE = _Style(
+        Importance.DANGER,
+        "in env files, the values of {names} use variables that are not set (set them, or put the "
+        "values in single quotes to keep the dollar sign)",
+    )
+    STORED_SECRET = _Style(
+        Importance.DANGER,
+        "{names} have no value here, so the values in the cluster are kept",
+        "note",
+    )
+
+    # Local paths.
+    COPIED = _detail("copied, so an edit needs another `dray up`")
+    COPIED_READ_ONLY = _Style(
+        Importance.ADVICE, "copied to the containers, read-only: {names}", "note"
+    )
+    DIRECTORY_VOLUME = _Style(
+        Importance.DANGER,
+        "writable, so kept as volumes on the node of their services: {names}",
+        "note",
+    )
+    IMPORTED_PATH = _Style(
+        Importance.DANGER,
+        "{names} stay mounted from their node; with `:ro`, they are copied",
+        "note",
+    )
+    EMPTY_PATH = _Style(
+        Importance.DANGER,
+        "kept on the service's node, and created empty unless a node has it: {names}",
+    )
+    DATA_NOT_SENT = _Style(
+        Importance.DANGER, "not sent, because it looks like data (--send-data sends it): {names}"
+    )
+    NOT_COPIED = _Style(
+        Importance.UNMET,
+        "already mounted from the node's disk, and not copied from this host{cause}: {names}",
+    )
+
+    # Images.
+    UNKNOWN_DIGEST = _Style(
+        Importance.ADVICE, "nodes may run different images for {names}: no digest is known: {cause}"
+    )
+    STALE_IMAGE = _Style(Importance.UNMET)  # noqa: PIE796 - styles are compared by identity
+    LOCAL_IMAGE = _Style(
+        Importance.ADVICE,
+        "{names} are not sent to the nodes, and a rebuild replaces no container; `build` gives "
+        "you both",
+    )
+
+    # What containers get under `docker compose`, and lack here.
+    CLIENT_PROXY = _Style(Importance.ADVICE)  # noqa: PIE796 - styles are compared by identity
+    EMPTY_COMMAND = _Style(
+        Importance.ADVICE,
+        "the empty command of {names} clears that of the image, which `docker compose` would run; "
+        "to run it, remove `command`",
+    )
+    READ_ONLY_FILE = _Style(
+        Importance.ADVICE, "{names}: each is mounted read-only, whatever its mode; edit a copy"
+    )
+    EXECUTABLE_FILE = _Style(
+        Importance.ADVICE,
+        "{names}: each is executable here, but not in containers; to run one, add `mode: 0555` "
+        "where a service mounts it",
+    )
+    VIRTUAL_IP = _Style(
+        Importance.ADVICE,
+        "each of {names} resolves to one virtual IP; to discover its replicas, use tasks.NAME",
+    )
+    COMPOSE_LABELS = _Style(
+        Importance.ADVICE,
+        "{names} mention com.docker.compose.* labels, which dray does not set; use dray.project, "
+        "dray.service and dray.slot",
+    )
+    SHARED_NAME = _Style(
+        Importance.ADVICE, "the replicas of each of {names} share its container_name as a DNS name"
+    )
+
+    # What a service expects of its host.
+    HOST_PROGRAMS = _Style(
+        Importance.ADVICE,
+        "{names} name their host, where they reach published ports, but only those programs on "
+        f"the host's network that run on the same node; {_CHOOSE_NODE}",
+    )
+    HOST_PROCESSES = _Style(
+        Importance.ADVICE,
+        f"{{names}} see only the processes of their node; make them global, or {_CHOOSE_NODE}",
+    )
+    DEVICE = _Style(Importance.ADVICE, f"not every node may have {{names}}; {_CHOOSE_NODE}")
+    LOCAL_SOCKET = _Style(
+        Importance.ADVICE,
+        "through Docker's socket, {names} reach only the containers of their node; {cause}",
+    )
+    WRITABLE_SOCKET = _Style(
+        Importance.ADVICE,
+        "{names} see the containers of all nodes, but can change only those of their own; if they "
+        "only read, mount Docker's socket with `:ro`",
+    )
+
+    # Restarts and jobs.
+    JOB = _detail("these services are jobs, whose containers are removed when they end")
+    RETRIED_JOB = _Style(
+        Importance.ADVICE,
+        'without `restart: "no"`, these jobs are retried until they succeed: {names}',
+        "note",
+    )
+    COMPLETED_JOB = _detail("completed earlier and not run again")
+    IMPLIED_RESTART = _detail(
+        "with `deploy:` in the file, these services always restart, as in Swarm"
+    )
+    RECREATED = _detail(
+        "only files in volumes are kept when these restart after a crash or a reboot"
+    )
+    PRE_STOP = _detail("pre_stop also runs when these services are updated, moved or scaled down")
+
+    # Databases and risks.
+    OPEN_DATABASE = _Style(
+        Importance.DANGER,
+        "these database ports are published on all addresses of {cause}, and ufw does not close "
+        'them: {names}; services reach them without `ports`, and "127.0.0.1:PORT:PORT" keeps '
+        "other hosts out",
+    )
+    ANONYMOUS_DATABASE = _Style(
+        Importance.DANGER,
+        "{names} keep their databases in anonymous volumes, which have no backup, cannot leave "
+        "their node, and stay behind after a rename: mount named volumes",
+    )
+    NO_BACKUP = _Style(Importance.DANGER, "{names} hold databases and have no backup; {cause}")
+    OUTAGE = _Style(
+        Importance.ADVICE, "the loss of a node would affect {names}; --notes shows how, and the fix"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Notice:
+    """One thing to tell the user of a deployment.
+
+    Attributes:
+        subject: The service, path or variable. With the kind, it identifies the notice.
+        text: The sentence for a notice that is alone; empty: the kind's template.
+        cause: Only notices with the same cause form a group.
+        is_deployed: The deployed project shows that an earlier deployment had it too.
+    """
+
+    kind: NoticeKind
+    subject: str
+    text: str = ""
+    cause: str = ""
+    is_deployed: bool = False
+
+    @property
+    def importance(self) -> Importance:
+        """That of its kind."""
+        return self.kind.value.importance
+
+    @property
+    def digest(self) -> bytes:
+        """What a cluster stores to remember it; the same in every checkout."""
+        identity = f"{self.kind.name} {self.subject}".encode(errors="backslashreplace")
+        return hashlib.sha256(identity).digest()[:DIGEST_BYTES]
+
+    def __str__(self) -> str:
+        """Return its sentence."""
+        return self.text or self.kind.value.template.format(names=self.subject, cause=self.cause)
+
+
+def format_notices(
+    notices: Iterable[Notice], *, is_labelled: bool = True, is_complete: bool = False
+) -> list[str]:
+    """Return one line for the notices of each kind and cause, if the kind has a template.
+
+    Args:
+        is_labelled: A line begins with "warning: " or the like.
+        is_complete: No list of subjects is shortened.
+    """
+    groups: dict[object, dict[str, Notice]] = {}
+    for notice in notices:
+        key = (notice.kind, notice.cause) if notice.kind.value.template else str(notice)
+        groups.setdefault(key, {})[notice.subject] = notice
+    lines = []
+    for group in groups.values():
+        first = next(iter(group.values()))
+        style, text = first.kind.value, str(first)
+        if len(group) > 1 and style.template:
+            is_cut = style.importance < Importance.DANGER and not is_complete
+            names = join_truncated(list(group), _SUBJECTS_SHOWN_MAX if is_cut else len(group))
+            text = style.template.format(names=names, cause=first.cause)
+        lines.append(f"{style.label}: {text}" if is_labelled else text)
+    return lines

@@ -1,0 +1,85 @@
+"""Collects the notices of a deployment, and reports those that are new to the cluster.
+
+A project's stored source has the digests of the notices that held at its last deployment. A notice
+is new if its digest is not among them. Without digests, as after an import or with an older
+scheduler, a notice is new unless the deployed project shows otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from typing import Final
+
+from dray.cluster.notices import DIGEST_BYTES, Importance, Notice, format_notices
+from dray.convert.wire import SOURCE_BYTES_MAX
+from dray.model import ProjectSource
+
+_MARKER: Final = bytes(DIGEST_BYTES)  # tells a deployment without notices from an unknown one
+_FIELD_OVERHEAD_BYTES: Final = 3  # protobuf's tag and length
+
+
+class NoticeLog:
+    """The notices of one deployment."""
+
+    def __init__(
+        self, warn: Callable[[str], None], *, shows_all: bool = False, shows_details: bool = False
+    ) -> None:
+        """Report to `warn`; with `shows_all` also what is not new, and with either the details."""
+        self._warn, self._shows_all, self._shows_details = warn, shows_all, shows_details
+        self._stored: set[bytes] = set()
+        self._notices: list[Notice] = []
+        self._reported_count = 0
+
+    @property
+    def is_brief(self) -> bool:
+        """Whether details are left out."""
+        return not (self._shows_all or self._shows_details)
+
+    def recall(self, source: ProjectSource | None) -> None:
+        """Take note of what the project's last deployment has stored."""
+        stored = source.notice_digests if source else b""
+        self._stored = {stored[i : i + DIGEST_BYTES] for i in range(0, len(stored), DIGEST_BYTES)}
+
+    def add(self, notices: Iterable[Notice]) -> None:
+        """Keep notices for the next `report`."""
+        self._notices += notices
+
+    def report(self) -> None:
+        """Report the notices that were added since the last call."""
+        pending, self._reported_count = self._notices[self._reported_count :], len(self._notices)
+        for line in format_notices(filter(self._is_shown, pending), is_complete=self._shows_all):
+            self._warn(line)
+
+    def count_hidden(self) -> int:
+        """Return how many more lines `--notes` would print."""
+        return len(format_notices(item for item in self._notices if not self._is_shown(item)))
+
+    def record_in(
+        self, source: ProjectSource, later: Iterable[Notice] = (), *, is_partial: bool = False
+    ) -> ProjectSource:
+        """Return a source with the digests that fit into it; the other notices will be repeated.
+
+        Args:
+            later: Notices that are added after the apply.
+            is_partial: Some services are left out, so what was stored about them stays.
+        """
+        remembered = (Importance.ADVICE, Importance.DANGER)
+        digests = {
+            item.digest for item in (*self._notices, *later) if item.importance in remembered
+        }
+        if is_partial:
+            if _MARKER not in self._stored and any(item.is_deployed for item in self._notices):
+                return source  # the other services' notices would count as new
+            digests |= self._stored
+        texts = (*source.files, *source.env_files, source.directory, source.git_url, "")
+        used_bytes = sum(len(text.encode()) + _FIELD_OVERHEAD_BYTES for text in texts)
+        count_max = max(0, (SOURCE_BYTES_MAX - used_bytes) // DIGEST_BYTES)
+        return replace(source, notice_digests=b"".join(sorted({_MARKER, *digests})[:count_max]))
+
+    def _is_shown(self, notice: Notice) -> bool:
+        if self._shows_all or notice.importance is Importance.UNMET:
+            return True
+        if notice.importance is Importance.DETAIL:
+            return self._shows_details and not notice.is_deployed
+        return notice.digest not in self._stored if self._stored else not notice.is_deployed

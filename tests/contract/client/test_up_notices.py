@@ -1,0 +1,148 @@
+"""`dray up` prints a warning when it is new to the cluster, and details only on request."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+from dray.cli.base.exit_status import ExitCode
+from dray.scheduler.features.projects import writes
+from dray.scheduler.features.risks import feature
+from dray.views import DataEntry, DataInventory, DataWriter, ImageInfo
+from tests.contract.client.commands import OLD_DIGEST, run_command
+from tests.contract.client.rig import cluster, with_nodes
+from tests.support.builders import node_id
+
+PLAIN = """
+name: shop
+services:
+  web: {image: app, restart: always, depends_on: [db], environment: [A=$UNSET_A, B=$UNSET_B]}
+  db: {image: app, ports: ["5432:5432"], volumes: ["pg:/var/lib/postgresql/data"]}
+volumes: {pg: }
+"""
+DETAIL = "only files in volumes are kept"
+
+
+async def add_nodes(made):
+    """Register two nodes that find the project's one image."""
+    await with_nodes(made, 2)
+    for number in (1, 2):
+        made.first.relays.scripts[node_id(number)] = [ImageInfo(digests=(OLD_DIGEST,))]
+
+
+async def up(made, directory, *flags, text=PLAIN, status=ExitCode.CONVERGED):
+    """Deploy a file from a checkout, and return the messages."""
+    await asyncio.to_thread(directory.mkdir, exist_ok=True)
+    await asyncio.to_thread((directory / "compose.yaml").write_text, text)
+    result = await run_command(made, "up", "-d", "-f", str(directory / "compose.yaml"), *flags)
+    assert result[0] == status, result
+    return [line for line in result[2].splitlines() if "did not wait" not in line]
+
+
+async def test_a_warning_appears_once_for_all_checkouts_and_again_after_it_was_fixed(tmp_path):
+    """A dry run stores nothing, and deploying one service forgets nothing about the others."""
+    async with cluster() as made:
+        await add_nodes(made)
+        assert any("port 5432" in line for line in await up(made, tmp_path, "--dry-run"))
+        variables, port, backup = await up(made, tmp_path)
+        assert "UNSET_A, UNSET_B" in variables
+        assert "port 5432" in port
+        assert "shop/pg holds a database and has no backup" in backup
+        assert await up(made, tmp_path / "teammate", "--no-deps", "web") == []
+        assert await up(made, tmp_path / "teammate") == []
+        everything = await up(made, tmp_path, "--notes")
+        assert {variables, port, backup} < set(everything)
+        assert any(DETAIL in line for line in everything)
+        assert "port 5432" in (await run_command(made, "cluster", "risks"))[2]
+
+        assert await up(made, tmp_path, text=PLAIN.replace('"5432:', '"127.0.0.1:5432:')) == []
+        assert await up(made, tmp_path) == [port]
+
+
+async def test_a_database_that_has_lost_its_backup_in_the_cluster_is_new(tmp_path, monkeypatch):
+    """The file is unchanged."""
+    protected = ["pg"]
+
+    async def fetch(*_):
+        return protected
+
+    monkeypatch.setattr("dray.deploy.deployment.fetch_protected_sources", fetch)
+    async with cluster() as made:
+        await add_nodes(made)
+        assert not any("backup" in line for line in await up(made, tmp_path))
+        protected.clear()
+        [line] = await up(made, tmp_path)
+        assert "has no backup" in line
+        assert await up(made, tmp_path) == []
+
+
+async def test_with_an_older_scheduler_the_deployed_project_tells_what_is_new(
+    tmp_path, monkeypatch
+):
+    """It drops the digests, so what the project cannot tell is repeated."""
+    parse = writes._parse_source
+    monkeypatch.setattr(
+        writes, "_parse_source", lambda request: replace(parse(request), notice_digests=b"")
+    )
+    async with cluster() as made:
+        await add_nodes(made)
+        variables, _, _ = await up(made, tmp_path)
+        assert await up(made, tmp_path) == [variables]
+
+
+async def test_a_misplaced_extension_is_reported_every_time(tmp_path):
+    """The cluster does not do what the file asks for."""
+    text = "services: {web: {image: app, deploy: {x-ports: ['shop.test:80/https']}}}"
+    async with cluster() as made:
+        await add_nodes(made)
+        for _ in range(2):
+            [line] = await up(made, tmp_path, "-p", "shop", text=text)
+            assert "deploy.x-ports: has no effect" in line
+
+
+async def test_more_warnings_than_a_cluster_stores_are_repeated(tmp_path):
+    """The apply is not refused for its size."""
+    names = " ".join(f"$V{number}" for number in range(600))
+    text = f"name: shop\nservices: {{web: {{image: app, environment: [A={names}]}}}}"
+    async with cluster() as made:
+        await add_nodes(made)
+        [first], [second] = [await up(made, tmp_path, text=text) for _ in range(2)]
+        assert first.count("V") == 600
+        assert 0 < second.count("V") < 200
+
+
+async def test_a_dry_run_has_one_line_about_outages_and_none_about_depends_on(
+    tmp_path, monkeypatch
+):
+    """`--notes` lists each risk."""
+    monkeypatch.setattr(feature, "PREVIEW_TIMEOUT_S", 60)
+    async with cluster() as made:
+        await add_nodes(made)
+        brief = "\n".join(await up(made, tmp_path, "--dry-run"))
+        full = "\n".join(await up(made, tmp_path, "--dry-run", "--notes"))
+    assert brief.count("the loss of a node would affect") == 1
+    assert "is down until" in full
+    assert "is down until" not in brief
+    assert "waits for" not in brief + full
+
+
+async def test_a_refused_new_project_is_not_said_to_be_removed(tmp_path):
+    """Compose still runs its database."""
+    writer = DataWriter("shop-db-1", "shop", "db", "/var/lib/postgresql/data", is_running=True)
+    entry = DataEntry("shop_pg", True, "PostgreSQL", writers=(writer,))
+    async with cluster() as made:
+        await add_nodes(made)
+        made.first.relays.inventories[node_id(1)] = [DataInventory((entry,))]
+        text = "\n".join(await up(made, tmp_path, status=ExitCode.REFUSED))
+    assert "second server" in text
+    assert "being removed" not in text
+
+
+async def test_down_with_volumes_names_the_cluster(tmp_path):
+    """On standard error, since scripts read the result."""
+    async with cluster() as made:
+        await add_nodes(made)
+        await up(made, tmp_path)
+        _, out, err = await run_command(made, "down", "-p", "shop", "-v", "-d")
+        assert f"with its volumes from the cluster at {made.first.address}" in err
+        assert out == "project shop: stopping 0 tasks\n"
