@@ -2,6 +2,7 @@
 
 Messages quote the invalid value after interpolation. So the confidential variables used at each
 position are recorded, and a problem at that position shows `${NAME}` instead of their values.
+Passwords that are written in the file itself are hidden as in all other output.
 """
 
 from __future__ import annotations
@@ -13,11 +14,14 @@ from typing import Final
 
 from dray.compose.parse.tree import SourceMark
 from dray.compose.types import Problem
+from dray.utils.secret_text import hide_value
 
 _SECRET_NAME_PATTERN: Final = re.compile(
     r"PASS|SECRET|TOKEN|KEY|CREDENTIAL|(^|_)PW($|_)", re.IGNORECASE
 )
 _QUOTED_TEXT_PATTERN: Final = re.compile(r"(?<!\w)(['\"])(.+?)(…?)\1(?!\w)")
+_NAMED_VALUE_PATTERN: Final = re.compile(r"\.(?:environment|args|labels)\.(.+)")
+_VARIABLE_PATTERN: Final = re.compile(r"\$\{\w+\}")
 _TEMPLATE_LINE_PATTERN: Final = re.compile(r"its line [0-9]+")
 _REDACTED_LENGTH_MIN: Final = 4  # characters; shorter values would match the words of a message
 _TRUNCATED_PREFIX_LENGTH_MAX: Final = 200  # characters that a message quotes before "…"
@@ -68,7 +72,21 @@ class Redactor:
                 for text in (problem.message, problem.hint)
             )
             problem = replace(problem, message=message, hint=hint)
-        return problem
+        return _hide_literal_secrets(problem)
+
+
+def _hide_literal_secrets(problem: Problem) -> Problem:
+    """Hide the passwords in the values that a problem quotes."""
+    named = _NAMED_VALUE_PATTERN.search(problem.path)
+
+    def hide(match: re.Match[str]) -> str:
+        quote, value, ellipsis = match.groups()
+        if _VARIABLE_PATTERN.fullmatch(value):
+            return match[0]
+        return f"{quote}{hide_value(named[1] if named else '', value)}{ellipsis}{quote}"
+
+    message, hint = (_QUOTED_TEXT_PATTERN.sub(hide, t) for t in (problem.message, problem.hint))
+    return replace(problem, message=message, hint=hint)
 
 
 def _replace_value_with_variable(text: str, name: str, value: str) -> str:

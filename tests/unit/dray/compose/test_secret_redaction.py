@@ -69,3 +69,19 @@ def test_a_secret_template_error_names_the_line_but_not_the_content() -> None:
     text = messages("secrets: [pw]", {"pw": "a\n{{hunter2"}, rest)
     assert "line 2" in text
     assert "hunter2" not in text
+
+
+@pytest.mark.parametrize(
+    "service",
+    [
+        "environment: {DB_PASSWORD: 'hunter2${x'}",
+        "environment: ['DB_PASSWORD=hunter2${x']",
+        "command: redis-server --requirepass hunter2'x",
+        "user: 'https://ann:hunter2@host/${x'",
+    ],
+)
+def test_errors_hide_a_password_that_is_written_in_the_compose_file(service: str) -> None:
+    """A generated password with a dollar sign or a quote causes such errors."""
+    text = messages(service, {})
+    assert "(hidden)" in text
+    assert "hunter2" not in text
