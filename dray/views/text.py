@@ -30,6 +30,7 @@ __all__ = [
     "format_canary_requests",
     "format_difference",
     "format_last_output",
+    "format_number",
     "format_ports",
     "format_recent_change",
     "format_replica_counts",
@@ -121,6 +122,18 @@ def describe_risk(risk: Risk) -> str:
     """Return a risk and its fix as one line."""
     condition = f"without {risk.if_lost}, " if risk.if_lost else ""
     return f"{condition}{risk.effect}. Fix: {risk.fix}"
+
+
+def format_number(number: float, digits: int = 3) -> str:
+    """Round a number's fraction to so many significant digits: "0.000012", "99.5", "123457".
+
+    Unlike the format `g`, this never writes an exponent.
+    """
+    from decimal import Decimal
+
+    if abs(number) >= 10 ** (digits - 1):
+        return f"{number:.0f}"
+    return f"{Decimal(f'{number:.{digits}g}'):f}"
 
 
 def pluralize(number: int, noun: str) -> str:

@@ -23,6 +23,7 @@ from dray.names import TaskId
 from dray.scheduler.planning.reconcile import AssignedTask, ObservedState
 from dray.scheduler.planning.scaling.metric_values import MetricValue
 from dray.views import ScalingWish
+from dray.views.text import format_number
 
 SCALING_TOLERANCE_FRACTION: Final = 0.1  # share of the present number that a change must exceed
 _ROUNDING_EPSILON: Final = 1e-9  # so that 3.0000000001 replicas are 3
@@ -73,7 +74,8 @@ def describe_recommendation(recommendation: ScalingWish) -> str:
     if recommendation.measured is None:
         return f"{recommendation.target} is unknown: {recommendation.problem}"
     measured, goal = recommendation.measured, recommendation.goal
-    return f"{recommendation.target} is at {measured:.4g}, its target is {goal:.4g}"
+    numbers = f"{format_number(measured, 4)}, its target is {format_number(goal, 4)}"
+    return f"{recommendation.target} is at {numbers}"
 
 
 def _round_replicas(needed: float, current: int) -> int:

@@ -46,6 +46,7 @@ from dray.model import (
 )
 from dray.model.extensions import FAILOVER_DELAY_MAX_S
 from dray.units import parse_bytes, parse_duration
+from dray.views.text import format_number
 
 _NUMBER_PATTERN: Final = re.compile(r"-?[0-9]{1,9}(\.[0-9]{1,9})?", re.ASCII)
 _PACKING_POLICIES: Final = {"binpack": PackingPolicy.BINPACK, "spread": PackingPolicy.SPREAD}
@@ -287,7 +288,8 @@ def _check_number(cursor: ConfigCursor, key_spec: KeySpec) -> None:
         kind = "a number" if key_spec.kind is XDrayValueKind.NUMBER else "an integer"
         cursor.report_load_error(f"must be {kind}, not {cursor.value!r}")
     elif not key_spec.minimum <= value <= key_spec.maximum:  # type: ignore[operator]
-        cursor.report_load_error(f"{value} is outside {key_spec.minimum:g} to {key_spec.maximum:g}")
+        low, high = format_number(key_spec.minimum), format_number(key_spec.maximum)
+        cursor.report_load_error(f"{value} is outside {low} to {high}")
 
 
 def _to_number(value: object) -> object:

@@ -1,9 +1,9 @@
-"""Tests how the replicas of a service are counted for users."""
+"""Tests how replica counts and other numbers are written for users."""
 
 import pytest
 
 from dray.views import SlotState, SlotStateCount
-from dray.views.text import format_replica_counts
+from dray.views.text import format_number, format_replica_counts
 
 
 @pytest.mark.parametrize(
@@ -24,3 +24,20 @@ def test_running_replicas_are_counted_first(counts, desired, text):
     """The other states follow."""
     slots = [SlotStateCount(SlotState[state], count, looping) for state, count, looping in counts]
     assert format_replica_counts(slots, desired) == text
+
+
+@pytest.mark.parametrize(
+    ("number", "digits", "text"),
+    [
+        (99.7, 2, "100"),
+        (9.99, 2, "10"),
+        (0.0000123, 2, "0.000012"),
+        (42.14, 3, "42.1"),
+        (123_456.7, 4, "123457"),
+        (1e12, 3, "1000000000000"),
+        (0, 3, "0"),
+    ],
+)
+def test_numbers_have_no_exponent(number, digits, text):
+    """Neither large nor small ones, nor one that is rounded up to the next power of ten."""
+    assert format_number(number, digits) == text
