@@ -159,9 +159,8 @@ async def _fetch_or_make(
         if cached := await asyncio.to_thread(
             find_made_bundle, workspace, cluster.version, architecture
         ):
-            context.warn(f"using {cached}")
             return cached
-        workspace.begin_step(f"downloading {name} from the cluster")
+        workspace.begin_step(f"downloading the {architecture} bundle from the cluster")
         try:
             return await _download_from_cluster(
                 cluster, architecture, scratch / architecture, workspace
@@ -174,9 +173,7 @@ async def _fetch_or_make(
                     'to this version: dray cluster upgrade "$(dray bundle)"',
                 ) from error
             context.warn(f"the cluster has no bundle for {architecture}")
-    path = await _run_in_workspace(context, partial(make_bundle, architecture=architecture))
-    context.warn(f"using {path}")
-    return path
+    return await _run_in_workspace(context, partial(make_bundle, architecture=architecture))
 
 
 async def _download_from_cluster(

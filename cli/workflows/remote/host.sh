@@ -185,7 +185,7 @@ unpack_and_install() {
   zstd -dcq "$1/bundle" | tar -x --no-same-owner -C "$1" || fail "cannot unpack the bundle in /opt"
   rm "$1/bundle"
   set -- "$1"/*/bin/dray
-  "$1" install
+  "$1" install >/dev/null # it repeats the version; warnings and errors go to stderr
 }
 
 # install_bundle SHA256 <ARCHIVE

@@ -312,7 +312,7 @@ class RemoteSetup:
                     address, INGRESS_PORTS, is_listening=False
                 )
         warnings = [f"warning: {text}" for text in describe_closed_ports(closed)]
-        for text in warnings or ["no problems found"]:
+        for text in warnings or ["the network checks have passed"]:
             self.report(host, f"{'doctor':<10} {text}")
 
     async def run(self, host: Host, *command: str, upload: Path | None = None) -> None:

@@ -71,7 +71,9 @@ def make_bundle(workspace: Workspace, architecture: str) -> Path:
     name = archive_name(version, architecture)
 
     def build(directory: Path) -> None:
-        workspace.begin_step(f"making {name}; the first time, this takes some minutes")
+        workspace.begin_step(
+            f"making the {architecture} bundle; the first time, this takes some minutes"
+        )
         write_bundle(workspace, version, architecture, directory / name)
 
     return workspace.build_once(f"bundle-{architecture}", version, build) / name
