@@ -1,6 +1,6 @@
 """Resolves which project, service or slot a command line means.
 
-`PROJECT/SERVICE.SLOT` names all of it. A part that is left out comes from `-p`, from
+`PROJECT/SERVICE.N` names all of it. A part that is left out comes from `-p`, from
 `$COMPOSE_PROJECT_NAME`, or from the Compose file here or above, as with `docker compose`.
 """
 
@@ -78,7 +78,7 @@ def add_service_arguments(parser: argparse.ArgumentParser) -> None:
 def parse_target(
     text: str, args: argparse.Namespace, context: Context, *, has_slot: bool = True
 ) -> ServiceTarget:
-    """Parse `[PROJECT/]SERVICE[.SLOT]`, or without `has_slot` `[PROJECT/]SERVICE`.
+    """Parse `[PROJECT/]SERVICE[.N]`, or without `has_slot` `[PROJECT/]SERVICE`.
 
     Raises:
         UsageError: It is malformed, or no project can be determined.
@@ -88,7 +88,7 @@ def parse_target(
     if not has_slot or not dot or not number.isdecimal():
         service, number = rest, "0"
     if not service or (slash and not project):
-        slot = "[.SLOT]" if has_slot else ""
+        slot = "[.N]" if has_slot else ""
         raise UsageError(f"{text!r} does not name a service", hint=f"write [PROJECT/]SERVICE{slot}")
     if not project:
         try:
@@ -110,7 +110,7 @@ def add_index_flag(parser: argparse.ArgumentParser) -> None:
 
 
 def parse_replica(text: str, args: argparse.Namespace, context: Context) -> ServiceTarget:
-    """Parse `[PROJECT/]SERVICE[.SLOT]`, where `--index` may give the slot."""
+    """Parse `[PROJECT/]SERVICE[.N]`, where `--index` may give the slot."""
     if not 0 <= args.index < 2**31:
         raise UsageError(f"--index takes the number of a replica, not {args.index}")
     return parse_target(f"{text}.{args.index}" if args.index else text, args, context)

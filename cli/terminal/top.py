@@ -40,7 +40,7 @@ def _to_single_line_table(table: Table) -> RichTable:
 
     rich_table = RichTable(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold cyan")
     for column in table.columns:
-        name = f"{column} ▾" if column == "CPU" and table.columns[0] == "SLOT" else column
+        name = f"{column} ▾" if column == "CPU" and table.columns[0] == "REPLICA" else column
         # Rich narrows the columns that may wrap first, which keeps the figures whole.
         may_shrink = column in ("CONDITION", "RESERVED")
         rich_table.add_column(name, no_wrap=not may_shrink, overflow="ellipsis")

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from dray.cli.views.certificates import certificate_to_json, describe_certificate
 from dray.cli.views.tables import Table
-from dray.cli.views.text import format_timestamp
+from dray.cli.views.text import format_number, format_timestamp
 from dray.views import CertificateStatus, GetIngressResponse, RouteStatus, RouteTraffic
 
 
@@ -34,6 +34,7 @@ class IngressView:
             ("URL", "SERVICE", "REQUESTS", "ERRORS", "P95", "CERTIFICATE"),
             rows,
             has_notes_column=True,
+            empty_text="no host names; `x-ports: [example.com:8000/https]` on a service adds one",
         )
 
     def _describe_certificate(
@@ -78,16 +79,11 @@ class IngressView:
         }
 
 
-def _format_significant(number: float, digits: int = 3) -> str:
-    """Round a number's fraction to so many significant digits; a large one gets no exponent."""
-    return f"{number:.0f}" if number >= 10 ** (digits - 1) else f"{number:.{digits}g}"
-
-
 def format_latency(seconds: float) -> str:
     """Format the duration of a request: "42.1 ms", "1.5 s"."""
     if seconds < 1:
-        return f"{_format_significant(1000 * seconds)} ms"
-    return f"{_format_significant(seconds)} s"
+        return f"{format_number(1000 * seconds)} ms"
+    return f"{format_number(seconds)} s"
 
 
 def _format_traffic_cells(traffic: RouteTraffic | None) -> tuple[str, str, str]:
@@ -95,6 +91,6 @@ def _format_traffic_cells(traffic: RouteTraffic | None) -> tuple[str, str, str]:
     if traffic is None or not traffic.requests_per_s:
         return ("", "", "") if traffic is None else ("0/s", "", "")
     per_s = traffic.requests_per_s
-    percent = _format_significant(100 * traffic.errors_per_s / per_s, 2)
+    percent = format_number(100 * traffic.errors_per_s / per_s, 2)
     failed = f"{percent} %" if traffic.errors_per_s else ""
-    return f"{_format_significant(per_s)}/s", failed, format_latency(traffic.p95_s)
+    return f"{format_number(per_s)}/s", failed, format_latency(traffic.p95_s)

@@ -25,6 +25,7 @@ class JobsView:
     def table(self) -> Table:
         """Return one row per run; a job that never ran has one too."""
         rows: list[tuple[str, ...]] = []
+        failures = set()
         for job in self.jobs:
             head = (
                 f"{job.project}/{job.service}",
@@ -33,10 +34,18 @@ class JobsView:
             )
             shown = job.runs if self.shows_all_runs else job.runs[:1]
             for run in shown or (None,):
+                if run is not None and run.exit_code:
+                    failures.add((len(rows), "EXIT"))
                 rows.append((*head, *self._format_run_cells(run), self._format_note(job, run)))
                 head = ("", "", "")
         columns = ("JOB", "SCHEDULE", "NEXT", "RUN", "STARTED", "TOOK", "EXIT", "NOTE")
-        return Table(columns, tuple(rows), has_notes_column=True)
+        return Table(
+            columns,
+            tuple(rows),
+            has_notes_column=True,
+            failing_cells=frozenset(failures),
+            empty_text="no jobs; `x-dray: {schedule: …}` on a service creates one",
+        )
 
     def _format_next_run(self, job: Job) -> str:
         if job.waits_unix_s:

@@ -11,6 +11,7 @@ from dray.cli.views.tables import Table
 from dray.cli.views.taints import taints_to_json
 from dray.cli.views.tasks import task_revision
 from dray.cli.views.text import (
+    FAILING_STATES,
     capacity_to_json,
     enum_name,
     format_age,
@@ -67,9 +68,18 @@ class ProjectsView:
             for project in self.projects
         )
         return Table(
-            ("PROJECT", "SERVICES", "SLOTS", "CHANGED", "RESTARTS", "PORTS"),
+            ("PROJECT", "SERVICES", "REPLICAS", "CHANGED", "RESTARTS", "PORTS"),
             rows,
             has_notes_column=True,
+            failing_cells=frozenset(
+                (number, "REPLICAS")
+                for number, project in enumerate(self.projects)
+                if any(
+                    count.crash_looping or count.state.name in FAILING_STATES
+                    for count in project.slots
+                )
+            ),
+            empty_text="no projects; `dray up` deploys the Compose file of this directory",
         )
 
     def to_json(self) -> object:
@@ -108,7 +118,14 @@ class NodesView:
             ),
             tuple(self._table_row(node, has_paths=has_paths) for node in self.nodes),
             has_notes_column=True,
-            optional_columns=("CPU USED", "ADDRESS", "CPU RESERVED", "ROLE"),
+            optional_columns=(
+                *("CPU RESERVED", "MEMORY RESERVED", "CPU USED", "MEMORY USED", "TASKS", "ROLE"),
+            ),
+            failing_cells=frozenset(
+                (number, "CONDITION")
+                for number, node in enumerate(self.nodes)
+                if node.condition.name != "READY" or list_faults(node)
+            ),
         )
 
     def _table_row(self, node: Node, *, has_paths: bool) -> tuple[str, ...]:
@@ -234,6 +251,12 @@ class EventsView:
                 )
                 for event in self.events
             ),
+            failing_cells=frozenset(
+                (number, "LEVEL")
+                for number, event in enumerate(self.events)
+                if event.level.name in ("WARNING", "ERROR")
+            ),
+            empty_text="no events",
         )
 
     def to_json(self) -> list[dict[str, object]]:
@@ -372,7 +395,7 @@ class OrphansView:
             (str(row["slot"]), str(row["node"]), str(row["state"]))
             for row in self._orphans_to_json()
         )
-        return Table(("SLOT", "NODE", "STATE"), rows)
+        return Table(("REPLICA", "NODE", "STATE"), rows)
 
     def to_json(self) -> object:
         """Return one object per container."""

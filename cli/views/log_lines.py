@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import zlib
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dray.cli.views.text import format_timestamp
@@ -50,6 +51,10 @@ def _source_of(line: LogLine) -> _LogSource:
     return line.task_id, line.attempt, line.stream
 
 
+def _name_source(line: LogLine) -> str:
+    return f"{line.slot.service}.{line.slot.slot}" if line.slot else line.task_id[:8]
+
+
 class LogLineFormatter:
     """Formats log lines, each prefixed with its slot in a colour that is stable per slot."""
 
@@ -63,6 +68,10 @@ class LogLineFormatter:
             None  # the source of an unterminated line
         )
         self._decoder = LogLineDecoder()
+
+    def widen_prefix(self, lines: Iterable[LogLine]) -> None:
+        """Make the prefix as wide as the longest name of these lines, so that they line up."""
+        self._prefix_width = max([self._prefix_width, *(len(_name_source(line)) for line in lines)])
 
     def format_line(self, line: LogLine) -> str:
         """Format a line; the parts of one long line are joined.
@@ -82,8 +91,7 @@ class LogLineFormatter:
     def _format_prefix(self, line: LogLine) -> str:
         head = ""
         if self._shows_prefix:
-            slot = line.slot
-            name = f"{slot.service}.{slot.slot}" if slot else line.task_id[:8]
+            name = _name_source(line)
             self._prefix_width = max(self._prefix_width, len(name))
             head = f"{name:<{self._prefix_width}} | "
             if self._is_color:

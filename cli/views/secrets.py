@@ -84,7 +84,13 @@ class SecretsView:
             for secret in self.secrets
         )
         columns = ("PROJECT", "SECRET", "NAME", "AGE", "USED BY")
-        return Table(columns, rows, has_notes_column=True, optional_columns=("NAME",))
+        return Table(
+            columns,
+            rows,
+            has_notes_column=True,
+            optional_columns=("NAME",),
+            empty_text="no secrets",
+        )
 
     def to_json(self) -> object:
         """Return one object per secret; its keys are stable across versions."""

@@ -82,10 +82,16 @@ def _format_node_names(names: Sequence[str], total: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class VolumesView:
-    """Volumes, each with its node; `now_s` is the wall clock."""
+    """Volumes, each with its node.
+
+    Attributes:
+        now_s: The wall clock.
+        is_complete: Whether all nodes have responded.
+    """
 
     volumes: Sequence[NodeVolume]
     now_s: float
+    is_complete: bool = True
 
     def table(self) -> Table:
         """Return one row per volume."""
@@ -120,13 +126,16 @@ class VolumesView:
                 "AGE",
                 "DRIVER",
                 "BACKUP",
-                "REPLICAS",
+                "SYNCED TO",
                 "OPERATION",
                 "USED BY",
             ),
             rows,
             has_notes_column=True,
             optional_columns=("DRIVER", "AGE"),
+            empty_text="no volumes"
+            if self.is_complete
+            else "no volumes on the nodes that responded",
         )
 
     def _describe_protection(self, placed: NodeVolume) -> str:

@@ -20,12 +20,16 @@ class Table:
         has_notes_column: Whether the last column is prose: on a narrow terminal it stands below its
             row.
         optional_columns: Columns that a narrow terminal goes without, the least important first.
+        failing_cells: The cells that a terminal shows in red, by row number and heading.
+        empty_text: What a terminal shows instead of headings without rows.
     """
 
     columns: tuple[str, ...]
     rows: tuple[tuple[str, ...], ...]
     has_notes_column: bool = False
     optional_columns: tuple[str, ...] = ()
+    failing_cells: frozenset[tuple[int, str]] = frozenset()
+    empty_text: str = ""
 
     def __post_init__(self) -> None:
         """Check that every row has every column."""

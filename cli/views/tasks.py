@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import (
+    FAILING_STATES,
     enum_name,
     format_age,
     format_ports,
@@ -33,12 +34,16 @@ class TasksView:
         """Return one row per slot."""
         return Table(
             (
-                *("SLOT", "STATE", "NODE", "REV", "SINCE", "RESTARTS"),
+                *("REPLICA", "STATE", "NODE", "REV", "SINCE", "RESTARTS"),
                 *("PORTS", "IMAGE", "ADDRESS", "REASON"),
             ),
             tuple(self._table_row(task) for task in self.tasks),
             has_notes_column=True,
-            optional_columns=("ADDRESS", "IMAGE", "PORTS", "REV"),
+            optional_columns=("ADDRESS", "REV", "IMAGE", "PORTS"),
+            failing_cells=frozenset(
+                (number, "STATE") for number, task in enumerate(self.tasks) if _is_failing(task)
+            ),
+            empty_text="no containers",
         )
 
     def _table_row(self, task: Task) -> tuple[str, ...]:
@@ -102,6 +107,11 @@ def format_state_with_health(task: Task) -> str:
     if is_unchecked and _has_current_report(task) and not task.is_crash_looping:
         return f"{task_state_label(task)} (starting)"
     return task_state_label(task)
+
+
+def _is_failing(task: Task) -> bool:
+    is_bad = task.is_crash_looping or task.state.name in FAILING_STATES
+    return is_bad and not task.is_replaced
 
 
 def task_restart_count(task: Task) -> int:

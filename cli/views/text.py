@@ -11,6 +11,7 @@ from dray.views.text import (
     CRASH_LOOP_LABEL,
     enum_name,
     format_canary_requests,
+    format_number,
     format_ports,
     format_replica_counts,
     format_slot_counts,
@@ -18,16 +19,18 @@ from dray.views.text import (
 )
 
 if TYPE_CHECKING:
-    from dray.model import NodeCapacity, PublishedPort
+    from dray.model import NodeCapacity, NodeUsage, PublishedPort
     from dray.views import Node, Rollout, Task
 
 __all__ = [
     "CRASH_LOOP_LABEL",
+    "FAILING_STATES",
     "capacity_to_json",
     "enum_name",
     "format_age",
     "format_canary_requests",
     "format_cpu_millis",
+    "format_number",
     "format_ports",
     "format_replica_counts",
     "format_reserved",
@@ -36,6 +39,8 @@ __all__ = [
     "format_slot_counts",
     "format_timestamp",
     "format_used_cpu_and_memory",
+    "get_current_usage",
+    "is_connected",
     "list_faults",
     "pluralize",
     "ports_to_json",
@@ -43,6 +48,7 @@ __all__ = [
     "task_state_label",
 ]
 
+FAILING_STATES: Final = frozenset({"FAILED", "UNHEALTHY", "UNKNOWN"})  # names of `SlotState`
 _AGE_UNITS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
 
 
@@ -96,11 +102,21 @@ def list_faults(node: Node) -> dict[str, str]:
     return faults
 
 
+def is_connected(node: Node) -> bool:
+    """Return whether the leader has a stream to a node, so that its reports are current."""
+    return node.condition.name in ("READY", "ISOLATED")
+
+
+def get_current_usage(node: Node) -> NodeUsage | None:
+    """Return what everything on a host uses; None instead of the last report of a lost node."""
+    return node.usage if is_connected(node) else None
+
+
 def format_used_cpu_and_memory(node: Node) -> tuple[str, str]:
-    """Format what everything on a host uses; the last report of a lost node is not shown."""
-    if node.usage is None or node.condition.name not in ("READY", "ISOLATED"):
+    """Format what everything on a host uses."""
+    if (usage := get_current_usage(node)) is None:
         return "unknown", "unknown"
-    return format_cpu_millis(node.usage.cpu_millis), format_size(node.usage.memory_bytes)
+    return format_cpu_millis(usage.cpu_millis), format_size(usage.memory_bytes)
 
 
 def format_reserved(node: Node) -> str:

@@ -12,8 +12,10 @@ from dray.cli.views.text import (
     enum_name,
     format_age,
     format_cpu_millis,
+    format_number,
     format_reserved,
     format_size,
+    get_current_usage,
     list_faults,
     task_state_label,
 )
@@ -64,7 +66,7 @@ class TopState:
 
     def usage_summary_line(self) -> str:
         """Return the total usage of all nodes that report it, in one line."""
-        reports = [(node.info, node.usage) for node in self._nodes.values()]
+        reports = [(node.info, get_current_usage(node)) for node in self._nodes.values()]
         known = [
             (info.capacity, use) for info, use in reports if info is not None and use is not None
         ]
@@ -105,7 +107,7 @@ class TopState:
     def tasks_table(self, rows_max: int, now_s: float) -> Table:
         """Return at most `rows_max` tasks: the unhealthy ones, then the busiest."""
         top_tasks = heapq.nsmallest(rows_max, self._tasks.values(), key=self._task_sort_key)
-        columns: tuple[str, ...] = ("SLOT", "STATE", "NODE", "CPU", "MEMORY", "SINCE")
+        columns: tuple[str, ...] = ("REPLICA", "STATE", "NODE", "CPU", "MEMORY", "SINCE")
         rows: tuple[tuple[str, ...], ...] = tuple(_task_row(task, now_s) for task in top_tasks)
         if any(task.usage and task.usage.requests_millis for task in top_tasks):
             columns = (*columns, "REQUESTS")
@@ -137,7 +139,7 @@ def _is_healthy(node: Node) -> bool:
 
 
 def _node_row(node: Node) -> tuple[str, ...]:
-    info, usage = node.info, node.usage
+    info, usage = node.info, get_current_usage(node)
     faults = "".join(f", {name}" for name in list_faults(node))
     availability = enum_name(node.record.availability)
     aside = "" if availability == "active" else f", {availability}"
@@ -172,11 +174,11 @@ def _usage_bar(used: int, total: int) -> str:
 def _format_request_rate(task: Task) -> str:
     """Return the rate of requests that the proxies send to a task."""
     millis = task.usage.requests_millis if task.usage else 0
-    return f"{millis / 1000:.3g}/s" if millis < 1_000_000 else f"{millis / 1000:.0f}/s"
+    return f"{format_number(millis / 1000)}/s"
 
 
 def _task_row(task: Task, now_s: float) -> tuple[str, ...]:
-    slot, usage = task.slot, task.usage
+    slot, usage = task.slot, None if task.state is SlotState.UNKNOWN else task.usage
     since = format_age(task.observed.since_unix_s, now_s) if task.observed else ""
     return (
         f"{slot.project}/{slot.service}.{slot.slot}",

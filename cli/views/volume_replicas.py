@@ -15,12 +15,12 @@ UNKNOWN_AGES_WARNING: Final = "there is no leader, so the age of replicas is unk
 
 
 def format_replication(volume: ReplicatedVolume, now_s: float, *, is_observed: bool) -> str:
-    """Return the cell of `volume ls`: "host2 8s ago, failover"."""
+    """Return the cell of `volume ls`: "host2 8 s ago, failover ready"."""
     parts = [
         _format_replica(replica, now_s, is_observed=is_observed) for replica in volume.replicas
     ]
     notes = (
-        "failover" if volume.is_failover_armed else "",
+        "failover ready" if volume.is_failover_armed else "",
         "DEGRADED" if volume.problem else "",
     )
     return ", ".join((*parts, *filter(None, notes))) or "none yet"

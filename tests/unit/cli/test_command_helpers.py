@@ -292,7 +292,7 @@ def test_top_lists_unhealthy_nodes_and_tasks_first() -> None:
     shown = io.StringIO()
     Console(file=shown, width=100).print(render_top_screen(state, 100, NOW_S))
     assert "shop/web.3  failed" in shown.getvalue()
-    assert state.usage_summary_line().startswith("CPU █████░░░░░ 4 of 8   memory ")
+    assert state.usage_summary_line().startswith("CPU █████░░░░░ 2 of 4   memory ")
     assert state.status_summary_line() == "1 of 2 nodes ready · 1 failed, 2 running"
     state.apply_changes([ObjectChange(is_deleted=True, task=tasks[0])])
     successor = replace(tasks[1], task_id=task_id(4))

@@ -353,7 +353,7 @@ def test_piped_ps_imports_neither_rich_nor_compose() -> None:
         "print(f'{status} heavy:', sorted(heavy & set(sys.modules)))"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.startswith("SLOT")
+    assert done.stdout.startswith("REPLICA")
     assert done.stdout.endswith("0 heavy: []\n")
 
 

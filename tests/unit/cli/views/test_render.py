@@ -8,9 +8,8 @@ from dataclasses import dataclass
 
 import pytest
 import yaml
-from rich.console import Console
 
-from dray.cli.base.render import PIPED_OUTPUT_WIDTH, to_rich_table, write_table, write_view
+from dray.cli.base.render import write_table, write_view
 from dray.cli.base.settings import OutputFormat
 from dray.cli.views.init_and_version import ComponentVersion, VersionsView
 from dray.cli.views.tables import Table
@@ -39,7 +38,7 @@ class _Shown:
         return None
 
 
-def _shown(table: Table, width: int) -> list[str]:
+def _shown(table: Table, width: int | None) -> list[str]:
     stream = io.StringIO()
     write_table(table, stream, width)
     return stream.getvalue().splitlines()
@@ -47,7 +46,7 @@ def _shown(table: Table, width: int) -> list[str]:
 
 def test_a_table_has_headings_and_rows() -> None:
     """Columns are aligned, and text that looks like markup is shown as it is."""
-    lines = [line.rstrip() for line in _shown(_VIEW.table(), 100)]
+    lines = _shown(_VIEW.table(), 100)
     assert lines == [
         "COMPONENT            VERSION  PYTHON  PLATFORM",
         "client               0.1.0    3.11.2  linux/x86_64",
@@ -59,17 +58,17 @@ def test_a_narrow_terminal_prints_notes_below_rows_and_drops_optional_columns() 
     """Columns that matter less go first; whoever needs them has a wider window, or JSON."""
     rows = (("web.1", "n1", "registry.example/web:1", "no node has\n8 GiB free"), ("db.1",) * 4)
     table = Table(
-        ("SLOT", "NODE", "IMAGE", "REASON"),
+        ("REPLICA", "NODE", "IMAGE", "REASON"),
         rows,
         has_notes_column=True,
         optional_columns=("IMAGE",),
     )
     wide = _shown(table, 40)
-    assert wide[0].split() == ["SLOT", "NODE", "IMAGE"]
-    assert wide[2] == "    no node has 8 GiB free"
-    assert [line.rstrip() for line in _shown(table, 20)] == [
-        *("SLOT   NODE", "web.1  n1", "    no node has 8", "    GiB free", "db.1   db.1"),
-        "    db.1",
+    assert wide[0].split() == ["REPLICA", "NODE", "IMAGE"]
+    assert wide[2] == "    reason: no node has 8 GiB free"
+    assert _shown(table, 20) == [
+        *("REPLICA  NODE", "web.1    n1", "    reason: no node", "    has 8 GiB free"),
+        *("db.1     db.1", "    reason: db.1"),
     ]
     assert max(map(len, _shown(table, 8))) <= 8
 
@@ -92,29 +91,76 @@ def test_piped_table_rows_are_never_wrapped() -> None:
     assert len(stream.getvalue().splitlines()) == 2
 
 
+@pytest.mark.parametrize("width", [None, 12, 80])
 @pytest.mark.parametrize(
     "cells", [("web", ""), ("schlüssel: 店", "x"), ("[bold]", ":bell:"), ("two\nlines", "\t")]
 )
-def test_a_piped_table_matches_richs_rendering(cells: tuple[str, str]) -> None:
-    """Without rich, the same characters come out as with it."""
-    table = Table(("NAME", "WHY"), (cells, ("a", "b")))
+def test_no_line_ends_in_a_space(cells: tuple[str, str], width: int | None) -> None:
+    """Whichever way the table is drawn."""
+    lines = _shown(Table(("NAME", "WHY"), (cells, ("a", "long"))), width)
+    assert len(lines) >= 3
+    assert lines == [line.rstrip() for line in lines]
+
+
+def test_wide_characters_keep_columns_aligned() -> None:
+    """They take two columns each."""
+    table = Table(("NAME", "WHY"), (("店店店", "x"), ("a", "y")))
+    assert _shown(table, None) == ["NAME    WHY", "店店店  x", "a       y"]
+
+
+def test_a_terminal_drops_empty_columns_first_and_a_pipe_keeps_them() -> None:
+    """An optional column with content is worth more than a required one without."""
+    columns = ("NAME", "PORTS", "IMAGE", "REASON")
+    table = Table(columns, (("web.1", "", "nginx:1", ""),), True, optional_columns=("IMAGE",))
+    assert _shown(table, 14) == _shown(table, 80) == ["NAME   IMAGE", "web.1  nginx:1"]
+    assert _shown(table, None)[0].split() == list(columns)
+
+
+def test_a_narrow_optional_column_takes_the_place_of_one_that_does_not_fit() -> None:
+    """Also in a table without notes."""
+    rows = (("web.1", "1", "registry.example/web:1"),)
+    table = Table(("NAME", "REV", "IMAGE"), rows, optional_columns=("REV", "IMAGE"))
+    assert _shown(table, 20) == ["NAME   REV", "web.1  1"]
+    assert _shown(table, 30)[0] == "NAME   IMAGE"
+
+
+def test_the_last_column_wraps_below_itself() -> None:
+    """The other cells stay whole."""
+    table = Table(("AGE", "WHAT"), (("5 s", "shop/web.1 starts on host1: it is a new replica"),))
+    assert _shown(table, 33) == [
+        *("AGE  WHAT", "5 s  shop/web.1 starts on host1:", "     it is a new replica")
+    ]
+
+
+def test_only_a_terminal_gets_a_sentence_for_an_empty_table() -> None:
+    """Scripts skip the first line."""
+    table = Table(("NAME", "AGE"), (), empty_text="no secrets")
+    assert (_shown(table, 80), _shown(table, None)) == (["no secrets"], ["NAME  AGE"])
+
+
+def test_failing_cells_are_red_without_shifting_the_next_column() -> None:
+    """The padding is outside the colour."""
+    rows = (("running", "n1"), ("failed", "n2"))
+    table = Table(("STATE", "NODE"), rows, failing_cells=frozenset({(1, "STATE")}))
     stream = io.StringIO()
-    write_view(_Shown(table), OutputFormat.TABLE, stream)
-    drawn = io.StringIO()
-    Console(file=drawn, width=PIPED_OUTPUT_WIDTH, color_system=None).print(to_rich_table(table))
-    ours, its = (list(map(str.rstrip, each.getvalue().splitlines())) for each in (stream, drawn))
-    assert ours == its
+    write_table(table, stream, 80, is_bold=True)
+    assert stream.getvalue().splitlines()[1:] == ["running  n1", "\x1b[31mfailed\x1b[0m   n2"]
 
 
 def test_headings_are_bold_unless_the_terminal_is_dumb() -> None:
     """Unless it is one that knows no escape codes."""
-    table = Table(("SLOT", "REASON"), (("web.1", "no node has room"),), has_notes_column=True)
-    for term, heading in (("xterm", "\x1b[1mSLOT \x1b[0m"), ("dumb", "SLOT ")):
+    table = Table(("REPLICA", "REASON"), (("web.1", "no node has room"),), has_notes_column=True)
+    for term, heading in (("xterm", "\x1b[1mREPLICA\x1b[0m"), ("dumb", "REPLICA")):
         terminal = _Terminal()
         write_view(
-            _Shown(table), OutputFormat.TABLE, terminal, environment={"TERM": term, "COLUMNS": "20"}
+            _Shown(table), OutputFormat.TABLE, terminal, environment={"TERM": term, "COLUMNS": "22"}
         )
-        assert terminal.getvalue().splitlines() == [heading, "web.1", "    no node has room"]
+        assert terminal.getvalue().splitlines() == [
+            heading,
+            "web.1",
+            "    reason: no node",
+            "    has room",
+        ]
 
 
 @pytest.mark.parametrize(
