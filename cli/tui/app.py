@@ -225,15 +225,17 @@ class ClusterApp(App[None]):
         self.set_interval(REFRESH_INTERVAL_S, self.refresh_from_cluster)
         self.set_interval(SAMPLE_INTERVAL_S, self._session.record_usage_sample)
         self.refresh_from_cluster()
-        self._run_in_background(self._count_problems(), group="problems")
+        self._run_in_background(self._poll_problems(), group="problems")
 
-    async def _count_problems(self) -> None:
-        """Keep the header's number of problems up to date."""
+    async def _poll_problems(self) -> None:
+        """Keep the problems of the first line up to date."""
         session = self._session
         while True:
-            with suppress(DrayError):  # the footer reports an outage, the problems page the rest
+            try:
                 reply = await self._client.list_problems(session.project)
-                session.problem_count = len(reply.problems)
+                session.problems = reply.problems if reply.header.is_observed else None
+            except DrayError:  # the footer reports an outage, the problems page the rest
+                session.problems = None
             await asyncio.sleep(PROBLEMS_REFRESH_INTERVAL_S)
 
     def refresh_from_cluster(self) -> None:

@@ -23,6 +23,7 @@ from dray.cli.views.text import (
     format_ports,
     format_reserved,
     format_size,
+    is_connected,
     list_faults,
     pluralize,
 )
@@ -165,6 +166,8 @@ def summarize_service_state(service: Service) -> tuple[str, Tone]:
         return f"{text} {rollout.updated}/{rollout.total}", tone
     if service.record.spec.mode.is_off and not service.slots:
         return "stopped", Tone.DIM
+    if service.record.spec.dray.schedule and not service.slots:
+        return "idle job", Tone.DIM
     return summarize_slot_states(service.slots)
 
 
@@ -228,7 +231,7 @@ def _node_usage_column(title: str, at: int, text: Callable[[int], str]) -> Colum
 
     def shown(entry: ListRow, _now_s: float) -> str:
         info = entry.value.info
-        if entry.usage is None or info is None:
+        if entry.usage is None or info is None or not is_connected(entry.value):
             return "unknown"
         capacity = (info.capacity.cpu_millis, info.capacity.memory_bytes)[at]
         return f"{text(entry.usage[at])} of {text(capacity)}"
@@ -260,7 +263,7 @@ def _restarts_column(count: Callable[[Any], int], spare: int) -> Column:
 
 
 _TASK_COLUMNS: Final = (
-    Column("SLOT", lambda entry, _: entry.name, lambda entry: entry.value.slot),
+    Column("REPLICA", lambda entry, _: entry.name, lambda entry: entry.value.slot),
     Column(
         "STATE",
         lambda entry, _: format_state_with_health(entry.value),
@@ -295,7 +298,7 @@ _SERVICE_COLUMNS: Final = (
         cell_tone=lambda entry: summarize_service_state(entry.value)[1],
     ),
     _count_column(
-        "RUNS",
+        "READY",
         lambda item: f"{_running_count(item.slots)}/{item.desired}",
         lambda item: _running_count(item.slots),
     ),
@@ -321,7 +324,7 @@ _PROJECT_COLUMNS: Final = (
         cell_tone=lambda entry: _project_state(entry.value)[1],
     ),
     _count_column(
-        "RUNS",
+        "READY",
         lambda item: f"{_running_count(item.slots)}/{sum(slot.count for slot in item.slots)}",
         lambda item: _running_count(item.slots),
     ),

@@ -31,7 +31,8 @@ from dray.cli.tui.core.key_bindings import (
     key_display_name,
 )
 from dray.cli.tui.core.state import Command, Prompt
-from dray.cli.views.text import format_cpu_millis, format_size, pluralize
+from dray.cli.tui.core.verdict import summarize_health
+from dray.cli.views.text import format_cpu_millis, format_size, get_current_usage, pluralize
 
 TERMINAL_WIDTH_FOR_SIDE_PANE_MIN: Final = (
     150  # from this width, details are beside the list, not below it
@@ -39,10 +40,10 @@ TERMINAL_WIDTH_FOR_SIDE_PANE_MIN: Final = (
 DETAILS_WIDTH_MAX: Final = 90  # columns of details
 TERMINAL_HEIGHT_FOR_DETAILS_MIN: Final = 14  # lines; a shorter terminal shows no details
 COLUMN_GAP: Final = "  "
-TERMINAL_WIDTH_FOR_WIDE_TABS_MIN: Final = 108  # from this width, the tab bar is spaced out
 LAST_COLUMN_WIDTH_MIN: Final = 24  # the least useful width of the last column
 WRAPPED_LINES_MAX: Final = 4  # of one row; the details pane has the rest
 NODE_LIST_HEIGHT_DIVISOR: Final = 3  # nodes get 1/N of the usage page's lines
+_EMPTY_COLUMN_DROP_PRIORITY: Final = 100  # above that of any column
 
 _ROW_NOUN_BY_PAGE: Final = {
     PageKind.USE: "task",
@@ -72,7 +73,11 @@ def render_frame(session: Session, width: int, height: int, now_s: float) -> lis
         now_s: The wall clock.
     """
     footer = _footer_lines(session, width, now_s)
-    header = [_tab_bar(session, width), _breadcrumbs(session, width)]
+    header = [
+        _verdict_line(session, width, now_s),
+        _tab_bar(session, width),
+        _breadcrumbs(session, width),
+    ]
     body_height = max(1, height - len(header) - len(footer))
     if session.confirmation is not None:
         confirmation = _confirmation_lines(session, width)[: max(2, body_height - 2)]
@@ -92,44 +97,51 @@ def _strip_line(line: Line, width: int) -> Line:
 # --- header ---
 
 
+def _verdict_line(session: Session, width: int, now_s: float) -> Line:
+    """Return whether all is well, with the key that says more, or the count of ready nodes."""
+    right: Sequence[Span] = ()
+    if session.problems and session.page.location.kind is not PageKind.PROBLEMS:
+        key = _primary_key_name(find_commands("problems")[0])
+        right = _key_hint_spans(key, "problems", "problems")[:2]
+    elif session.cluster.has_snapshot:
+        nodes = session.cluster.displayed.nodes.values()
+        healthy = sum(node_tone(node) is Tone.GOOD for node in nodes)
+        tone = Tone.DIM if healthy == len(nodes) else Tone.WARNING
+        right = (Span(f"{healthy}/{len(nodes)} nodes", tone, "nodes"),)
+    left = (Span(" "), summarize_health(session, now_s))
+    return _align_left_and_right(left, (Span(COLUMN_GAP), *right), width)
+
+
 def _tab_bar(session: Session, width: int) -> Line:
-    """Return the tab bar, with the count of healthy nodes if it fits."""
+    """Return the tabs that fit, among them the current one; "…" stands for the others."""
     current = session.page_stack[0].location.kind
-    is_wide = width >= TERMINAL_WIDTH_FOR_WIDE_TABS_MIN
-    spans = [Span(" ")]
-    for number, kind in enumerate(TABS, start=1):
-        chosen = Tone.ACTIVE if kind is current else Tone.PLAIN
-        spans += [
+    kinds = list(TABS)
+    tabs = [
+        (
             Span(str(number % 10), Tone.KEY_HINT, kind.value),
-            Span(" " * is_wide),
-            Span(kind.value, chosen, kind.value),
-            Span(COLUMN_GAP if is_wide else " "),
-        ]
-    return (
-        _align_left_and_right(spans, [_healthy_nodes_span(session)], width)
-        if is_wide
-        else Line(tuple(spans))
-    )
+            Span(" ", Tone.PLAIN, kind.value),
+            Span(kind.value, Tone.ACTIVE if kind is current else Tone.PLAIN, kind.value),
+            Span(COLUMN_GAP),
+        )
+        for number, kind in enumerate(kinds, start=1)
+    ]
 
+    def draw(first: int, end: int) -> Line:
+        before = (Span("… ", Tone.DIM, kinds[first - 1].value),) if first else ()
+        after = (Span("…", Tone.DIM, kinds[end].value),) if end < len(kinds) else ()
+        spans = [span for tab in tabs[first:end] for span in tab]
+        return Line((Span(" "), *before, *spans, *after))
 
-def _healthy_nodes_span(session: Session) -> Span:
-    """Return the count of healthy nodes."""
-    nodes = session.cluster.displayed.nodes.values()
-    healthy = sum(node_tone(node) is Tone.GOOD for node in nodes)
-    if not session.cluster.has_snapshot:
-        return Span("connecting …", Tone.WARNING)
-    tone = Tone.DIM if healthy == len(nodes) else Tone.WARNING
-    return Span(f"{healthy}/{len(nodes)} nodes", tone, "nodes")
+    first, end = 0, len(kinds)
+    at = kinds.index(current) if current in kinds else 0
+    while len(draw(first, end).text.rstrip()) > width and end - first > 1:
+        first, end = (first, end - 1) if end - 1 > at else (first + 1, end)
+    return draw(first, end)
 
 
 def _breadcrumbs(session: Session, width: int) -> Line:
     """Return the breadcrumb line, with the page's filter and counts on the right."""
     right = _filter_and_count_spans(session)
-    if session.problem_count and session.page.location.kind is not PageKind.PROBLEMS:
-        problems = Span(pluralize(session.problem_count, "problem"), Tone.BAD, "problems")
-        right += [Span(COLUMN_GAP), problems]
-    if width < TERMINAL_WIDTH_FOR_WIDE_TABS_MIN:
-        right += [Span(COLUMN_GAP), _healthy_nodes_span(session)]
     available = width - 2 - sum(display_width(span.text) for span in right)
     last = len(session.page_stack) - 1
     spans = [Span(_breadcrumb_text(session.page.location), Tone.STRONG)]
@@ -431,7 +443,11 @@ def _highlight_matches(part: str, page: TextPage, tone: Tone) -> list[Span]:
 def _usage_overview(session: Session, width: int, height: int) -> list[Line]:
     """Return the cluster's total usage, then the unhealthy nodes and the busiest ones."""
     nodes = list(session.cluster.displayed.nodes.values())
-    known = [(node.info.capacity, node.usage) for node in nodes if node.info and node.usage]
+    known = [
+        (node.info.capacity, use)
+        for node in nodes
+        if node.info and (use := get_current_usage(node))
+    ]
     cpu = sum(use.cpu_millis for _, use in known), sum(capacity.cpu_millis for capacity, _ in known)
     memory = (
         sum(use.memory_bytes for _, use in known),
@@ -452,7 +468,7 @@ def _usage_overview(session: Session, width: int, height: int) -> list[Line]:
     )
     name_width = max((len(node.record.name) for node in nodes), default=0)
     for node in nodes[: max(1, height - 2)]:
-        info, usage = node.info, node.usage
+        info, usage = node.info, get_current_usage(node)
         spans = [Span(f" {node.record.name:<{name_width}}  ", node_tone(node))]
         if info is not None and usage is not None:
             for label, used, capacity, text in (
@@ -579,7 +595,7 @@ def _fit_columns(
     """Return the columns that fit, by number, each with its width.
 
     The widest cell seen so far counts, so that columns do not jump. The last column gets the
-    remaining width; optional columns are dropped first.
+    remaining width; empty columns are dropped first, then optional ones.
     """
     sizes = page.column_widths
     for number in range(len(page.columns)):
@@ -604,6 +620,9 @@ def _fit_columns(
         else column.drop_priority
         for number, column in enumerate(page.columns)
     ]
+    for number, priority in enumerate(priorities):
+        if priority and not any(row[number] for row in rows):
+            priorities[number] += _EMPTY_COLUMN_DROP_PRIORITY
     while total() > width:
         dropped = max(visible, key=priorities.__getitem__)
         if not priorities[dropped] or len(visible) == 1:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -15,7 +15,7 @@ from dray.cli.dashboard.core.styled_text import Tone, strip_control_characters
 from dray.cli.dashboard.core.usage import Usage, UsageSamples, current_usage, service_key
 from dray.cli.tui.core.effects import Effect
 from dray.model import ServiceKey
-from dray.views import Service, Task
+from dray.views import Problem, Service, Task
 
 if TYPE_CHECKING:
     from dray.cli.dashboard.core.changes import Confirmation
@@ -89,7 +89,7 @@ class SessionState:
         usage_samples: The recent resource usage.
         usage_by_key: The current resource usage.
         explanation: The explanation for the selected service.
-        problem_count: The number of lasting problems; 0 if it is unknown.
+        problems: The lasting problems; None if they are unknown.
     """
 
     def __init__(
@@ -109,7 +109,7 @@ class SessionState:
         self.usage_samples = UsageSamples()
         self.usage_by_key: dict[str, Usage] = {}
         self.explanation = Explanation()
-        self.problem_count = 0
+        self.problems: Sequence[Problem] | None = None
         first = PageKind.SERVICES if project and kind is PageKind.PROJECTS else kind
         self.page_stack: list[Page] = [_create_page(PageLocation(first, project=project))]
 

@@ -59,7 +59,7 @@ async def shown(kind: PageKind = PageKind.PROJECTS) -> AsyncIterator[Shown]:
     try:
         async with app.run_test(size=(80, 24)) as pilot:
             screen = Shown(app, pilot, client)
-            await screen.press("", "3/3 nodes")
+            await screen.press("", "1 problem", "shop")
             yield screen
     finally:
         news.cancel()
@@ -108,9 +108,9 @@ async def test_drain_shows_a_prompt_or_a_permission_refusal_and_changes_nothing(
 async def test_a_service_selected_by_mouse_can_be_restarted() -> None:
     """A click opens a page, a second one what is listed there."""
     async with shown() as screen:
-        await screen.pilot.click("Canvas", offset=(14, 0))
+        await screen.pilot.click("Canvas", offset=(14, 1))
         await screen.press("", "5 services")
-        await screen.pilot.double_click("Canvas", offset=(5, 4))
+        await screen.pilot.double_click("Canvas", offset=(5, 5))
         await screen.press("S 2 enter", "Scale shop/db from 1 to 2 replicas", "starts on n2")
         await screen.press("n R", "Restart shop/db", "1 task, replaced")
         await screen.press("y", "its new tasks are starting")

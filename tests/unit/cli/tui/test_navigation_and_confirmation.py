@@ -173,9 +173,9 @@ def test_clicks_select_open_and_sort() -> None:
     """A click selects a row, opens a tab or sorts; a second click opens the row."""
     session = a_session()
     lines = render_frame(session, 80, 24, NOW_S)
-    row = next(line for line in lines if "shop" in line.text)
+    row = next(line for line in lines[1:] if "shop" in line.text)
     session.handle_click(row, 5)
     session.handle_click(row, 5, is_double=True)
     assert session.page.location == PageLocation(PageKind.SERVICES, "shop")
-    session.handle_click(lines[0], lines[0].text.index("nodes"))
+    session.handle_click(lines[1], lines[1].text.index("nodes"))
     assert session.page.location == PageLocation(PageKind.NODES)

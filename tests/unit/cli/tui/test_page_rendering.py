@@ -82,7 +82,7 @@ def test_the_restarts_column_appears_at_80_columns_once_a_task_has_restarted(
 ) -> None:
     """The column displaces others once something has restarted."""
     session = a_session(kind)
-    assert "RESTARTS" not in picture(session)[2]
+    assert "RESTARTS" not in picture(session)[3]
     objects, slots = session.cluster.displayed, (SlotStateCount(SlotState.RUNNING, 1, restarts=17),)
     objects.projects["shop"] = replace(objects.projects["shop"], slots=slots)
     objects.services["shop/db"] = replace(objects.services["shop/db"], slots=slots)
@@ -90,8 +90,8 @@ def test_the_restarts_column_appears_at_80_columns_once_a_task_has_restarted(
     objects.tasks[key] = replace(task, observed=replace(task.observed, restarts_total=17))
     session.refresh()
     lines = picture(session)
-    assert "RESTARTS" in lines[2]
-    assert any("17" in line.split() for line in lines[3:9])
+    assert "RESTARTS" in lines[3]
+    assert any("17" in line.split() for line in lines[4:10])
 
 
 def test_the_reason_of_every_event_is_readable_in_80_columns() -> None:

@@ -1,0 +1,48 @@
+"""Says in the TUI's first line whether all is well."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dray.cli.dashboard.core.list_pages import summarize_slot_states
+from dray.cli.dashboard.core.styled_text import Span, Tone
+from dray.cli.tui.core.state import SessionState
+from dray.cli.views.text import enum_name, list_faults, pluralize
+from dray.views import SlotState
+from dray.views.text import join_truncated
+
+_NAMES_SHOWN_MAX: Final = 2
+
+
+def summarize_health(state: SessionState, now_s: float) -> Span:
+    """Return the verdict; a click on it opens the page that says more.
+
+    The leader lists a problem only once it has lasted, so the states of nodes and replicas count
+    too. "All is well" needs both, and a current view of the cluster.
+    """
+    cluster = state.cluster
+    if not cluster.has_snapshot:
+        return Span("Connecting …", Tone.WARNING)
+    if cluster.staleness_warning(now_s):  # the footer says why
+        return Span("? The current state is unknown", Tone.WARNING)
+    if state.problems:
+        first, count = state.problems[0], pluralize(len(state.problems), "problem")
+        return Span(f"✘ {count}: {first.subject}: {first.message}", Tone.BAD, "problems")
+    projects = cluster.displayed.projects.values()
+    nodes = [
+        f"{node.record.name}: {', '.join(list_faults(node)) or enum_name(node.condition)}"
+        for node in cluster.displayed.nodes.values()
+        if node.condition.name != "READY" or list_faults(node)
+    ]
+    states = [(project.name, *summarize_slot_states(project.slots)) for project in projects]
+    if failing := [*nodes, *(f"{name}: {text}" for name, text, tone in states if tone is Tone.BAD)]:
+        text = join_truncated(failing, _NAMES_SHOWN_MAX)
+        return Span(f"✘ {text}", Tone.BAD, "nodes" if nodes else "tasks")
+    if waiting := [f"{name}: {text}" for name, text, tone in states if tone is Tone.WARNING]:
+        return Span(f"… {join_truncated(waiting, _NAMES_SHOWN_MAX)}", Tone.WARNING, "tasks")
+    counts = (count for project in projects for count in project.slots)
+    running = sum(count.count for count in counts if count.state is SlotState.RUNNING)
+    text = f"{pluralize(running, 'replica')} running"
+    if state.problems is None:
+        return Span(text, Tone.DIM)
+    return Span(f"✔ All is well: {text}", Tone.GOOD)

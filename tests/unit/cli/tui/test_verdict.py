@@ -1,0 +1,71 @@
+"""The TUI's first line says whether all is well, and the tab bar fits below it."""
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cli.dashboard.core.page_locations import TABS
+from dray.cli.tui.core.frame import render_frame
+from dray.model import NodeCondition
+from dray.views import Problem, SlotState, SlotStateCount
+from tests.support.tui.fake_cluster import NOW_S
+from tests.unit.cli.tui.sample_session import a_session
+
+
+def read_first_line(session):
+    """Return the first line of a terminal with 80 columns."""
+    return render_frame(session, 80, 24, NOW_S)[0].text.strip()
+
+
+def a_session_with(state):
+    """Return a session whose only project has two replicas in a state, and no known problem."""
+    session = a_session()
+    shop = replace(session.cluster.displayed.projects["shop"], slots=(SlotStateCount(state, 2),))
+    session.cluster.displayed.projects = {"shop": shop}
+    session.problems = ()
+    return session
+
+
+@pytest.mark.parametrize(
+    ("state", "start"),
+    [
+        (SlotState.RUNNING, "✔ All is well: 2 replicas running"),
+        (SlotState.STARTING, "… shop: starting"),
+        (SlotState.UNKNOWN, "… shop: unknown"),
+        (SlotState.FAILED, "✘ shop: failed"),
+    ],
+)
+def test_replicas_count_before_they_become_a_problem(state, start):
+    """The leader lists only the problems that have lasted."""
+    assert read_first_line(a_session_with(state)).startswith(start)
+
+
+def test_a_lost_node_and_a_problem_are_named():
+    """A problem has the cause, so it takes precedence."""
+    session = a_session_with(SlotState.RUNNING)
+    nodes = session.cluster.displayed.nodes
+    nodes["node n2"] = replace(nodes["node n2"], condition=NodeCondition.DOWN)
+    assert read_first_line(session).startswith("✘ n2: down")
+    session.problems = (Problem("backup", "shop/data", message="the backup failed " * 9),)
+    line = read_first_line(session)
+    assert line.startswith("✘ 1 problem: shop/data: the backup failed")
+    assert line.endswith("b problems")
+
+
+def test_all_is_not_said_to_be_well_without_knowing():
+    """Neither the problems nor the connection may be missing."""
+    session = a_session_with(SlotState.RUNNING)
+    session.problems = None
+    assert read_first_line(session).startswith("2 replicas running")
+    session.problems = ()
+    session.cluster.mark_disconnected("connection refused", NOW_S - 10)
+    assert read_first_line(session).startswith("? The current state is unknown")
+
+
+@pytest.mark.parametrize("width", [40, 80, 120])
+def test_the_tab_bar_shows_the_current_tab(width):
+    """A narrow terminal leaves out other tabs, not the space after a tab's key."""
+    for number, kind in enumerate(TABS, start=1):
+        tabs = render_frame(a_session(kind), width, 24, NOW_S)[1].text
+        assert f" {number % 10} {kind.value}" in tabs
+        assert ("…" in tabs) is (width < 100)
