@@ -30,8 +30,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_index_flag(parser)
     parser.add_argument("-a", "--archive", action="store_true", help="keep owner and group")
     parser.add_argument("-L", "--follow-link", action="store_true", help="follow symbolic links")
-    parser.add_argument("source", metavar="SOURCE", help="PATH, or [PROJECT/]SERVICE[.SLOT]:PATH")
-    parser.add_argument("target", metavar="TARGET", help="PATH, or [PROJECT/]SERVICE[.SLOT]:PATH")
+    parser.add_argument("source", metavar="SOURCE", help="PATH, or [PROJECT/]SERVICE[.N]:PATH")
+    parser.add_argument("target", metavar="TARGET", help="PATH, or [PROJECT/]SERVICE[.N]:PATH")
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:

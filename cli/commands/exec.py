@@ -65,7 +65,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_index_flag(parser)
     parser.add_argument("--privileged", action="store_true", help="run it privileged")
     parser.add_argument(
-        "target", metavar="[PROJECT/]SERVICE[.SLOT]", help="the service, or one of its replicas"
+        "target", metavar="[PROJECT/]SERVICE[.N]", help="the service, or one of its replicas"
     )
     parser.add_argument(
         "command",

@@ -21,13 +21,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Query the nodes, and list each image once."""
     from dray.cli.views.storage import ImagesView
-    from dray.cli.workflows.storage.inventory import fetch_inventory
+    from dray.cli.workflows.storage.inventory import fetch_inventory, report_skipped_nodes
 
     note_difference_for_scripts(
         context, "this lists the images of nodes; see `dray config --images`"
     )
     inventory = context.call(lambda client: fetch_inventory(client, args.nodes))
     context.print_result(ImagesView(inventory.storage_by_node, context.unix_s()))
-    for line in inventory.skipped_node_messages:
-        context.warn(f"warning: {line}")
-    return ExitCode.CONVERGED
+    return report_skipped_nodes(
+        context,
+        inventory.skipped_node_messages,
+        are_named=bool(args.nodes),
+        has_results=any(storage.images for storage in inventory.storage_by_node.values()),
+    )

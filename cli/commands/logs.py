@@ -1,4 +1,8 @@
-"""Show the logs of services, merged from all nodes in chronological order."""
+"""Show the logs of services, merged from all nodes in chronological order.
+
+It exits with 1 if lines are missing because a node did not respond; with `--follow` it waits for
+that node.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "services",
         nargs="*",
-        metavar="[PROJECT/]SERVICE[.SLOT]",
+        metavar="[PROJECT/]SERVICE[.N]",
         help="only these services (default: all of the file, except those with `attach: false` or "
         "an inactive profile); with --access also host names",
     )
@@ -145,10 +149,12 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
     has_defaults = not (args.tail or args.since is not None or query.follow or query.has_filter)
     line_counts: Counter[tuple[object, str]] = Counter()  # by slot and task
     declared = get_declared_services(args)
-    batches = _stream_log_lines(query, context, outlasts_stop=not declared)
+    stream = _LogStream(context, outlasts_stop=not declared)
+    batches = stream.read(query)
     if not query.previous:
         batches = _drop_one_offs(batches, context, query, declared)
     async for lines in batches:
+        printer.widen_prefix(lines)
         get_raw_stream(context.out).writelines(printer.format_line(line) for line in lines)
         context.out.flush()
         if has_defaults:
@@ -157,7 +163,7 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
         context.warn(f"note: these are the last {query.tail} lines; `--tail all` shows all")
     if len({slot for slot, _ in line_counts}) < len(line_counts):
         context.warn("note: this includes replaced containers; see --since and --revision")
-    return ExitCode.CONVERGED
+    return stream.exit_code
 
 
 async def _drop_one_offs(
@@ -248,7 +254,8 @@ async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitC
         if query.follow or query.tail is None
         else replace(proxy_query, tail=TAIL_LINES_MAX)
     )
-    async for lines in _stream_log_lines(proxy_query, context):
+    stream = _LogStream(context)
+    async for lines in stream.read(proxy_query):
         texts = filter(None, map(printer.format_line, lines))
         if query.follow:
             context.out.writelines(texts)
@@ -256,44 +263,56 @@ async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitC
         else:
             last.extend(texts)
     context.out.writelines(last)
-    if not printer.has_seen_request:
+    if not printer.has_seen_request and not stream.exit_code:
         context.warn("no request was logged: `dray ingress enable --access-log` has them logged")
-    return ExitCode.CONVERGED
+    return stream.exit_code
 
 
-async def _stream_log_lines(
-    query: LogQuery, context: Context, *, outlasts_stop: bool = True
-) -> AsyncIterator[tuple[LogLine, ...]]:
-    """Yield log lines as they arrive, and print the stream's notices."""
-    import asyncio
+class _LogStream:
+    """Reads log lines, and prints the stream's notices.
 
-    from dray.cli.base.connection import open_client
-    from dray.cli.base.context import reload_context
-    from dray.cli.workflows.logs.stream import follow_until_exit, stream_logs_with_resume
+    Attributes:
+        exit_code: A failure once a node that has requested lines has not sent them.
+    """
 
-    now = context
-    next_host: HostPort | None = None
+    def __init__(self, context: Context, *, outlasts_stop: bool = True) -> None:
+        self.exit_code = ExitCode.CONVERGED
+        self._context = context
+        self._outlasts_stop = outlasts_stop
+        self._next_host: HostPort | None = None
 
-    async def stream(query: LogQuery) -> AsyncIterator[StreamLogsResponse]:
-        nonlocal now, next_host
-        if next_host is not None:
-            now = await asyncio.to_thread(reload_context, now, next_host)
-        async with open_client(now) as client:
+    async def read(self, query: LogQuery) -> AsyncIterator[tuple[LogLine, ...]]:
+        """Yield log lines as they arrive."""
+        from dray.cli.workflows.logs.stream import stream_logs_with_resume
+
+        waits_for_nodes = query.follow and not query.previous
+        async for reply in stream_logs_with_resume(query, self._connect):
+            yield reply.lines
+            for notice in reply.notices:
+                self._context.warn(notice.message)
+                if notice.node_id and not waits_for_nodes:
+                    self.exit_code = ExitCode.REFUSED
+
+    async def _connect(self, query: LogQuery) -> AsyncIterator[StreamLogsResponse]:
+        import asyncio
+
+        from dray.cli.base.connection import open_client
+        from dray.cli.base.context import reload_context
+        from dray.cli.workflows.logs.stream import follow_until_exit
+
+        if self._next_host is not None:
+            self._context = await asyncio.to_thread(reload_context, self._context, self._next_host)
+        async with open_client(self._context) as client:
             try:
                 replies = (
-                    follow_until_exit(client, query, outlasts_stop=outlasts_stop)
+                    follow_until_exit(client, query, outlasts_stop=self._outlasts_stop)
                     if query.follow
                     else client.stream_logs(query)
                 )
                 async for reply in replies:
                     yield reply
             finally:
-                next_host = client.channels.host
-
-    async for reply in stream_logs_with_resume(query, stream):
-        yield reply.lines
-        for notice in reply.notices:
-            context.warn(notice.message)
+                self._next_host = client.channels.host
 
 
 def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:

@@ -43,6 +43,11 @@ EXAMPLES = {
     "dray node doctor": "find firewall rules that block containers on this node",
 }
 
+_EFFECT_BY_AVAILABILITY: Final = {
+    "DRAIN": "its containers move away; `dray node activate` ends this",
+    "PAUSE": "its containers stay, and it gets no new ones",
+    "ACTIVE": "it gets containers again",
+}
 _DAEMON_ACTION_HELP: Final = {
     "run": "run the node daemon; see `dray node run --help`",
     "config": "print the daemon's effective settings",
@@ -217,7 +222,8 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
             warnings = _update_node(context, node, availability=wanted)
             if any("anonymous volume" in warning for warning in warnings):  # printed already
                 problems = problems._replace(data_left_behind_warning="")
-            print(f"node {node}: {wanted.name.lower()}", file=context.out)
+            effect = f" ({_EFFECT_BY_AVAILABILITY[name]})" if context.out.isatty() else ""
+            print(f"node {node}: {wanted.name.lower()}{effect}", file=context.out)
             for problem in filter(None, problems):
                 context.warn(f"node {node}: {problem}")
         return ExitCode.CONVERGED
@@ -305,9 +311,19 @@ def _remove_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _list_or_remove_orphans(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.lists import OrphansView
+    from dray.cli.views.text import is_connected
+    from dray.cli.workflows.storage.inventory import report_skipped_nodes
+
+    skipped: list[str] = []
 
     async def find(client: Client) -> Any:
-        names = args.nodes or [node.record.name for node in (await client.list_nodes()).nodes]
+        nodes = (await client.list_nodes()).nodes
+        names = args.nodes or [node.record.name for node in nodes]
+        skipped[:] = (
+            f"{node.record.name} does not respond, so its containers are unknown"
+            for node in nodes
+            if node.record.name in names and not is_connected(node)
+        )
         if args.remove:
             return [(name, (await client.remove_orphans(name)).orphans) for name in names]
         return [(name, (await client.get_node(name)).orphans) for name in names]
@@ -319,7 +335,7 @@ def _list_or_remove_orphans(args: argparse.Namespace, context: Context) -> ExitC
         context.warn(f"{count} containers are being removed")
     elif count:
         context.warn("they keep running until `dray node orphans --remove`")
-    return ExitCode.CONVERGED
+    return report_skipped_nodes(context, skipped, are_named=bool(args.nodes), has_results=count > 0)
 
 
 def _rotate_gossip_key(_args: argparse.Namespace, context: Context) -> ExitCode:

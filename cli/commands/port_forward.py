@@ -57,7 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="local address to listen on (default: %(default)s)",
     )
     parser.add_argument(
-        "target", metavar="[PROJECT/]SERVICE[.SLOT]", help="the service, or one of its replicas"
+        "target", metavar="[PROJECT/]SERVICE[.N]", help="the service, or one of its replicas"
     )
     parser.add_argument(
         "ports",

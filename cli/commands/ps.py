@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from dray.views import Task
 
 DOCKER_STATES: Final = ("created", "running", "restarting", "exited", "paused", "removing", "dead")
+_NODE_NAMES_SHOWN_MAX: Final = 5
 
 EXAMPLES = {
     "dray ps -p shop": "list the tasks of shop",
@@ -85,7 +86,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "restarted; completed = exited successfully; stopping; unknown = its node "
         "is not connected to the leader, or Docker does not respond there; crash-loop = its "
         "container exited early 3 times in a row and is restarted (in JSON: is_crash_looping); "
-        "replaced = an earlier task of the slot, with -a."
+        "replaced = an earlier task of the replica, with -a."
     )
 
 
@@ -154,7 +155,17 @@ def _fetch_tasks(
         return [task for task in tasks if task.slot.service in services]
     if reply.header.is_observed is False:
         context.warn("there is no leader, so the state of tasks is unknown")
+    elif args.quiet or args.lists_services or args.status:  # these show no state
+        _warn_about_unknown_states(context, reply.tasks)
     return [task for task in reply.tasks if not args.status or to_docker_state(task) in args.status]
+
+
+def _warn_about_unknown_states(context: Context, tasks: Sequence[Task]) -> None:
+    from dray.views.text import join_truncated
+
+    if nodes := sorted({task.node_name for task in tasks if task.state.name == "UNKNOWN"}):
+        names = join_truncated(nodes, _NODE_NAMES_SHOWN_MAX)
+        context.warn(f"warning: the state of containers on {names} is unknown; see `dray node ls`")
 
 
 def _drop_one_offs(

@@ -12,6 +12,7 @@ from dray.cli.base.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
     from dray.cli.core.storage_pruning import NodePrunePlan
+    from dray.cli.workflows.storage.inventory import StorageInventory
     from dray.client import Client
 
 
@@ -61,13 +62,16 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _show_disk_usage(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.storage import DiskUsageView
-    from dray.cli.workflows.storage.inventory import fetch_inventory
+    from dray.cli.workflows.storage.inventory import fetch_inventory, report_skipped_nodes
 
     inventory = context.call(lambda client: fetch_inventory(client, args.nodes, with_sizes=True))
     context.print_result(DiskUsageView(inventory.storage_by_node))
-    for line in inventory.skipped_node_messages:
-        context.warn(f"warning: {line}")
-    return ExitCode.CONVERGED
+    return report_skipped_nodes(
+        context,
+        inventory.skipped_node_messages,
+        are_named=bool(args.nodes),
+        has_results=bool(inventory.storage_by_node),
+    )
 
 
 def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -77,23 +81,26 @@ def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.storage import prune_lines
     from dray.cli.views.text import format_size, pluralize
     from dray.cli.workflows.storage.cleanup import execute_prune_plans, fetch_needed_images
-    from dray.cli.workflows.storage.inventory import fetch_inventory
+    from dray.cli.workflows.storage.inventory import fetch_inventory, report_skipped_nodes
 
-    async def plan(client: Client) -> tuple[list[NodePrunePlan], tuple[str, ...]]:
+    async def plan(client: Client) -> tuple[list[NodePrunePlan], StorageInventory]:
         inventory = await fetch_inventory(client, args.nodes, with_sizes=True)
         needed = await fetch_needed_images(client)
         prunes = plan_prune(
             inventory.storage_by_node, needed, is_all=args.all, with_volumes=args.volumes
         )
-        return prunes, inventory.skipped_node_messages
+        return prunes, inventory
 
-    prunes, missing = context.call(plan)
-    for line in missing:
-        context.warn(f"warning: {line}")
+    prunes, inventory = context.call(plan)
+    missing, has_responses = inventory.skipped_node_messages, bool(inventory.storage_by_node)
+    status = report_skipped_nodes(
+        context, missing, are_named=bool(args.nodes), has_results=has_responses
+    )
     if not prunes:
         more = "" if args.all else "; `--all` includes images with a tag"
-        print(f"nothing to remove{more}", file=context.out)
-        return ExitCode.CONVERGED
+        scope = " on the nodes that responded" if missing else ""
+        print(f"nothing to remove{scope}{more}", file=context.out)
+        return status
     for prune in prunes:
         context.out.writelines(f"{line}\n" for line in prune_lines(prune))
     context.out.flush()
@@ -111,4 +118,4 @@ def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
         print(f"everything else was removed from {where}", file=context.out)
         return ExitCode.REFUSED
     print(f"removed from {where}; at least {freed} freed", file=context.out)
-    return ExitCode.CONVERGED
+    return status

@@ -212,6 +212,7 @@ async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
         fetch_inventory,
         fetch_protected_volumes,
         fetch_replicated_volumes,
+        report_skipped_nodes,
     )
 
     project = args.project_name or ""
@@ -233,11 +234,18 @@ async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     )
     if replicated and not is_observed:
         context.warn(UNKNOWN_AGES_WARNING)
-    context.print_result(VolumesView(volumes, context.unix_s()))
+    context.print_result(
+        VolumesView(volumes, context.unix_s(), is_complete=not inventory.skipped_node_messages)
+    )
     degraded = (f"{v.project}/{v.volume}: {v.problem}" for v in replicated if v.problem)
-    for line in (*inventory.skipped_node_messages, *list_protection_warnings(protected), *degraded):
+    for line in (*list_protection_warnings(protected), *degraded):
         context.warn(f"warning: {line}")
-    return ExitCode.CONVERGED
+    return report_skipped_nodes(
+        context,
+        inventory.skipped_node_messages,
+        are_named=bool(args.nodes),
+        has_results=bool(volumes),
+    )
 
 
 async def _find_volumes(

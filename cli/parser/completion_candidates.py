@@ -75,7 +75,7 @@ def _argument_kind(action: argparse.Action) -> str:
 
 # The first key that occurs in an argument's metavar wins.
 _KIND_BY_METAVAR: Final = {
-    "[.SLOT]": "tasks",
+    "[.N]": "tasks",
     "SERVICE": "services",
     "VOLUME": "volumes",
     "NODE": "nodes",

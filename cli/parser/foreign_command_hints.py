@@ -73,7 +73,7 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
 _RENEW_VOLUMES_HINT: Final = (
     "`dray stop SERVICE` and `dray volume rm` remove an anonymous volume; see `dray volume ls`"
 )
-_DIGESTS_HINT: Final = "`dray up` pins tags to digests; `dray config --deployed` shows them"
+_DIGESTS_HINT: Final = "`dray up` resolves tags to digests; `dray config --deployed` shows them"
 _RESOLVED_CONFIG_HINT: Final = "the file is printed as it is deployed; see also --no-interpolate"
 
 # For every command that lacks the flag.

@@ -7,11 +7,12 @@ from collections.abc import Awaitable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from dray.cli.base.exit_status import UsageError
+from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import DrayError, ErrorCode
 from dray.model import NodeCondition
 
 if TYPE_CHECKING:
+    from dray.cli.base.context import Context
     from dray.client import Client
     from dray.views import ProtectedVolume, ReplicatedVolume, StorageAnswer
 
@@ -66,6 +67,20 @@ async def fetch_inventory(
                 state = known[name].condition.name.lower()
                 missing.append(f"{name} is skipped: it is {state}")
     return StorageInventory(dict(sorted(storage.items())), tuple(sorted(missing)))
+
+
+def report_skipped_nodes(
+    context: Context, messages: Sequence[str], *, are_named: bool, has_results: bool
+) -> ExitCode:
+    """Warn about the nodes that a command has skipped, and return its exit status.
+
+    It fails if the user has named such a node, or if its empty result would read as "there are
+    none". Otherwise a node that is down for days would fail every list of the cluster.
+    """
+    for message in messages:
+        context.warn(f"warning: {message}")
+    is_unanswered = bool(messages) and (are_named or not has_results)
+    return ExitCode.REFUSED if is_unanswered else ExitCode.CONVERGED
 
 
 async def fetch_protected_volumes(client: Client, project: str) -> Sequence[ProtectedVolume]:

@@ -39,6 +39,7 @@ from dray.views import (
     ResponseHeader,
     StreamLogsResponse,
 )
+from dray.views.text import join_truncated
 
 TAIL_LINES_MAX: Final = 100_000
 NODES_PER_QUERY_MAX: Final = 500  # nodes of one query
@@ -65,6 +66,7 @@ class _QueriedNodes:
 
     with_tasks: list[NodeId]
     others: list[NodeId]
+    failed: set[NodeId] = field(default_factory=set)  # those that did not send all their lines
     lookups: asyncio.Semaphore = field(
         default_factory=lambda: asyncio.Semaphore(_ARCHIVE_LOOKUPS_MAX)
     )
@@ -117,7 +119,16 @@ class LogMerger:
                 is_explained |= bool(reply.lines)
                 yield reply
         if not is_explained:
-            yield StreamLogsResponse(notices=(LogNotice(None, message=_no_tasks_message(query)),))
+            notice = self._explain_absence(query, nodes, _no_tasks_message(query))
+            yield StreamLogsResponse(notices=(notice,))
+
+    def _explain_absence(self, query: LogQuery, nodes: _QueriedNodes, text: str) -> LogNotice:
+        """Return `text` as the reason why there are no lines, unless a node may have some."""
+        if not nodes.failed:
+            return LogNotice(None, message=text)
+        names = join_truncated(sorted(map(self._node_name, nodes.failed)), _LISTED_NODES_MAX)
+        text = f"the log of {_format_targets(query)} may be on {names}; see `dray node ls`"
+        return LogNotice(None, min(nodes.failed), text)
 
     async def _select_previous(
         self, query: LogQuery, nodes: _QueriedNodes
@@ -143,7 +154,7 @@ class LogMerger:
         }.values()
         if not newest:
             text = f"no ended container of {_format_targets(query)} has a log"
-            notices.append(LogNotice(None, message=text))
+            notices.append(self._explain_absence(query, nodes, text))
         attempts = tuple(LogPosition(line.task_id, line.attempt) for line, _ in newest)
         holders = _QueriedNodes(sorted({node_id for _, node_id in newest}), [])
         return replace(query, attempts=attempts), holders, tuple(notices)
@@ -301,6 +312,7 @@ class LogMerger:
                         if isinstance(message, LogLines | LogNotice):
                             await deliver(message)
         except DrayError as error:
+            nodes.failed.add(node_id)
             text = f"logs of removed containers on node {self._node_name(node_id)} may be missing"
             await deliver(
                 self._missing_lines_notice(node_id, error)
@@ -370,7 +382,7 @@ def _validate_query(state: ClusterState, query: LogQuery) -> ProjectRecord:
             context={"field": "query.read_to"},
         )
     if query.slots and len(query.services) != 1:
-        raise InvalidRequest("slots need exactly one service")
+        raise InvalidRequest("replica numbers need exactly one service")
     project = find_project(state.snapshot, query.project)
     finished_runs = {
         run_name(key.service, number)
@@ -428,7 +440,7 @@ def _select_nodes(
     if not outdated or not (query.has_filter or query.tail is None):
         return nodes, ()
     names = sorted(records[node_id].name for node_id in outdated)
-    listed = ", ".join(names[:_LISTED_NODES_MAX]) + (", …" if names[_LISTED_NODES_MAX:] else "")
+    listed = join_truncated(names, _LISTED_NODES_MAX)
     text = f"nodes with an older version of dray keep no logs of removed containers: {listed}"
     return nodes, (LogNotice(None, message=text),)
 
