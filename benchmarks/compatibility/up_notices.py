@@ -7,6 +7,7 @@ DIRECTORY/list.tsv has one line per application: its name, its directory and the
 process: as a dry run, for the first deployment, and again unchanged. The scheduler's API and its
 planner are real. The three nodes are empty and find every image; their containers start at once.
 Nothing is built: a further Compose file removes `build`.
+Since only jobs exit, the warnings about other containers that exit or crash are not counted.
 
 Every line that begins with "dray: " counts, for the applications whose deployment succeeds.
 """
@@ -35,9 +36,10 @@ from dray.model import JOB_KINDS, AttemptReport, AttemptState, Health, NodeCapac
 from dray.node.system.signals import ChangeSignal
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.transfers import VolumeTransfers
+from dray.scheduler.features.risks import feature as risks
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import plan_round
-from dray.scheduler.planning.round.transactions import step_batches
+from dray.scheduler.planning.round.transactions import step_batches, verdict_batches
 from dray.views import ImageInfo
 from tests.contract.client.rig import PATIENT, FakeRelay, cluster
 from tests.contract.client.test_local_directories import Rig
@@ -46,9 +48,9 @@ from tests.support.fakes.engine import FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
 
 STEPS = {"dry_run": ["--dry-run"], "first": [], "second": []}
-ROUND_INTERVAL_S = 0.05
-ROUND_CLOCK_STEP_S = 2.0  # so that monitor periods pass quickly
-WAIT_TIMEOUT = "15s"  # for services that these nodes cannot run
+ROUND_INTERVAL_S = 0.1
+ROUND_CLOCK_STEP_S = 5.0  # so that monitor periods pass quickly
+WAIT_TIMEOUT = "60s"
 
 
 class Nodes(Rig):
@@ -96,7 +98,8 @@ class Nodes(Rig):
                 now_unix_s=made.clock.unix_s(),
                 ids=ids,
             )
-            for batch in step_batches(snapshot, planned.steps, EPOCH):
+            verdicts = verdict_batches(snapshot, planned.plan.verdicts)
+            for batch in (*verdicts, *step_batches(snapshot, planned.steps, EPOCH)):
                 await made.write(*batch.operations)
             snapshot = made.first.mirror.snapshot
             for task in (task for share in snapshot.assignments.values() for task in share.tasks):
@@ -160,6 +163,8 @@ async def deploy(arguments, environment, scratch):
             words = ["up", "--timeout", WAIT_TIMEOUT, *arguments, *flags]
             status, _, err = await asyncio.to_thread(run_command, words, environment)
             results[step] = status, err
+            if status:  # refused, or it needs a node label or a device
+                break
         tasks.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await tasks
@@ -185,6 +190,7 @@ def main():
     args = parser.parse_args()
     origin, root = about("up_notices"), args.directory.resolve()
     origin["command"] = "python -m benchmarks.compatibility.up_notices DIRECTORY"
+    risks.PREVIEW_TIMEOUT_S = 60.0  # a busy machine must not change the output
     counts, failed, transcript = {}, [], []
     for line in filter(None, (root / "list.tsv").read_text().splitlines()):
         name, directory, arguments = line.split("\t")[:3]
@@ -192,7 +198,7 @@ def main():
         for step, (status, err) in results.items():
             messages[step] = [line for line in err.splitlines() if line.startswith("dray: ")]
             transcript += [f"== {name}, {step}: exit code {status}", *messages[step]]
-        if results["first"][0] or results["second"][0]:
+        if any(status for status, _ in results.values()):
             failed.append(name)
         else:
             counts[name] = {step: len(lines) for step, lines in messages.items()}
