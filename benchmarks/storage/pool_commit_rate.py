@@ -114,7 +114,7 @@ def measure_commits(data: Path, disk: Path, clients: int, duration_s: int) -> di
     }
 
 
-def wait_for_idle_cores(deadline_s: float) -> float:
+async def wait_for_idle_cores(deadline_s: float) -> float:
     """Return the share of time that the cores are idle, once it is high or the deadline passes."""
 
     def read_ticks() -> list[int]:
@@ -122,7 +122,7 @@ def wait_for_idle_cores(deadline_s: float) -> float:
 
     while True:
         before = read_ticks()
-        time.sleep(IDLE_SAMPLE_S)
+        await asyncio.sleep(IDLE_SAMPLE_S)
         after = read_ticks()
         share = (after[3] - before[3]) / (sum(after) - sum(before))
         if share >= IDLE_SHARE_MIN or time.monotonic() >= deadline_s:
@@ -213,7 +213,7 @@ async def compare(directory: Path, args: argparse.Namespace) -> dict[str, Any]:
         for _, clients, server in itertools.product(
             range(args.runs), args.clients, servers.values()
         ):
-            idle_share = await asyncio.to_thread(wait_for_idle_cores, deadline_s)
+            idle_share = await wait_for_idle_cores(deadline_s)
             figures = await take_turn(server, servers[server.baseline].data, clients, args.seconds)
             server.turns.setdefault(clients, []).append(figures | {"idle_before": idle_share})
     mount = find_mount(read_mounts(), str(directory))
