@@ -94,13 +94,20 @@ class Context:
 
 def print_message(text: str, stream: TextIO) -> None:
     """Print a message with the `dray:` prefix, word-wrapped on a terminal."""
-    line = f"dray: {escape_controls(text)}"
+    print_wrapped(f"dray: {text}", stream)
+
+
+def print_wrapped(text: str, stream: TextIO, *, indent: int = 0) -> None:
+    """Print prose; a terminal gets it broken between words, with further lines indented."""
+    line = escape_controls(text)
     if stream.isatty():
         import textwrap
 
         columns = os.get_terminal_size(stream.fileno()).columns or 80  # 0: the size was never set
         columns = max(columns, 20)
-        wrapper = textwrap.TextWrapper(columns, break_long_words=False, break_on_hyphens=False)
+        wrapper = textwrap.TextWrapper(
+            columns, subsequent_indent=" " * indent, break_long_words=False, break_on_hyphens=False
+        )
         line = "\n".join(map(wrapper.fill, line.split("\n")))
     print(line, file=stream, flush=True)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.context import Context
+from dray.cli.base.context import Context, print_wrapped
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.diagnostics.problems import UNKNOWN_PROBLEMS, fetch_problems
 
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 EXAMPLES = {"dray doctor": "find closed ports, and missing programs and kernel features"}
 _NAMES_SHOWN_MAX: Final = 5
+_LABEL_WIDTH: Final = 9
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -29,8 +30,9 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.views.text import pluralize
 
     notes, problems = context.call(lambda client: _examine(client, context))
-    context.out.writelines(f"note     {text}\n" for text in notes)
-    context.out.writelines(f"problem  {text}\n" for text in problems)
+    for label, texts in (("note", notes), ("problem", problems)):
+        for text in texts:
+            print_wrapped(f"{label:<{_LABEL_WIDTH}}{text}", context.out, indent=_LABEL_WIDTH)
     print(
         pluralize(len(problems), "problem") if problems else "no problems found", file=context.out
     )

@@ -79,7 +79,8 @@ def _note_differences(
     replicas: Mapping[str, int],
 ) -> None:
     """Say where `docker compose` would apply the file, or refuse to add replicas."""
-    if are_declared(list(replicas), args) and any(replicas.values()):
+    # A user at a terminal sees what has changed.
+    if are_declared(list(replicas), args) and any(replicas.values()) and not context.out.isatty():
         context.warn("note: scale does not apply the file; `dray up --scale` does")
     for name in sorted(replicas.keys() & deployed.keys()):
         spec = deployed[name].record.spec

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from dray.cli.base.arguments import add_format_flag
-from dray.cli.base.context import Context
+from dray.cli.base.context import Context, print_wrapped
 from dray.cli.base.exit_status import ExitCode
 from dray.errors import DrayError, ErrorCode
 
@@ -43,5 +43,5 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if not context.is_table or view.table().rows:
         context.print_result(view)
     for note in view.list_notes() if context.is_table else ():
-        print(note, file=context.out)
+        print_wrapped(note, context.out)
     return ExitCode.REFUSED if args.check and not reply.is_safe else ExitCode.CONVERGED
