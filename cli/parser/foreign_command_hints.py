@@ -124,6 +124,7 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
         "--no-trunc": "`dray ps --format json` abbreviates nothing",
         "--orphans": "they are always listed; `dray ps $(dray config --services)` omits them",
     },
+    "secrets": {"": "a value comes from a prompt, standard input or --from-file"},
     "top": {"": "`dray exec SERVICE ps` lists a container's processes; see `dray top --help`"},
     "up": {
         "--menu": "`dray up` has no menu; `dray ui` is interactive",

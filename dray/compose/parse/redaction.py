@@ -8,7 +8,7 @@ Passwords that are written in the file itself are hidden as in all other output.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -21,7 +21,6 @@ _SECRET_NAME_PATTERN: Final = re.compile(
 )
 _QUOTED_TEXT_PATTERN: Final = re.compile(r"(?<!\w)(['\"])(.+?)(…?)\1(?!\w)")
 _NAMED_VALUE_PATTERN: Final = re.compile(r"\.(?:environment|args|labels)\.(.+)")
-_VARIABLE_PATTERN: Final = re.compile(r"\$\{\w+\}")
 _TEMPLATE_LINE_PATTERN: Final = re.compile(r"its line [0-9]+")
 _REDACTED_LENGTH_MIN: Final = 4  # characters; shorter values would match the words of a message
 _TRUNCATED_PREFIX_LENGTH_MAX: Final = 200  # characters that a message quotes before "…"
@@ -72,18 +71,18 @@ class Redactor:
                 for text in (problem.message, problem.hint)
             )
             problem = replace(problem, message=message, hint=hint)
-        return _hide_literal_secrets(problem)
+        return _hide_literal_secrets(problem, [f"${{{name}}}" for name in used or ()])
 
 
-def _hide_literal_secrets(problem: Problem) -> Problem:
-    """Hide the passwords in the values that a problem quotes."""
+def _hide_literal_secrets(problem: Problem, variables: Sequence[str]) -> Problem:
+    """Hide the passwords in the values that a problem quotes, and name the variables in them."""
     named = _NAMED_VALUE_PATTERN.search(problem.path)
 
     def hide(match: re.Match[str]) -> str:
         quote, value, ellipsis = match.groups()
-        if _VARIABLE_PATTERN.fullmatch(value):
-            return match[0]
-        return f"{quote}{hide_value(named[1] if named else '', value)}{ellipsis}{quote}"
+        shown = hide_value(named[1] if named else "", value)
+        lost = [text for text in variables if text in value and text not in shown]
+        return f"{quote}{shown}{ellipsis}{quote}" + f" (with {', '.join(lost)})" * bool(lost)
 
     message, hint = (_QUOTED_TEXT_PATTERN.sub(hide, t) for t in (problem.message, problem.hint))
     return replace(problem, message=message, hint=hint)

@@ -110,6 +110,16 @@ def test_help_and_version_flags_print_the_same_as_their_commands(capsys: Capture
         assert shown[0].out
 
 
+@pytest.mark.parametrize(
+    "arguments", [["secrets", "set", "shop/pw", "hunter2"], ["ps", "--password=hunter2"]]
+)
+def test_a_usage_error_does_not_repeat_a_password(arguments: list[str], capsys: Capture) -> None:
+    """It would reach the log of a CI job."""
+    assert main(arguments, {}) == ExitCode.USAGE
+    error = capsys.readouterr().err
+    assert ("(hidden)" in error, "hunter2" in error) == (True, False)
+
+
 def test_dray_without_a_command_prints_help_and_exits_2(capsys: Capture) -> None:
     """`dray` alone shows what there is, and is no success."""
     assert main([], {}) == ExitCode.USAGE
