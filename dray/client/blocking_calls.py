@@ -14,6 +14,7 @@ class BlockingCalls(BlockingCore):
     back_up_volume = wrap_stream(Client.back_up_volume)
     cancel_volume_operation = wrap_call(Client.cancel_volume_operation)
     check_drain = wrap_call(Client.check_drain)
+    check_permissions = wrap_call(Client.check_permissions)
     copy_from_task = wrap_stream(Client.copy_from_task)
     copy_volume = wrap_stream(Client.copy_volume)
     create_deploy_key = wrap_call(Client.create_deploy_key)

@@ -273,6 +273,13 @@ class Client(
         """Return the users, sorted by name; a non-admin sees only their own entry."""
         return await self._call(cluster_pb2.ListUsersRequest(), views.ListUsersResponse)
 
+    async def check_permissions(
+        self, methods: Sequence[str], projects: Sequence[str] = ("",)
+    ) -> views.CheckPermissionsResponse:
+        """Return which of some RPCs the caller may call in each project; "" is no project."""
+        request = cluster_pb2.CheckPermissionsRequest(methods=methods, projects=projects)
+        return await self._call(request, views.CheckPermissionsResponse)
+
     async def remove_user(
         self, user: str, write: Write = DEFAULT_WRITE
     ) -> views.RemoveUserResponse:

@@ -68,9 +68,13 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         request = cluster_pb2.BackUpClusterRequest(target=target)
         return self._stream_and_decode(request, views.BackUpClusterResponse)
 
-    async def list_protected_volumes(self, project: str = "") -> views.ListProtectedVolumesResponse:
+    async def list_protected_volumes(
+        self, project: str = "", *, with_unprotected: bool = False
+    ) -> views.ListProtectedVolumesResponse:
         """Return the volumes that have a backup policy, with their last results."""
-        request = cluster_pb2.ListProtectedVolumesRequest(project=project)
+        request = cluster_pb2.ListProtectedVolumesRequest(
+            project=project, with_unprotected=with_unprotected
+        )
         return await self._call(request, views.ListProtectedVolumesResponse)
 
     async def list_backups(

@@ -11,6 +11,7 @@ from dray.names import NodeId
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
+    "CheckPermissionsResponse",
     "ClusterAuthority",
     "CreateTokenResponse",
     "GetAuthorityResponse",
@@ -21,6 +22,7 @@ __all__ = [
     "ListUsersResponse",
     "LoginRenewal",
     "ManagerKeys",
+    "ProjectPermissions",
     "Quota",
     "RemoveTokenResponse",
     "RemoveUserResponse",
@@ -302,6 +304,33 @@ class ListUsersResponse:
 
     header: ResponseHeader = NO_HEADER
     users: tuple[User, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectPermissions:
+    """What the caller may do in one project.
+
+    Attributes:
+        project: Its name, as in the request.
+        methods: The allowed ones of the requested RPCs. A call may still be refused for its
+            content.
+    """
+
+    project: str = ""
+    methods: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class CheckPermissionsResponse:
+    """What the caller may do.
+
+    Attributes:
+        header: The response header.
+        permissions: In the order of the request's projects.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    permissions: tuple[ProjectPermissions, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -276,10 +276,16 @@ class ListProtectedVolumesResponse:
     Attributes:
         header: The response header.
         volumes: Sorted by project and volume.
+        unprotected: The volumes and writable host paths of services that have no backup policy, in
+            the same order and with only their names and node; at most 10,000.
+        lists_unprotected: `unprotected` is filled: it was asked for, and the scheduler is not
+            older.
     """
 
     header: ResponseHeader = NO_HEADER
     volumes: tuple[ProtectedVolume, ...] = ()
+    unprotected: tuple[ProtectedVolume, ...] = ()
+    lists_unprotected: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -9846,6 +9846,100 @@ class ListUsersResponse(_message.Message):
 Global___ListUsersResponse: _TypeAlias = ListUsersResponse  # noqa: Y015
 
 @_typing.final
+class CheckPermissionsRequest(_message.Message):
+    """Asks what the caller may do."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    METHODS_FIELD_NUMBER: _builtins.int
+    PROJECTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names of RPCs, such as "RevertService"; at most 32. An unknown one is not allowed."""
+
+    @_builtins.property
+    def projects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """At most 256. An empty name stands for calls that name no project."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        methods: _abc.Iterable[_builtins.str] | None = ...,
+        projects: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "methods", b"methods", "projects", b"projects"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckPermissionsRequest: _TypeAlias = CheckPermissionsRequest  # noqa: Y015
+
+@_typing.final
+class ProjectPermissions(_message.Message):
+    """What the caller may do in one project."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    METHODS_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Its name, as in the request."""
+    @_builtins.property
+    def methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The allowed ones of the requested RPCs. A call may still be refused for its content."""
+
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        methods: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["methods", b"methods", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProjectPermissions: _TypeAlias = ProjectPermissions  # noqa: Y015
+
+@_typing.final
+class CheckPermissionsResponse(_message.Message):
+    """What the caller may do."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PERMISSIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def permissions(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProjectPermissions]:
+        """In the order of the request's projects."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        permissions: _abc.Iterable[Global___ProjectPermissions] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "permissions", b"permissions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckPermissionsResponse: _TypeAlias = CheckPermissionsResponse  # noqa: Y015
+
+@_typing.final
 class RemoveUserRequest(_message.Message):
     """Removes a user."""
 
@@ -10934,8 +11028,11 @@ class ListProtectedVolumesRequest(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
+    WITH_UNPROTECTED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Only this project's; empty: all."""
+    with_unprotected: _builtins.bool
+    """Also list the data that has no backup policy."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -10945,10 +11042,11 @@ class ListProtectedVolumesRequest(_message.Message):
         *,
         header: _types_pb2.RequestHeader | None = ...,
         project: _builtins.str = ...,
+        with_unprotected: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "with_unprotected", b"with_unprotected"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -10962,6 +11060,10 @@ class ListProtectedVolumesResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    UNPROTECTED_FIELD_NUMBER: _builtins.int
+    LISTS_UNPROTECTED_FIELD_NUMBER: _builtins.int
+    lists_unprotected: _builtins.bool
+    """`unprotected` is filled: it was asked for, and the scheduler is not older."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -10970,15 +11072,23 @@ class ListProtectedVolumesResponse(_message.Message):
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[_backup_pb2.ProtectedVolume]:
         """Sorted by project and volume."""
 
+    @_builtins.property
+    def unprotected(self) -> _containers.RepeatedCompositeFieldContainer[_backup_pb2.ProtectedVolume]:
+        """The volumes and writable host paths of services that have no backup policy, in the same order
+        and with only their names and node; at most 10,000.
+        """
+
     def __init__(
         self,
         *,
         header: _types_pb2.ResponseHeader | None = ...,
         volumes: _abc.Iterable[_backup_pb2.ProtectedVolume] | None = ...,
+        unprotected: _abc.Iterable[_backup_pb2.ProtectedVolume] | None = ...,
+        lists_unprotected: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "lists_unprotected", b"lists_unprotected", "unprotected", b"unprotected", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -650,6 +650,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListUsersRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListUsersResponse.FromString,
                 _registered_method=True)
+        self.CheckPermissions = channel.unary_unary(
+                '/dray.api.v1.ClusterService/CheckPermissions',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CheckPermissionsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CheckPermissionsResponse.FromString,
+                _registered_method=True)
         self.RemoveUser = channel.unary_unary(
                 '/dray.api.v1.ClusterService/RemoveUser',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveUserRequest.SerializeToString,
@@ -1573,6 +1578,13 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CheckPermissions(self, request, context):
+        """Says which RPCs the caller's role allows, by project. It does not say whether a project exists.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveUser(self, request, context):
         """Removes a user, whose certificates are refused from then on.
         """
@@ -2253,6 +2265,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.ListUsers,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListUsersRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListUsersResponse.SerializeToString,
+            ),
+            'CheckPermissions': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckPermissions,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CheckPermissionsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CheckPermissionsResponse.SerializeToString,
             ),
             'RemoveUser': grpc.unary_unary_rpc_method_handler(
                     servicer.RemoveUser,
@@ -5622,6 +5639,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/ListUsers',
             dray_dot_api_dot_v1_dot_cluster__pb2.ListUsersRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.ListUsersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckPermissions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/CheckPermissions',
+            dray_dot_api_dot_v1_dot_cluster__pb2.CheckPermissionsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.CheckPermissionsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -317,6 +317,8 @@ class ClusterServiceStub:
     """Adds a user, or changes what one may do."""
     ListUsers: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListUsersRequest, _cluster_pb2.ListUsersResponse]
     """Lists the users by name; whoever is no admin gets themselves alone."""
+    CheckPermissions: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.CheckPermissionsRequest, _cluster_pb2.CheckPermissionsResponse]
+    """Says which RPCs the caller's role allows, by project. It does not say whether a project exists."""
     RemoveUser: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveUserRequest, _cluster_pb2.RemoveUserResponse]
     """Removes a user, whose certificates are refused from then on."""
     GetAuthority: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetAuthorityRequest, _cluster_pb2.GetAuthorityResponse]
@@ -609,6 +611,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Adds a user, or changes what one may do."""
     ListUsers: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListUsersRequest, _cluster_pb2.ListUsersResponse]  # type: ignore[assignment]
     """Lists the users by name; whoever is no admin gets themselves alone."""
+    CheckPermissions: _aio.UnaryUnaryMultiCallable[_cluster_pb2.CheckPermissionsRequest, _cluster_pb2.CheckPermissionsResponse]  # type: ignore[assignment]
+    """Says which RPCs the caller's role allows, by project. It does not say whether a project exists."""
     RemoveUser: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveUserRequest, _cluster_pb2.RemoveUserResponse]  # type: ignore[assignment]
     """Removes a user, whose certificates are refused from then on."""
     GetAuthority: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetAuthorityRequest, _cluster_pb2.GetAuthorityResponse]  # type: ignore[assignment]
@@ -1636,6 +1640,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.ListUsersResponse, _abc.Awaitable[_cluster_pb2.ListUsersResponse]]:
         """Lists the users by name; whoever is no admin gets themselves alone."""
+
+    @_abc_1.abstractmethod
+    def CheckPermissions(
+        self,
+        request: _cluster_pb2.CheckPermissionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.CheckPermissionsResponse, _abc.Awaitable[_cluster_pb2.CheckPermissionsResponse]]:
+        """Says which RPCs the caller's role allows, by project. It does not say whether a project exists."""
 
     @_abc_1.abstractmethod
     def RemoveUser(

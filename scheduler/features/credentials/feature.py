@@ -8,6 +8,7 @@ from typing import Final
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.credentials.deploy_keys import DeployKeyHandlers
 from dray.scheduler.features.credentials.membership import MembershipHandlers
+from dray.scheduler.features.credentials.permissions import PermissionHandlers
 from dray.scheduler.features.credentials.rotation import (
     CaHandlers,
     SecretsKeyHandlers,
@@ -20,6 +21,12 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
 
 
 CREDENTIALS: Final = Feature(
-    handlers=(MembershipHandlers, DeployKeyHandlers, CaHandlers, SecretsKeyHandlers),
+    handlers=(
+        MembershipHandlers,
+        PermissionHandlers,
+        DeployKeyHandlers,
+        CaHandlers,
+        SecretsKeyHandlers,
+    ),
     leader_loops=_list_leader_loops,
 )

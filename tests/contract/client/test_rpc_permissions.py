@@ -41,6 +41,7 @@ TABLE = {
     "GetStatus ListProjects GetTask ListNodes ListStorage GetIngress ListBackupTargets GetWeb": (
         f"{READERS} tenant other-tenant"
     ),
+    "CheckPermissions": f"{READERS} tenant other-tenant",
     "GetNode": f"{READERS} tenant other-tenant node",
     "ListTasks": f"{READERS} tenant node",
     "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from itertools import islice
 from typing import Any, Final
@@ -20,7 +21,10 @@ from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.writer import request_id_of
 from dray.scheduler.features.volumes.core import restore_plan
 from dray.scheduler.features.volumes.core.backups import catalog
-from dray.scheduler.features.volumes.core.backups.status import describe_protected_volumes
+from dray.scheduler.features.volumes.core.backups.status import (
+    describe_protected_volumes,
+    describe_unprotected_data,
+)
 from dray.scheduler.features.volumes.core.backups.targets import find_target
 from dray.scheduler.features.volumes.core.backups.volumes import (
     PolicyVolume,
@@ -61,7 +65,7 @@ class VolumeBackupHandlers(VolumeHandlers):
     async def list_protected(
         self, request: cluster_pb2.ListProtectedVolumesRequest
     ) -> HandlerResult:
-        """List the volumes that have a policy."""
+        """List the volumes that have a policy, and on request the data without one."""
         state, leader = self._states.current(), self._calls.last_leader
         running = {
             key: progress
@@ -71,7 +75,12 @@ class VolumeBackupHandlers(VolumeHandlers):
         }
         volumes = describe_protected_volumes(state.snapshot, request.project, running)
         listed = tuple(islice(volumes, LIST_ITEMS_MAX))
-        return HandlerResult(ListProtectedVolumesResponse(volumes=listed), state)
+        response = ListProtectedVolumesResponse(volumes=listed)
+        if request.with_unprotected:
+            data = describe_unprotected_data(state.snapshot, request.project)
+            unprotected = await asyncio.to_thread(lambda: tuple(islice(data, LIST_ITEMS_MAX)))
+            response = replace(response, unprotected=unprotected, lists_unprotected=True)
+        return HandlerResult(response, state)
 
     @Rpc("ListBackups", Right.DEPLOY, Routing.LEADER)
     async def list_backups(self, request: cluster_pb2.ListBackupsRequest, emit: Emit) -> None:

@@ -6,10 +6,14 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from dray.compose.checks.backups import normalize_volume
 from dray.model import EventKind, EventLevel, ProjectSpec
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
-from dray.scheduler.planning.reconcile.data.protection import list_backup_policies
+from dray.scheduler.planning.reconcile.data.protection import (
+    list_backup_policies,
+    list_data_sources,
+)
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus
@@ -52,6 +56,18 @@ def describe_protected_volumes(
             )
         else:
             yield view
+
+
+def describe_unprotected_data(snapshot: Snapshot, project: str) -> Iterator[ProtectedVolume]:
+    """Yield the data that services mount and no policy backs up, of one project or of all."""
+    for name in sorted(snapshot.projects.keys() & ({project} if project else snapshot.projects)):
+        policies = list_backup_policies(snapshot, name)
+        covered = {normalize_volume(policy.volume) for policy in policies}
+        for data in list_data_sources(snapshot, name):
+            if normalize_volume(data.source) not in covered:
+                pin = snapshot.volume_pins.get(data.key)
+                node = pinned_node_name(snapshot, pin) if pin else ""
+                yield ProtectedVolume(name, data.source, data.key.volume, node)
 
 
 def describe_targets(snapshot: Snapshot) -> Iterator[BackupTarget]:
