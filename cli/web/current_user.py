@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from starlette.requests import HTTPConnection
 
 from dray.cli.dashboard.page_loaders import PageDataSources
+from dray.cli.web.permissions import PermissionCache
 
 SCOPE_KEY: Final = "dray.caller"
 WEBSOCKET_PROTOCOL: Final = "dray"
@@ -24,6 +25,7 @@ class Caller(NamedTuple):
 
     sources: PageDataSources
     identity: str
+    permissions: PermissionCache
 
 
 def get_caller(connection: HTTPConnection) -> Caller:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import aclosing
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from dray.cli.core.storage_pruning import NodeVolume, group_images_by_tag, list_node_volumes
-from dray.cli.dashboard.core.cluster_state import ClusterObjects
 from dray.cli.dashboard.core.details import describe_node
 from dray.cli.dashboard.core.graphs import METRICS, GraphPage
 from dray.cli.dashboard.core.list_pages import (
@@ -31,11 +30,13 @@ from dray.cli.views.lists import EventsView
 from dray.cli.views.log_lines import LogLineDecoder
 from dray.cli.views.problems import format_scope
 from dray.cli.views.risks import RisksView
-from dray.cli.views.status_and_explain import ExplainView
 from dray.cli.views.storage import VolumesView
 from dray.cli.views.volume_replicas import UNKNOWN_AGES_WARNING
+from dray.cli.web import diagnosis_panels, overview
+from dray.cli.web.panel_values import ACTION_PROJECTS, Loader, Values, get_objects
 from dray.cli.web.parameters import Selection
 from dray.cli.web.rendering import draw_chart
+from dray.cli.web.service_urls import list_addresses
 from dray.cli.web.table_rows import ROWS_MAX, list_objects, list_table
 from dray.cli.workflows.compose.deployed_spec import fetch_deployed_spec
 from dray.cli.workflows.storage.inventory import (
@@ -45,7 +46,7 @@ from dray.cli.workflows.storage.inventory import (
 )
 from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
 from dray.compose.export import export_project, hide_sensitive_values
-from dray.errors import DrayError, NotFound, Unavailable
+from dray.errors import NotFound
 from dray.model import JOB_KINDS, EventKind, EventLevel, ProjectSpec
 from dray.utils.secret_text import hide_in_document
 from dray.views import LogLine, LogQuery, Node, Run, Service
@@ -54,12 +55,9 @@ REPLICAS_MAX: Final = 50  # a service's graphs and revisions are below them
 LOG_LINES_MAX: Final = 500
 LOG_LINE_LENGTH_MAX: Final = 4_000  # characters
 NOTICES_MAX: Final = 10
-LOG_LINES_IN_EXPLANATION: Final = 10
 SPEC_LINES_MAX: Final = 5_000
 _TONE_BY_EVENT_LEVEL: Final = {EventLevel.WARNING: Tone.WARNING, EventLevel.ERROR: Tone.BAD}
 _TONE_BY_SEVERITY: Final = {"outage": Tone.BAD, "data-loss": Tone.BAD, "interruption": Tone.DIM}
-
-Values: TypeAlias = Mapping[str, object]
 
 
 def _locate(kind: PageKind, selection: Selection) -> PageLocation:
@@ -67,30 +65,22 @@ def _locate(kind: PageKind, selection: Selection) -> PageLocation:
     return PageLocation(kind, selection.project, services, (), selection.node, selection.revision)
 
 
-def _get_objects(sources: PageDataSources) -> ClusterObjects:
-    if not sources.cluster.has_snapshot:
-        raise Unavailable("waiting for the cluster")
-    return sources.cluster.displayed
-
-
 def _get_service(sources: PageDataSources, selection: Selection) -> Service:
     key = service_key(selection.project, selection.service)
-    if (service := _get_objects(sources).services.get(key)) is None:
+    if (service := get_objects(sources).services.get(key)) is None:
         raise NotFound(f"there is no service {key}")
     return service
 
 
 def _get_node(sources: PageDataSources, selection: Selection) -> Node:
-    if (node := _get_objects(sources).nodes.get(node_key(selection.node))) is None:
+    if (node := get_objects(sources).nodes.get(node_key(selection.node))) is None:
         raise NotFound(f"there is no node {selection.node}")
     return node
 
 
-def _make_list_loader(
-    kind: PageKind, rows_max: int = ROWS_MAX
-) -> Callable[[PageDataSources, Selection], Awaitable[Values]]:
+def _make_list_loader(kind: PageKind, rows_max: int = ROWS_MAX) -> Loader:
     async def load(sources: PageDataSources, selection: Selection) -> Values:
-        objects, now_s = _get_objects(sources), sources.clock.unix_s()
+        objects, now_s = get_objects(sources), sources.clock.unix_s()
         usage = current_usage(objects.tasks.values(), objects.nodes.values())
         rows = page_entries(_locate(kind, selection), objects, usage)
         columns = COLUMNS_BY_PAGE[kind]
@@ -99,38 +89,28 @@ def _make_list_loader(
     return load
 
 
-async def _load_status(sources: PageDataSources, _: Selection) -> Values:
-    warning = sources.cluster.staleness_warning(sources.clock.unix_s())
-    count = None
-    if not warning:  # the call would wait for a scheduler, and delay the warning
-        try:
-            reply = await sources.client.list_problems()
-            count = len(reply.problems) if reply.header.is_observed else None
-        except DrayError as error:
-            warning = f"The problems are unknown: {error}"
-    return {"warning": warning, "problem_count": count}
+def _with_addresses(load_list: Loader) -> Loader:
+    async def load(sources: PageDataSources, selection: Selection) -> Values:
+        objects = get_objects(sources)
+        projects = (selection.project,) if selection.project else objects.projects
+        addresses = list_addresses(objects, projects)
+        return {**await load_list(sources, selection), "addresses": addresses}
 
-
-async def _load_problems(sources: PageDataSources, _: Selection) -> Values:
-    reply = await sources.client.list_problems(with_ended=True)
-    if not reply.header.is_observed:
-        raise Unavailable("the problems are unknown: there is no leader", hint="see `dray status`")
-    return {"problems": reply.problems[:ROWS_MAX], "total": len(reply.problems)}
+    return load
 
 
 async def _load_summary(sources: PageDataSources, selection: Selection) -> Values:
     service = _get_service(sources, selection)
     state, tone = summarize_service_state(service)
     is_job = service.record.spec.mode.kind in JOB_KINDS
-    return {"service": service, "state": state, "tone": tone, "is_job": is_job}
-
-
-async def _load_explanation(sources: PageDataSources, selection: Selection) -> Values:
-    reply = await sources.client.explain_service(
-        selection.project, selection.service, LOG_LINES_IN_EXPLANATION
-    )
-    lines = ExplainView(reply).lines()
-    return {"lines": lines[:ROWS_MAX], "total": len(lines)}
+    addresses = list_addresses(get_objects(sources), (selection.project,))
+    return {
+        "service": service,
+        "state": state,
+        "tone": tone,
+        "is_job": is_job,
+        "addresses": addresses.get(service_key(selection.project, selection.service), ()),
+    }
 
 
 async def _load_graphs(sources: PageDataSources, selection: Selection) -> Values:
@@ -138,7 +118,7 @@ async def _load_graphs(sources: PageDataSources, selection: Selection) -> Values
     page = GraphPage(_locate(PageKind.GRAPHS, selection))
     notice = await load_graphs(page, sources)
     graphs = [
-        (metric.title, metric.format_value(values[-1]), draw_chart(values, metric.format_value))
+        (metric.title, metric.format_value(values[-1]), draw_chart(values, metric))
         for metric in METRICS
         if (values := metric.select_values(page.usage))
     ]
@@ -156,7 +136,7 @@ async def _load_diff(sources: PageDataSources, selection: Selection) -> Values:
 
 
 async def _load_log_filter(sources: PageDataSources, selection: Selection) -> Values:
-    objects = _get_objects(sources)
+    objects = get_objects(sources)
     records = (service.record for service in objects.services.values())
     services = {record.spec.name for record in records if record.project == selection.project}
     return {
@@ -167,7 +147,7 @@ async def _load_log_filter(sources: PageDataSources, selection: Selection) -> Va
 
 async def _load_logs(sources: PageDataSources, selection: Selection) -> Values:
     location = _locate(PageKind.LOGS, selection)
-    tasks = _get_objects(sources).tasks.values()
+    tasks = get_objects(sources).tasks.values()
     count = 1 if selection.slot else sum(task_matches_page(task, location) for task in tasks)
     # The tail applies to each container. Matches may all be in one, so a search does not split it.
     tail = LOG_LINES_MAX if selection.search else max(1, LOG_LINES_MAX // max(1, count))
@@ -202,7 +182,10 @@ def _truncate(text: str) -> str:
 
 async def _load_silences(sources: PageDataSources, _: Selection) -> Values:
     silences = (await sources.client.list_alert_targets()).silences
-    return {"silences": [(format_scope(silence), silence) for silence in silences[:ROWS_MAX]]}
+    return {
+        "silences": [(format_scope(silence), silence) for silence in silences[:ROWS_MAX]],
+        ACTION_PROJECTS: [silence.project for silence in silences[:ROWS_MAX]],
+    }
 
 
 async def _load_node(sources: PageDataSources, selection: Selection) -> Values:
@@ -212,7 +195,7 @@ async def _load_node(sources: PageDataSources, selection: Selection) -> Values:
 
 async def _load_images(sources: PageDataSources, selection: Selection) -> Values:
     inventory = await fetch_inventory(sources.client, [_get_node(sources, selection).record.name])
-    services = _get_objects(sources).services.items()
+    services = get_objects(sources).services.items()
     wanted = {key: service.record.local_image_names for key, service in services}
     rows = image_entries(group_images_by_tag(inventory.storage_by_node, wanted))
     columns, now_s = COLUMNS_BY_PAGE[PageKind.IMAGES], sources.clock.unix_s()
@@ -248,13 +231,15 @@ async def _load_events(sources: PageDataSources, selection: Selection) -> Values
 
 async def _load_jobs(sources: PageDataSources, selection: Selection) -> Values:
     """List jobs with their last run, or one job with all its runs."""
-    services, is_one = _get_objects(sources).services, bool(selection.service)
+    services, is_one = get_objects(sources).services, bool(selection.service)
     jobs = (await sources.client.list_jobs(selection.project, [selection.service] * is_one)).jobs
     table = JobsView(jobs, sources.clock.unix_s(), shows_all_runs=is_one).table()
     runs = [(job, run) for job in jobs for run in (job.runs if is_one else job.runs[:1]) or [None]]
     tones = [_choose_run_tone(run) for _, run in runs]
+    listing = list_table(table, runs, selection.search, ("EXIT", tones))
     return {
-        "listing": list_table(table, runs, selection.search, ("EXIT", tones)),
+        "listing": listing,
+        ACTION_PROJECTS: [row.value[0].project for row in listing.rows],
         # The list also has services with one-off runs, which need a command.
         "runnable": {k for k, s in services.items() if s.record.spec.mode.kind in JOB_KINDS},
     }
@@ -342,17 +327,22 @@ async def _load_volumes(sources: PageDataSources, selection: Selection) -> Value
 
 async def _load_volume(sources: PageDataSources, selection: Selection) -> Values:
     volumes, notices = await _fetch_volumes(sources, selection)
-    services = _get_objects(sources).services
+    services = get_objects(sources).services
     users = {name.partition(" ")[0] for placed in volumes for name in placed.volume.mounted_by}
     users |= {slot.rpartition(".")[0] for placed in volumes for slot in placed.volume.users}
     return {
         "listing": list_table(VolumesView(volumes, sources.clock.unix_s()).table(), volumes),
         "notices": notices,
+        ACTION_PROJECTS: [user.partition("/")[0] for user in users],
         "users": [
             (services[key].record, *summarize_service_state(services[key]))
             for key in sorted(users & services.keys())
         ],
     }
+
+
+async def _load_nothing(_sources: PageDataSources, _selection: Selection) -> Values:
+    return {}
 
 
 async def _load_backups(sources: PageDataSources, selection: Selection) -> Values:
@@ -362,13 +352,19 @@ async def _load_backups(sources: PageDataSources, selection: Selection) -> Value
     return {"listing": list_table(table, backups, selection.search)}
 
 
-LOADER_BY_PANEL: Final[Mapping[str, Callable[[PageDataSources, Selection], Awaitable[Values]]]] = {
-    "status": _load_status,
-    "problems": _load_problems,
-    "projects": _make_list_loader(PageKind.PROJECTS),
-    "services": _make_list_loader(PageKind.SERVICES),
+LOADER_BY_PANEL: Final[Mapping[str, Loader]] = {
+    "status": diagnosis_panels.load_status,
+    "verdict": diagnosis_panels.load_verdict,
+    "overview-nodes": overview.load_nodes,
+    "overview-projects": overview.load_projects,
+    "overview-data": overview.load_data,
+    "overview-deployments": overview.load_deployments,
+    "problems": diagnosis_panels.load_problems,
+    "projects": _with_addresses(_make_list_loader(PageKind.PROJECTS)),
+    "services": _with_addresses(_make_list_loader(PageKind.SERVICES)),
     "summary": _load_summary,
-    "explain": _load_explanation,
+    "diagnosis": diagnosis_panels.load_service_diagnosis,
+    "explain": diagnosis_panels.load_explanation,
     "replicas": _make_list_loader(PageKind.TASKS, REPLICAS_MAX),
     "graphs": _load_graphs,
     "history": _load_history,
@@ -381,6 +377,7 @@ LOADER_BY_PANEL: Final[Mapping[str, Callable[[PageDataSources, Selection], Await
     "images": _load_images,
     "volumes": _load_volumes,
     "volume": _load_volume,
+    "backup-now": _load_nothing,  # only a button, which depends on the user
     "backups": _load_backups,
     "silences": _load_silences,
     "hosts": _load_hosts,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from importlib.resources import files
 from typing import Final
 from urllib.parse import urlencode
@@ -12,9 +12,10 @@ import jinja2
 import leather
 from markupsafe import Markup
 
-from dray.cli.dashboard.core.graphs import HISTORY_MINUTES
+from dray.cli.dashboard.core.graphs import HISTORY_MINUTES, GraphedMetric
 from dray.cli.dashboard.core.styled_text import strip_control_characters
 from dray.cli.views.text import format_age, format_timestamp, pluralize
+from dray.cli.web.service_urls import describe_route
 from dray.names import run_name
 
 CHART_WIDTH: Final = 400  # SVG units; the page scales it
@@ -57,6 +58,7 @@ _ENVIRONMENT.globals.update(
     format_timestamp=format_timestamp,
     pluralize=pluralize,
     run_name=run_name,
+    describe_route=describe_route,
 )
 
 
@@ -65,9 +67,9 @@ def render(template: str, values: Mapping[str, object]) -> str:
     return _ENVIRONMENT.get_template(template).render(values)
 
 
-def draw_chart(values: Sequence[int], format_value: Callable[[int], str]) -> Markup:
+def draw_chart(values: Sequence[int], metric: GraphedMetric) -> Markup:
     """Return an SVG line chart of one value per minute, the newest last; CSS sets its colours."""
-    top = max(*values, 2)
+    top = metric.choose_axis_top(values[-HISTORY_MINUTES:])
     points = list(enumerate(values[-HISTORY_MINUTES:], start=1 - min(len(values), HISTORY_MINUTES)))
     span = max(2, len(points) // 2 * 2)  # minutes; even, for the tick in the middle
     chart = leather.Chart()
@@ -77,7 +79,9 @@ def draw_chart(values: Sequence[int], format_value: Callable[[int], str]) -> Mar
         ticks=[-span, -span // 2, 0],
         tick_formatter=lambda minute, *_: f"{-minute} min ago" if minute else "now",
     )
-    chart.add_y_axis(ticks=[0, top // 2, top], tick_formatter=lambda value, *_: format_value(value))
+    chart.add_y_axis(
+        ticks=[0, top // 2, top], tick_formatter=lambda value, *_: metric.format_value(value)
+    )
     chart.add_line(points if len(points) > 1 else points * 2)  # one point is drawn as a dot
     svg = ElementTree.Element(
         "svg", viewBox=f"-20 0 {CHART_WIDTH + 30} {CHART_HEIGHT}"

@@ -20,6 +20,7 @@ from starlette.routing import BaseRoute, Route, WebSocketRoute
 from dray.cli.dashboard.apply_changes import apply_change, preview_change
 from dray.cli.dashboard.core.changes import StartServices
 from dray.cli.web.current_user import get_caller
+from dray.cli.web.panel_values import ACTION_PROJECTS
 from dray.cli.web.panels import LOADER_BY_PANEL
 from dray.cli.web.parameters import parse_change, parse_selection
 from dray.cli.web.rendering import render
@@ -29,13 +30,15 @@ from dray.errors import DeadlineExceeded, DrayError, ErrorCode
 
 PANEL_TIMEOUT_S: Final = 60.0
 _PAGE_BY_PATH: Final = {
-    "/": "problems",
+    "/": "overview",
+    "/problems": "problems",
     "/projects": "projects",
     "/service": "service",
     "/logs": "logs",
     "/nodes": "nodes",
     "/node": "node",
-    "/hosts": "hosts",
+    "/domains": "domains",
+    "/hosts": "domains",  # its former path
     "/jobs": "jobs",
     "/volumes": "volumes",
     "/volume": "volume",
@@ -71,14 +74,20 @@ async def _get_panel(request: Request) -> Response:
     name = request.path_params["name"]
     if name not in LOADER_BY_PANEL:
         raise HTTPException(404)
-    sources, identity = get_caller(request)
+    sources, identity, permission_cache = get_caller(request)
     selection = parse_selection(request.query_params)
     try:
         async with asyncio.timeout(PANEL_TIMEOUT_S):
             values = await LOADER_BY_PANEL[name](sources, selection)
     except TimeoutError as error:
         raise DeadlineExceeded(f"no response within {PANEL_TIMEOUT_S:.0f} s") from error
-    shared = {"selection": selection, "now_s": sources.clock.unix_s(), "identity": identity}
+    projects = (selection.project, *values.get(ACTION_PROJECTS, ()))
+    shared = {
+        "selection": selection,
+        "now_s": sources.clock.unix_s(),
+        "identity": identity,
+        "may": (await permission_cache.fetch(sources, projects)).allows,
+    }
     return HTMLResponse(render(f"panels/{name}.html", {**shared, **values}))
 
 

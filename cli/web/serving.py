@@ -19,6 +19,7 @@ from dray.cli.dashboard.core.cluster_state import ClusterState
 from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.cli.web.current_user import Caller
 from dray.cli.web.local_login import LocalGate
+from dray.cli.web.permissions import PermissionCache
 from dray.cli.web.request_guard import Gate, Guard, Tokens
 from dray.cli.web.routes import ROUTES, report_error
 from dray.clock import SystemClock
@@ -63,7 +64,7 @@ async def serve(listener: socket.socket, context: Context) -> None:
 
 def create_app(sources: PageDataSources, tokens: Tokens, identity: str) -> Starlette:
     """Return the application of `dray web`; `identity` names the user and the cluster."""
-    gate = LocalGate(tokens, Caller(sources, identity))
+    gate = LocalGate(tokens, Caller(sources, identity, PermissionCache()))
     return create_guarded_app(gate, gate.routes)
 
 

@@ -17,6 +17,7 @@ from dray.cli.dashboard.cluster_watch import follow_cluster
 from dray.cli.dashboard.core.cluster_state import ClusterState
 from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.cli.web.current_user import Caller
+from dray.cli.web.permissions import PermissionCache
 from dray.cli.web.request_guard import Refusal
 from dray.client import Client
 from dray.clock import Clock
@@ -121,7 +122,8 @@ class Sessions:
         clock, cluster = self._clock, ClusterState()
         details = (await client.get_web_session()).session
         assert details is not None
-        session.caller = Caller(PageDataSources(client, cluster, clock), details.user)
+        sources = PageDataSources(client, cluster, clock)
+        session.caller = Caller(sources, details.user, PermissionCache())
         session.used_s = opened_s = clock.monotonic_s()
         confirmed_s = clock.unix_s()
 

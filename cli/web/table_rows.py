@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dray.cli.dashboard.core.list_pages import Column, ListRow, matches_filter
 from dray.cli.dashboard.core.styled_text import Tone
@@ -25,7 +25,7 @@ class Cell(NamedTuple):
 class Row(NamedTuple):
     """An object and its cells."""
 
-    value: object
+    value: Any
     cells: Sequence[Cell]
 
 
@@ -35,6 +35,16 @@ class Listing(NamedTuple):
     headings: Sequence[Cell]
     rows: Sequence[Row]
     total: int
+
+    @property
+    def name_title(self) -> str:
+        """The title of the first column, which names the objects."""
+        return self.headings[0].title
+
+
+def rank_tone(tone: Tone) -> int:
+    """Return a sort key that puts failures first, then warnings."""
+    return _RANK_BY_TONE.get(tone, len(_RANK_BY_TONE))
 
 
 def _build_heading(title: str, *, is_number: bool = False, is_optional: bool = False) -> Cell:
@@ -49,10 +59,13 @@ def list_objects(
     now_s: float,
     rows_max: int = ROWS_MAX,
 ) -> Listing:
-    """Filter and limit a list of the TUI; unhealthy rows come first, so they are not cut off."""
+    """Filter and limit a list of the TUI, without its empty columns.
+
+    Unhealthy rows come first, so they are not cut off.
+    """
 
     def rank(entry: ListRow) -> tuple[int, object]:
-        return _RANK_BY_TONE.get(columns[1].cell_tone(entry), 2), columns[0].sort_key(entry)
+        return rank_tone(columns[1].cell_tone(entry)), columns[0].sort_key(entry)
 
     def build_row(entry: ListRow) -> Row:
         cells = [
@@ -66,6 +79,11 @@ def list_objects(
     if search:
         texts = [column.format_cell for column in columns if not column.is_number]
         entries = [e for e in entries if matches_filter(" ".join(t(e, 0) for t in texts), search)]
+    shown = sorted(entries, key=rank)[:rows_max]
+    columns = [
+        *columns[:2],  # the name and the state
+        *(item for item in columns[2:] if any(item.format_cell(row, now_s) for row in shown)),
+    ]
     headings = [
         _build_heading(
             column.title,
@@ -74,7 +92,6 @@ def list_objects(
         )
         for column in columns
     ]
-    shown = sorted(entries, key=rank)[:rows_max]
     return Listing(headings, list(map(build_row, shown)), len(entries))
 
 

@@ -20,23 +20,36 @@ _BAR_CHARACTERS: Final = " ▁▂▃▄▅▆▇█"
 
 
 class GraphedMetric(NamedTuple):
-    """One graph: its title, what it shows, and how a value is written."""
+    """One graph: its title, what it shows, how a value is written, and its shortest axis."""
 
     title: str
     select_values: Callable[[UsageSeries], tuple[int, ...]]
     format_value: Callable[[int], str]
+    axis_top_min: int
+
+    def choose_axis_top(self, values: Iterable[int]) -> int:
+        """Return a round value that none exceeds; it, its half and 0 are written differently."""
+        top, highest = self.axis_top_min, max(values, default=0)
+        while top < highest:
+            top *= 2
+        return top
+
+
+def _format_byte_rate(bytes_per_s: int) -> str:
+    return f"{format_size(bytes_per_s)}/s"
+
+
+def _format_rate(millis_per_s: int) -> str:
+    """One event a minute must not read as none."""
+    return f"{millis_per_s / 1000:.{2 if 0 < millis_per_s < 100 else 1}f}/s"
 
 
 METRICS: Final = (
-    GraphedMetric("CPU", lambda used: used.cpu_millis, lambda value: f"{value / 10:.1f} %"),
-    GraphedMetric("memory", lambda used: used.memory_bytes, format_size),
-    GraphedMetric(
-        "received", lambda used: used.received_bytes, lambda value: f"{format_size(value)}/s"
-    ),
-    GraphedMetric("sent", lambda used: used.sent_bytes, lambda value: f"{format_size(value)}/s"),
-    GraphedMetric(
-        "connections", lambda used: used.connections_millis, lambda value: f"{value / 1000:.1f}/s"
-    ),
+    GraphedMetric("CPU", lambda used: used.cpu_millis, lambda value: f"{value / 10:.1f} %", 10),
+    GraphedMetric("memory", lambda used: used.memory_bytes, format_size, 2 << 20),
+    GraphedMetric("received", lambda used: used.received_bytes, _format_byte_rate, 2 << 10),
+    GraphedMetric("sent", lambda used: used.sent_bytes, _format_byte_rate, 2 << 10),
+    GraphedMetric("connections", lambda used: used.connections_millis, _format_rate, 1_000),
 )
 
 

@@ -87,13 +87,17 @@ async function fetchPanel(panel) {
   return html;
 }
 
+function isHidden(panel) {
+  return document.hidden || panel.closest("details:not([open])");
+}
+
 async function poll(panel) {
   const [error, content] = panel.children;
   let shown, failures = 0;
   for (;;) {
     let interval = Number(panel.dataset.interval);
     try {
-      const html = shown === undefined || !document.hidden ? await fetchPanel(panel) : shown;
+      const html = shown === undefined || !isHidden(panel) ? await fetchPanel(panel) : shown;
       if (html !== shown && !isInUse(content) && !(shown && dialog.open)) {
         const isFirst = shown === undefined;
         replaceContent(content, (shown = html));
@@ -195,6 +199,10 @@ async function confirmAction(form) {
 }
 
 dialog.addEventListener("close", () => dispatchEvent(new Event("changed")));
+
+// Not every browser opens the <details> that a link leads into.
+addEventListener("hashchange", () => document.querySelector("details:has(:target)")?.setAttribute("open", ""));
+document.addEventListener("toggle", () => dispatchEvent(new Event("changed")), true);
 
 // One action at a time: a late response must not change the dialog of another one.
 let isPreviewing = false;

@@ -11,10 +11,12 @@ from starlette.routing import WebSocketRoute
 
 from dray.cli.web.panels import LOADER_BY_PANEL
 from dray.cli.web.parameters import parse_change
+from dray.cli.web.permissions import RPC_BY_ACTION
 from dray.model import VolumeSpec
 from dray.scheduler.application.rpc import Rpc
 from dray.views import Role
 from tests.contract.client.in_process_dashboard import HOST, add_user, serve_dashboard
+from tests.contract.client.raw_calls import RPCS
 from tests.contract.client.rig import project_of, with_nodes
 from tests.support.builders import a_service
 
@@ -97,6 +99,40 @@ async def test_a_session_has_exactly_its_users_rights(role, project, calls):
         others = {("Watch", "root"), ("CreateWebSession", None)}
         assert {user for _, user in set(calls) - others} == {"eve"}
         assert not await server.is_valid(token)
+
+
+@pytest.mark.parametrize(
+    ("role", "project", "expected"),
+    [
+        (Role.ADMIN, "", {"restart", "stop", "scale", "backup", "drain"}),
+        (Role.OPERATOR, "", {"drain"}),
+        (Role.TENANT, "shop", {"restart", "stop", "scale", "backup"}),
+        (Role.DEPLOYER, "bank", set()),
+        (Role.VIEWER, "", set()),
+    ],
+)
+async def test_a_user_gets_the_overview_and_only_buttons_that_are_allowed(role, project, expected):
+    """The scheduler decides, for the project of each button."""
+    async with serve_dashboard() as (root, server):
+        await deploy(root, server.made)
+        async with await add_user(server.made, root, "eve", role, project) as eve:
+            token = await server.log_in(eve)
+        overview = re.findall(
+            r'id="([\w-]+)" class="panel"', (await server.request("GET", "/")).text
+        )
+        html = ""
+        for name in (*overview, "diagnosis", "summary", "nodes", "backup-now"):
+            reply = await server.request("GET", f"/api/panels/{name}?{QUERY}", token)
+            assert reply.status == 200, (name, reply.text)
+            html += reply.text
+        assert set(re.findall(r'data-action="(\w+)"', html)) - {"silence"} == expected
+        assert ("/shell" in html) is ("restart" in expected)
+
+
+def test_every_action_names_the_rpc_whose_permission_it_needs():
+    """A misspelt RPC would hide its button from everybody."""
+    assert RPC_BY_ACTION.keys() == {*ACTIONS, "shell"}
+    assert set(RPC_BY_ACTION.values()) <= RPCS.keys()
 
 
 async def test_no_route_reaches_the_cluster_without_a_session(calls):

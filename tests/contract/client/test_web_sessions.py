@@ -210,7 +210,7 @@ async def test_the_page_shows_the_last_state_while_the_recorded_leader_is_unreac
                 while text not in (await server.request("GET", "/api/panels/status", token)).text:
                     await asyncio.sleep(0)  # a cached panel never yields
 
-        await wait_for_status("no problems")
+        await wait_for_status("problems</a>")
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))
             address = type(scheduler.address)(*closed.getsockname())
@@ -221,7 +221,7 @@ async def test_the_page_shows_the_last_state_while_the_recorded_leader_is_unreac
             await wait_for_status("no leader that responds; this is the state of")
             assert "n1" in (await server.request("GET", "/api/panels/nodes", token)).text
         server.made.lead()
-        await wait_for_status("no problems")
+        await wait_for_status("problems</a>")
 
 
 async def test_a_project_route_and_the_dashboard_cannot_use_the_same_host_name():

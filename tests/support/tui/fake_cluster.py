@@ -37,6 +37,7 @@ from dray.model import (
 from dray.views import (
     Backup,
     ChangeKind,
+    CheckPermissionsResponse,
     DiffRevisionsResponse,
     ExplainServiceResponse,
     GetIngressResponse,
@@ -65,7 +66,9 @@ from dray.views import (
     PlannedActionKind,
     Problem,
     Project,
+    ProjectPermissions,
     PromoteServiceResponse,
+    ProtectedVolume,
     RemoveProjectResponse,
     ResponseHeader,
     RestartServicesResponse,
@@ -255,16 +258,26 @@ class FakeClient:
         ]
 
     async def list_problems(
-        self, project: str = "", *, with_ended: bool = False
+        self, project: str = "", *, with_ended: bool = False, with_diagnosis: bool = False
     ) -> ListProblemsResponse:
         """Return that a replica is missing."""
         message, step = f"2 of 3 replicas are ready: {UNHEALTHY}", "dray explain shop/web"
         problem = Problem("replicas", "shop/web", "shop", "web", "", message, step, NOW_S - 190)
         return ListProblemsResponse(HEADER, (problem,))
 
-    async def list_protected_volumes(self, project: str) -> ListProtectedVolumesResponse:
-        """Return none."""
-        return ListProtectedVolumesResponse(HEADER)
+    async def check_permissions(
+        self, methods: Sequence[str], projects: Sequence[str]
+    ) -> CheckPermissionsResponse:
+        """Allow everything."""
+        allowed = (ProjectPermissions(project, tuple(methods)) for project in projects)
+        return CheckPermissionsResponse(HEADER, tuple(allowed))
+
+    async def list_protected_volumes(
+        self, project: str = "", *, with_unprotected: bool = False
+    ) -> ListProtectedVolumesResponse:
+        """Return that the only volume has no backup."""
+        data = (ProtectedVolume("shop", "data", "shop_data", "n2"),) * with_unprotected
+        return ListProtectedVolumesResponse(HEADER, (), data, with_unprotected)
 
     async def list_replicated_volumes(self, project: str) -> ListReplicatedVolumesResponse:
         """Return none."""

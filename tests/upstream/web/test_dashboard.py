@@ -42,6 +42,17 @@ services:
     command: [sh, -c, "echo connecting to db:5432; echo '{CRASH_LINE}' >&2; exit 1"]
     restart: always
 """
+NOTES = """
+name: notes
+services:
+  app:
+    image: dray-test/busybox:1
+    command: [sh, -c, "httpd -p 80; {command}"]
+    restart: unless-stopped
+    ports: ["8100:80"]
+    volumes: [data:/data]
+volumes: {{data: {{}}}}
+"""
 LARGE = """
 name: large
 services:
@@ -81,7 +92,8 @@ def act(page, button):
 
 def check_problem_leads_to_log_line(page):
     """The problem appears without a reload; two clicks show the line, and a search finds it."""
-    page.locator("#problems").get_by_role("link", name="billing/worker").first.click()
+    page.locator("#verdict").get_by_role("link", name="billing/worker").first.click()
+    expect(page.locator("#diagnosis")).to_contain_text(CRASH_LINE)
     page.locator("#summary").get_by_role("link", name="Logs").click()
     expect(page.locator(".log")).to_contain_text(CRASH_LINE)
     page.keyboard.press("/")
@@ -94,6 +106,25 @@ def check_problem_leads_to_log_line(page):
     expect(page.locator(".log")).to_contain_text("connecting")
     page.goto("/logs?project=billing&search=(")
     expect(page.locator("#logs .error")).to_be_visible()
+
+
+def check_revert_of_crashing_update(page, cluster):
+    """Of a plain file, whose update has stopped the only container: the next step is a button."""
+    cluster.up(NOTES.format(command="exec sleep 9999"))
+    cluster.up(NOTES.format(command=f"echo '{CRASH_LINE}'; exit 1"), "--detach")
+    page.goto("/")
+    expect(page.locator("#overview-data")).to_contain_text("notes/")
+    expect(page.locator("#overview-projects a[href$=':8100']")).to_be_visible()
+    page.goto("/service?project=notes&service=app")
+    diagnosis = page.locator("#diagnosis")
+    expect(diagnosis).to_contain_text("revision 2 was deployed")
+    expect(diagnosis).to_contain_text(CRASH_LINE)
+    revert = diagnosis.get_by_role("button", name="Revert to revision 1").first
+    expect(revert).to_be_in_viewport()
+    page.screenshot(path=SCREENSHOTS / "crashing-update.png", full_page=True)
+    act(page, revert)
+    expect(diagnosis).to_contain_text("All is well")
+    assert [task["state"] for task in cluster.tasks("notes", "app")] == ["running"]
 
 
 def check_markup_stays_text(page):
@@ -126,13 +157,13 @@ def check_service_actions(page, cluster):
     )
     page.get_by_role("link", name="Diff").first.click()
     expect(page.locator("#diff")).to_contain_text("RELEASE")
-    act(page, page.get_by_role("button", name="Revert").first)
+    act(page, page.locator("#history").get_by_role("button", name="Revert").first)
     expect(page.locator("#history")).to_contain_text("reverted to 2")
     page.goto("/service?project=shop&service=db")
     (before,) = cluster.tasks("shop", "db")
     act(page, page.get_by_role("button", name="Restart"))
     cluster.wait(lambda: cluster.tasks("shop", "db")[0]["task_id"] != before["task_id"], "restart")
-    page.get_by_role("button", name="Revert").first.click()
+    page.locator("#history").get_by_role("button", name="Revert").first.click()
     expect(page.locator("dialog[open] h2")).to_contain_text("Revert")
     cluster.dray("scale", "shop/db=0")
     page.get_by_role("button", name="Confirm").click()
@@ -173,7 +204,7 @@ def check_2000_tasks(page, cluster):
 
 
 def check_viewer_cannot_act(browser, cluster, directory):
-    """The cluster refuses, also when the preview is skipped. A removed user's server exits."""
+    """A viewer has no buttons, and the cluster refuses a request. A removed user's server exits."""
     (token,) = TOKEN.findall(cluster.dray("user", "add", "eve", "--role", "viewer"))
     home, log = str(directory / "eve"), directory / "eve.log"
     cluster.lab.switch_exec(
@@ -187,9 +218,8 @@ def check_viewer_cannot_act(browser, cluster, directory):
     ):
         expect(page.locator("#status")).to_contain_text("eve at")
         page.goto("/service?project=shop&service=db")
-        page.get_by_role("button", name="Restart").click()
-        expect(page.locator("dialog .error")).to_contain_text("viewer")
-        expect(page.get_by_role("button", name="Confirm")).to_be_hidden()
+        expect(page.locator("#summary")).to_contain_text("Logs")
+        expect(page.locator("[data-action]")).to_have_count(0)
         status = page.evaluate(
             """async () => (await fetch("/api/apply/restart?project=shop&service=db",
             {method: "POST", headers: {Authorization: `Bearer ${localStorage.token}`}})).status"""
@@ -211,11 +241,12 @@ def test_an_admin_can_use_every_action_and_a_viewer_none(lab_factory, tmp_path):
     ):
         link = get_link()
         with open_page(browser, link) as page:
-            expect(page.locator("#problems")).to_contain_text("There are no problems")
+            expect(page.locator("#verdict h1")).to_have_text("All is well")
             assert "login" not in page.url
             cluster.up(BILLING, "--detach")
             cluster.up(SHOP.format(release=1, markup=MARKUP))
             check_problem_leads_to_log_line(page)
+            check_revert_of_crashing_update(page, cluster)
             cluster.dray("node", "label", lab.hosts[0].name, f"note={MARKUP}")
             check_markup_stays_text(page)
             page.set_viewport_size(PHONE)

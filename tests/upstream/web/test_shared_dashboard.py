@@ -90,11 +90,10 @@ def check_viewer(team):
         log_in_at_provider(page, "bob")
         expect(page.locator("h1")).to_have_text("shop / worker")
         expect(page.locator(".identity")).to_have_text("vera")
-        user_actions.press(page, page.get_by_role("button", name="Revert").first)
-        expect(page.locator("dialog .error")).to_contain_text("Refused: vera is a viewer")
-        page.keyboard.press("Escape")
+        expect(page.locator("#diagnosis")).to_contain_text("dray revert shop/worker")
         page.locator("#summary").get_by_role("link", name="Logs").click()
         expect(page.locator(".log")).to_contain_text(CRASH_LINE)
+        assert not user_actions.list_actions(page)
         assert user_actions.list_failed_panels(page) == {"backups"}
         user_actions.press(page, page.get_by_role("button", name="Connect"))
         expect(page.locator("#shell-state")).to_contain_text("Refused: vera is a viewer")

@@ -9,18 +9,19 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.upstream.web.browser import MARKUP, SCREENSHOTS, find_serious_violations
-from tests.upstream.web.shared_dashboard_cluster import CRASH_LINE, DESKTOP, PHONE, SECRET
+from tests.upstream.web.shared_dashboard_cluster import CRASH_LINE, DESKTOP, PHONE, SECRET, SIBLING
 
 WEB, DATA = "project=shop&service=web", "/volume?project=shop&volume=data"
 PATH_BY_NAME = {
-    "problems": "/",
+    "overview": "/",
+    "problems": "/problems",
     "projects": "/projects",
     "project": "/projects?project=shop",
     "service": "/service?project=shop&service=worker&revision=2",
     "logs": "/logs?project=shop",
     "nodes": "/nodes",
     "node": "/node?node=host1",
-    "hosts": "/hosts",
+    "domains": "/domains",
     "jobs": "/jobs",
     "runs": "/jobs?project=shop&service=report",
     "volumes": "/volumes",
@@ -58,8 +59,8 @@ def confirm(page, button, effect):
 
 
 def find_problem(page, subject):
-    """Open the first page, and return the lasting problem of a subject."""
-    visit(page, "/")
+    """Open the list of problems, and return the lasting one of a subject."""
+    visit(page, "/problems")
     return page.locator(".problem:not(.ended)", has_text=subject).first
 
 
@@ -76,10 +77,12 @@ def check_silence(page, cluster):
 def repair_crash_loop(page, service):
     """By keyboard: find a crash loop, read its log, revert, and open a shell."""
     problem = find_problem(page, service)
-    press(page, problem.get_by_role("link", name="Logs"))
+    press(page, problem.get_by_role("link", name="Logs").first)
     expect(page.locator(".log")).to_contain_text(CRASH_LINE)
     press(page, page.locator("h1 a"))
-    confirm(page, page.get_by_role("button", name="Revert").first, "command")
+    diagnosis = page.locator("#diagnosis")
+    expect(diagnosis.get_by_role("group", name="Last log lines").first).to_contain_text(CRASH_LINE)
+    confirm(page, diagnosis.get_by_role("button", name="Revert to revision 1").first, "command")
     expect(page.locator("#replicas td.state")).to_have_text(["running"])
     expect(page.locator("#summary .badge")).to_have_text("running")
     press(page, page.locator("#replicas").get_by_role("link", name="Shell"))
@@ -170,9 +173,15 @@ def check_backup_and_restore(page, cluster):
 
 
 def take_picture(page):
-    """Save the picture for the manual, with the usage that the test has caused so far."""
+    """Save the overview for the manual, once the failures have been repaired."""
     visit(page, f"/service?{WEB}")
     expect(page.locator("#graphs figure")).to_have_count(5)
+    visit(page, "/")
+    expect(page.locator("#verdict h1")).to_have_text("All is well")
+    expect(
+        page.locator("#overview-projects").get_by_role("link", name=SIBLING).first
+    ).to_be_visible()
+    expect(page.locator("#overview-data")).to_contain_text("ago, to nas")
     page.screenshot(path=SCREENSHOTS / "dashboard.png", full_page=True)
 
 
@@ -202,6 +211,15 @@ def check_every_page(page, axe):
             violations = find_serious_violations(page, axe) if is_checked else []
             faults += ((label, fault) for fault in (*outside, *violations))
     assert not faults, "\n".join(map(str, faults))
+
+
+def list_actions(page):
+    """Visit every page; return the actions and shells that it offers."""
+    offered = []
+    for path in PATH_BY_NAME.values():
+        visit(page, path)
+        offered += page.locator("[data-action], a[href^='/shell']").all_inner_texts()
+    return offered
 
 
 def list_failed_panels(page):

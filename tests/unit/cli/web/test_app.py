@@ -2,21 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 from dataclasses import replace
 from html import unescape
-from typing import NamedTuple
 
 import pytest
 
-from dray.cli.dashboard.core.cluster_state import ClusterState
-from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.cli.web.panels import LOADER_BY_PANEL
-from dray.cli.web.request_guard import Tokens
-from dray.cli.web.serving import create_app
-from dray.clock import ManualClock
 from dray.errors import FailedPrecondition, PermissionDenied, Unavailable
 from dray.model import Dependency
 from dray.views import (
@@ -26,17 +19,10 @@ from dray.views import (
     RestoreVolumeResponse,
     SlotState,
     TransferProgress,
-    WatchResponse,
 )
-from tests.support.tui.fake_cluster import HEADER, NOW_S, FakeClient, a_screen_task, shop
+from tests.support.tui.fake_cluster import HEADER, NOW_S, a_screen_task, shop
+from tests.unit.cli.web.fake_dashboard import MARKUP, WEB, Dashboard
 
-WEB = "project=shop&service=web"
-PAGES = (
-    *("/", "/projects", "/node?node=n2", "/volume?project=shop&volume=data", "/nodes", "/hosts"),
-    *("/jobs", "/volumes", "/events", "/risks", "/spec?project=shop", f"/shell?{WEB}"),
-    *(f"/service?{WEB}&revision=3", f"/logs?{WEB}"),
-)
-MARKUP = '"><script>alert(1)</script>'
 CALL_BY_ACTION = {
     f"restart?{WEB}": ("restart", "shop", ["web"]),
     f"scale?{WEB}&replicas=0": ("scale", "shop", {"web": 0}),
@@ -52,58 +38,9 @@ CALL_BY_ACTION = {
 }
 
 
-class Reply(NamedTuple):
-    """An HTTP response."""
-
-    status: int
-    text: str
-    headers: dict[bytes, bytes]
-
-
-class Dashboard:
-    """The application on a fake cluster, with a browser that has logged in."""
-
-    def __init__(self, objects=None):
-        objects = objects or shop()
-        self.client, self.cluster, self.codes = FakeClient(objects), ClusterState(), []
-        self.cluster.apply_response(WatchResponse(HEADER, False, True, tuple(objects)), NOW_S)
-        tokens = Tokens(self.codes.append)
-        self.token = tokens.redeem(self.codes[0])
-        sources = PageDataSources(self.client, self.cluster, ManualClock(unix_s=NOW_S))
-        self.app = create_app(sources, tokens, "ann at prod")
-
-    async def request(self, method, url, **headers):
-        """Send a request; `headers` replace those of the browser."""
-        headers = {"host": "127.0.0.1:7480", "authorization": f"Bearer {self.token}", **headers}
-        path, _, query = url.partition("?")
-        scope = {"type": "http", "method": method, "path": path, "query_string": query.encode()}
-        scope["headers"] = [(name.encode(), text.encode()) for name, text in headers.items()]
-        sent = []
-
-        async def send(message):
-            sent.append(message)
-
-        await self.app(scope, asyncio.Queue().get, send)
-        body = b"".join(message.get("body", b"") for message in sent)
-        return Reply(sent[0]["status"], body.decode(), dict(sent[0]["headers"]))
-
-    async def load(self, page):
-        """Return a page's panels by name."""
-        frame = await self.request("GET", page)
-        assert frame.status == 200
-        panels = {}
-        for name, url in re.findall(r'id="([\w-]+)" class="panel" data-src="(.*?)"', frame.text):
-            reply = await self.request("GET", unescape(url))
-            assert reply.status == 200, reply.text
-            panels[name] = reply.text
-        return panels
-
-
 async def test_the_pages_together_render_every_panel_with_cluster_data():
     """Together they use every panel."""
-    dashboard, panels = Dashboard(), {}
-    for page in PAGES:
-        panels |= await dashboard.load(page)
+    panels = await Dashboard().load_all()
     assert panels.keys() == LOADER_BY_PANEL.keys()
     assert "1 problem" in panels["status"]
     assert 'href="/logs?project=shop&amp;service=web"' in panels["problems"]
@@ -270,9 +207,7 @@ async def test_markup_in_user_text_is_escaped():
     dashboard = Dashboard([*objects, ObjectChange(node=replace(node, record=record))])
     lines = dashboard.client.lines
     dashboard.client.lines = lambda query: [replace(lines(query)[0], line=MARKUP.encode())]
-    panels = {}
-    for page in PAGES:
-        panels |= await dashboard.load(page)
+    panels = await dashboard.load_all()
     panels["frame"] = (await dashboard.request("GET", f"/service?service={MARKUP}")).text
     assert not any("<script>" in html for html in panels.values())
     assert all(MARKUP in unescape(panels[name]) for name in ("nodes", "replicas", "logs", "frame"))

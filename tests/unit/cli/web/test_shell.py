@@ -59,7 +59,7 @@ class Shell:
 async def connect(query="project=shop&service=web&slot=2&size=100x30"):
     """Yield a shell whose handler runs; it must have ended by the end of the block."""
     shell = Shell()
-    caller = Caller(PageDataSources(shell, None, None), "ann")
+    caller = Caller(PageDataSources(shell, None, None), "ann", None)
     scope = {"type": "websocket", "query_string": query.encode(), SCOPE_KEY: caller}
     shell.from_browser.put_nowait({"type": "websocket.connect"})
     websocket = WebSocket(scope, shell.from_browser.get, shell.to_browser.put)

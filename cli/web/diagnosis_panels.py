@@ -1,0 +1,102 @@
+"""Loads the panels that show the scheduler's diagnosis of the cluster or of a service."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dray.cli.dashboard.core.cluster_state import OUTAGE_GRACE_S
+from dray.cli.dashboard.core.styled_text import Tone
+from dray.cli.dashboard.page_loaders import PageDataSources
+from dray.cli.views.diagnosis import derive_diagnosis, describe_verdict
+from dray.cli.views.status_and_explain import ExplainView
+from dray.cli.views.text import format_replica_counts, pluralize
+from dray.cli.web.panel_values import ACTION_PROJECTS, Values, get_objects
+from dray.cli.web.parameters import Selection
+from dray.cli.web.table_rows import ROWS_MAX
+from dray.errors import DrayError, Unavailable
+from dray.model import NodeCondition
+from dray.views import Diagnosis, ListProblemsResponse, Verdict
+
+OVERVIEW_PROBLEMS_MAX: Final = 3  # the nodes and projects are below them
+SERVICE_PROBLEMS_MAX: Final = 10
+LOG_LINES_MAX: Final = 10
+_TONE_BY_VERDICT: Final = {Verdict.HEALTHY: Tone.GOOD, Verdict.FAILING: Tone.BAD}
+
+
+def _read_diagnosis(reply: ListProblemsResponse) -> Diagnosis:
+    return reply.diagnosis or derive_diagnosis(reply.problems)
+
+
+def _present(diagnosis: Diagnosis, problems_max: int) -> Values:
+    problems = diagnosis.problems[:problems_max]
+    steps = (step for problem in problems for step in problem.actions)
+    return {
+        "title": describe_verdict(diagnosis).removesuffix("."),
+        "tone": _TONE_BY_VERDICT.get(diagnosis.verdict, Tone.WARNING),
+        "is_known": diagnosis.verdict is not Verdict.UNKNOWN,
+        "problems": problems,
+        "total": len(diagnosis.problems),
+        "activities": diagnosis.activities,
+        ACTION_PROJECTS: [*(item.project for item in problems), *(step.project for step in steps)],
+    }
+
+
+async def load_status(sources: PageDataSources, _: Selection) -> Values:
+    """Count the problems for the header, or say why the page may be out of date."""
+    warning = sources.cluster.staleness_warning(sources.clock.unix_s())
+    diagnosis = None
+    if not warning:  # the call would wait for a scheduler, and delay the warning
+        try:
+            reply = await sources.client.list_problems(with_diagnosis=True)
+        except DrayError as error:
+            warning = f"The problems are unknown: {error}"
+        else:
+            diagnosis = _read_diagnosis(reply) if reply.header.is_observed else None
+    return {"warning": warning, "diagnosis": diagnosis}
+
+
+async def load_verdict(sources: PageDataSources, _: Selection) -> Values:
+    """Say whether all is well in the cluster, with its first problems."""
+    if sources.cluster.is_disconnected_for(OUTAGE_GRACE_S, sources.clock.unix_s()):
+        facts = "The cluster does not respond. The lists below show its last known state."
+        return {**_present(Diagnosis(Verdict.UNKNOWN), 0), "facts": facts}
+    reply = await sources.client.list_problems(with_diagnosis=True)
+    if reply.header.is_observed:
+        objects = get_objects(sources)
+        ready = sum(node.condition is NodeCondition.READY for node in objects.nodes.values())
+        facts = f"{ready} of {pluralize(len(objects.nodes), 'node')} ready"
+        facts += f" · {pluralize(len(objects.projects), 'project')}" * bool(objects.projects)
+    else:
+        facts = "There is no leader. Containers keep running, but their state is unknown."
+    return {**_present(_read_diagnosis(reply), OVERVIEW_PROBLEMS_MAX), "facts": facts}
+
+
+async def load_problems(sources: PageDataSources, _: Selection) -> Values:
+    """List the present problems, and those that have ended lately."""
+    reply = await sources.client.list_problems(with_ended=True, with_diagnosis=True)
+    diagnosis = _read_diagnosis(reply)
+    if not (reply.header.is_observed or (reply.diagnosis and diagnosis.problems)):
+        raise Unavailable("the problems are unknown: there is no leader", hint="see `dray status`")
+    ended = [problem for problem in reply.problems if problem.ended_unix_s]
+    return {**_present(diagnosis, ROWS_MAX), "ended": ended[:ROWS_MAX]}
+
+
+async def load_service_diagnosis(sources: PageDataSources, selection: Selection) -> Values:
+    """Say whether a service is well, and otherwise why not and what helps."""
+    project, name = selection.project, selection.service
+    reply = await sources.client.explain_service(project, name, LOG_LINES_MAX)
+    if (diagnosis := reply.diagnosis) is None:  # the scheduler is older
+        problems = (await sources.client.list_problems(project)).problems
+        diagnosis = derive_diagnosis(item for item in problems if item.service == name)
+    service = reply.service
+    facts = format_replica_counts(service.slots, service.desired) if service else ""
+    return {**_present(diagnosis, SERVICE_PROBLEMS_MAX), "facts": facts}
+
+
+async def load_explanation(sources: PageDataSources, selection: Selection) -> Values:
+    """Return what `dray explain` prints below the diagnosis."""
+    reply = await sources.client.explain_service(
+        selection.project, selection.service, LOG_LINES_MAX
+    )
+    lines = ExplainView(reply).detail_lines()
+    return {"lines": lines[:ROWS_MAX], "total": len(lines)}

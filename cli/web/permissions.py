@@ -1,0 +1,91 @@
+"""Asks the scheduler which of the dashboard's actions a user may take.
+
+The response only decides which buttons are shown. The scheduler authorizes every action again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from dray.cli.dashboard.page_loaders import PageDataSources
+from dray.errors import DrayError, ErrorCode
+
+RPC_BY_ACTION: Final = {
+    "restart": "RestartServices",
+    "scale": "ScaleServices",
+    "stop": "ScaleServices",
+    "start": "ScaleServices",
+    "revert": "RevertService",
+    "promote": "PromoteService",
+    "run": "RunService",
+    "shell": "Exec",
+    "backup": "BackUpVolume",
+    "restore": "RestoreVolume",
+    "drain": "UpdateNode",
+    "activate": "UpdateNode",
+    "silence": "SetSilence",
+    "unsilence": "SetSilence",
+}
+TTL_S: Final = 15.0  # a changed role shows after this time
+TIMEOUT_S: Final = 3.0
+RETRY_INTERVAL_S: Final = 2.0
+PROJECTS_PER_CALL_MAX: Final = 256  # the scheduler's limit; a panel has fewer rows
+_RPCS: Final = frozenset(RPC_BY_ACTION.values())
+
+
+@dataclass(frozen=True, slots=True)
+class Permissions:
+    """The RPCs that a user may call, by project; "" stands for the cluster."""
+
+    rpcs_by_project: Mapping[str, frozenset[str]]
+
+    def allows(self, action: str, project: str = "") -> bool:
+        """Return whether an action would be authorized."""
+        return RPC_BY_ACTION[action] in self.rpcs_by_project.get(project, ())
+
+
+class _Entry(NamedTuple):
+    rpcs: frozenset[str]
+    expires_s: float
+
+
+class PermissionCache:
+    """One user's permissions. While no scheduler responds, the last known ones stay."""
+
+    def __init__(self) -> None:
+        self._entries: dict[str, _Entry] = {}
+        self._lock = asyncio.Lock()  # a page's panels load at once, and share one call
+
+    async def fetch(self, sources: PageDataSources, projects: Iterable[str]) -> Permissions:
+        """Return the permissions in the cluster and in some projects."""
+        names = [*dict.fromkeys(("", *projects))][:PROJECTS_PER_CALL_MAX]
+        async with self._lock:
+            now_s, entries = sources.clock.monotonic_s(), self._entries
+            # A call without a connection would delay the panels that show the last known state.
+            is_connected = not sources.cluster.is_disconnected_for(0.0, sources.clock.unix_s())
+            due = [name for name in names if name not in entries or entries[name].expires_s < now_s]
+            if due and is_connected:
+                kept = entries if len(entries) < PROJECTS_PER_CALL_MAX else self._select(names)
+                self._entries = kept | await self._ask(sources, due)
+            return Permissions({name: entry.rpcs for name, entry in self._select(names).items()})
+
+    def _select(self, names: Sequence[str]) -> dict[str, _Entry]:
+        return {name: self._entries[name] for name in names if name in self._entries}
+
+    async def _ask(self, sources: PageDataSources, names: Sequence[str]) -> dict[str, _Entry]:
+        ttl_s = TTL_S
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                reply = await sources.client.check_permissions(sorted(_RPCS), names)
+            rpcs = {item.project: frozenset(item.methods) for item in reply.permissions}
+        except (DrayError, TimeoutError) as error:  # a panel is useful without its buttons
+            if isinstance(error, DrayError) and error.code is ErrorCode.UNIMPLEMENTED:
+                rpcs = dict.fromkeys(names, _RPCS)  # an older scheduler refuses in the preview
+            else:
+                rpcs = {name: entry.rpcs for name, entry in self._select(names).items()}
+                ttl_s = RETRY_INTERVAL_S
+        expires_s = sources.clock.monotonic_s() + ttl_s
+        return {name: _Entry(rpcs.get(name, frozenset()), expires_s) for name in names}

@@ -1,0 +1,78 @@
+"""Calls the dashboard's ASGI application on a fake cluster, without a socket."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from html import unescape
+from typing import NamedTuple
+
+from dray.cli.dashboard.core.cluster_state import ClusterState
+from dray.cli.dashboard.page_loaders import PageDataSources
+from dray.cli.web.request_guard import Tokens
+from dray.cli.web.serving import create_app
+from dray.clock import ManualClock
+from dray.views import (
+    WatchResponse,
+)
+from tests.support.tui.fake_cluster import HEADER, NOW_S, FakeClient, shop
+
+WEB = "project=shop&service=web"
+PAGES = (
+    *("/", "/projects", "/node?node=n2", "/volume?project=shop&volume=data", "/nodes", "/hosts"),
+    *("/jobs", "/volumes", "/events", "/risks", "/spec?project=shop", f"/shell?{WEB}"),
+    *(f"/service?{WEB}&revision=3", f"/logs?{WEB}", "/problems", "/domains"),
+)
+MARKUP = '"><script>alert(1)</script>'
+
+
+class Reply(NamedTuple):
+    """An HTTP response."""
+
+    status: int
+    text: str
+    headers: dict[bytes, bytes]
+
+
+class Dashboard:
+    """The application on a fake cluster, with a browser that has logged in."""
+
+    def __init__(self, objects=None):
+        objects = objects or shop()
+        self.client, self.cluster, self.codes = FakeClient(objects), ClusterState(), []
+        self.cluster.apply_response(WatchResponse(HEADER, False, True, tuple(objects)), NOW_S)
+        tokens = Tokens(self.codes.append)
+        self.token = tokens.redeem(self.codes[0])
+        self.clock = ManualClock(unix_s=NOW_S)
+        sources = PageDataSources(self.client, self.cluster, self.clock)
+        self.app = create_app(sources, tokens, "ann at prod")
+
+    async def request(self, method, url, **headers):
+        """Send a request; `headers` replace those of the browser."""
+        headers = {"host": "127.0.0.1:7480", "authorization": f"Bearer {self.token}", **headers}
+        path, _, query = url.partition("?")
+        scope = {"type": "http", "method": method, "path": path, "query_string": query.encode()}
+        scope["headers"] = [(name.encode(), text.encode()) for name, text in headers.items()]
+        sent = []
+
+        async def send(message):
+            sent.append(message)
+
+        await self.app(scope, asyncio.Queue().get, send)
+        body = b"".join(message.get("body", b"") for message in sent)
+        return Reply(sent[0]["status"], body.decode(), dict(sent[0]["headers"]))
+
+    async def load(self, page):
+        """Return a page's panels by name."""
+        frame = await self.request("GET", page)
+        assert frame.status == 200
+        panels = {}
+        for name, url in re.findall(r'id="([\w-]+)" class="panel" data-src="(.*?)"', frame.text):
+            reply = await self.request("GET", unescape(url))
+            assert reply.status == 200, reply.text
+            panels[name] = reply.text
+        return panels
+
+    async def load_all(self):
+        """Return the panels of all pages."""
+        return {name: html for page in PAGES for name, html in (await self.load(page)).items()}

@@ -1,0 +1,196 @@
+"""The overview, the diagnosis with its buttons, and the addresses of services."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from html import unescape
+
+import pytest
+
+from dray.cli.dashboard.core.graphs import METRICS
+from dray.cli.web.permissions import TTL_S
+from dray.cli.web.service_urls import list_addresses
+from dray.errors import Unavailable, Unimplemented
+from dray.model import IngressRoute, PortProtocol, PublishedPort
+from dray.views import (
+    CheckPermissionsResponse,
+    Diagnosis,
+    ExplainServiceResponse,
+    ListProblemsResponse,
+    ListProtectedVolumesResponse,
+    NextAction,
+    ObjectChange,
+    Problem,
+    Project,
+    ProtectedVolume,
+    RecentChange,
+    RunHistory,
+    Verdict,
+)
+from tests.support.tui.fake_cluster import HEADER, NOW_S, a_screen_node, shop
+from tests.unit.cli.web.fake_dashboard import MARKUP, WEB, Dashboard
+
+REVERT = NextAction("revert", "dray revert shop/web", "go back", "shop", "web", revision=2)
+CRASH = Problem(
+    *("crash-loop", "shop/web", "shop", "web"),
+    since_unix_s=NOW_S - 60,
+    headline="shop/web keeps crashing",
+    cause=f"exit code 1: {MARKUP}",
+    count=10,
+    change=RecentChange(3, NOW_S - 90, "ann", ("image: web:1.3 → web:1.4",)),
+    log_lines=("\x1b[31mno such table\x1b[0m",),
+    actions=(REVERT, NextAction("unheard-of", "dray repair shop/web", "", "shop", "web")),
+)
+
+
+def respond_with(result):
+    """Return a client's method that returns a response or raises an error."""
+
+    async def call(*_, **__):
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    return call
+
+
+def diagnose(dashboard, *problems):
+    """Let the cluster and its services have these problems."""
+    diagnosis = Diagnosis(Verdict.FAILING if problems else Verdict.HEALTHY, problems)
+    dashboard.client.list_problems = respond_with(ListProblemsResponse(HEADER, (), diagnosis))
+    explanation = ExplainServiceResponse(HEADER, diagnosis=diagnosis)
+    dashboard.client.explain_service = respond_with(explanation)
+    return dashboard
+
+
+async def get_panel(dashboard, name):
+    """Return the HTML of a panel of shop/web."""
+    reply = await dashboard.request("GET", f"/api/panels/{name}?{WEB}")
+    assert reply.status == 200, reply.text
+    return reply.text
+
+
+async def test_the_overview_of_a_healthy_cluster_has_nodes_urls_data_and_deployments():
+    """The verdict comes first."""
+    panels = await diagnose(Dashboard()).load("/")
+    assert [*panels][:2] == ["status", "verdict"]
+    assert "<h1>All is well</h1>" in panels["verdict"]
+    assert 'title="1.2 of 4"' in panels["overview-nodes"]
+    assert 'href="http://192.0.2.1:8080"' in panels["overview-projects"]
+    assert "1 volume has no backup" in panels["overview-data"]
+    assert "updated by ann" in panels["overview-deployments"]
+
+
+async def test_a_lost_connection_ends_the_verdict_but_not_the_lists():
+    """No call is made, since it would wait for a scheduler."""
+    dashboard = diagnose(Dashboard())
+    dashboard.cluster.mark_disconnected("refused", NOW_S - 5)
+    dashboard.client.check_permissions = respond_with(AssertionError())
+    assert "<h1>Unknown" in await get_panel(dashboard, "verdict")
+    assert ">n1<" in await get_panel(dashboard, "overview-nodes")
+
+
+async def test_the_overview_of_500_nodes_and_projects_shows_the_worst_and_links_to_all():
+    """They are the last by name."""
+    nodes = [a_screen_node(number) for number in range(4, 499)]
+    nodes = [replace(node, usage=replace(node.usage, memory_bytes=1)) for node in nodes]
+    nodes += (a_screen_node(499, cpu_millis=3_900), a_screen_node(500, condition="DOWN"))
+    projects = [ObjectChange(project=Project(f"app{number}")) for number in range(498)]
+    dashboard = Dashboard([*shop(), *projects, *(ObjectChange(node=node) for node in nodes)])
+    panels = await diagnose(dashboard, *[CRASH] * 40).load("/")
+    assert all(f">{name}<" in panels["overview-nodes"] for name in ("n499", "n500"))
+    assert ">shop<" in panels["overview-projects"]
+    html = "".join(panels.values())
+    assert all(f"All {text}<" in html for text in ("500 nodes", "500 projects", "40 problems"))
+    assert len(html) < 25_000
+
+
+async def test_a_failing_or_missing_backup_comes_before_a_good_one():
+    """An older scheduler's empty list does not mean that there is no data."""
+    dashboard, saved = Dashboard(), RunHistory(NOW_S - 60)
+    volumes = (
+        ProtectedVolume("shop", "good", target="nas", backups=saved),
+        ProtectedVolume("shop", "new", target="nas"),
+        ProtectedVolume("shop", "refused", target="nas", backups=replace(saved, problem="full")),
+    )
+    reply = ListProtectedVolumesResponse(HEADER, volumes, lists_unprotected=True)
+    dashboard.client.list_protected_volumes = respond_with(reply)
+    html = await get_panel(dashboard, "overview-data")
+    assert re.findall(r">shop/(\w+)<", html) == ["refused", "new", "good"]
+    dashboard.client.list_protected_volumes = respond_with(ListProtectedVolumesResponse(HEADER))
+    html = await get_panel(dashboard, "overview-data")
+    assert ("older release" in html, "No service keeps data" in html) == (True, False)
+
+
+@pytest.mark.parametrize("panel", ["diagnosis", "problems", "verdict"])
+async def test_the_next_step_is_a_button_or_else_a_command(panel):
+    """A viewer gets the command, and so does everybody for a kind of a later release."""
+    admin, viewer = diagnose(Dashboard(), CRASH), diagnose(Dashboard(), CRASH)
+    html = await get_panel(admin, panel)
+    for text in ("10 times", MARKUP, "web:1.3 → web:1.4", ">no such table<", "dray repair"):
+        assert unescape(html).count(text) == 1, text
+    assert "<script>" not in html
+    form = re.search(r'(?s)<form data-action="revert">.*?</form>', html)[0]
+    fields = re.findall(r'name="(\w+)" value="(\w+)"', form)
+    assert dict(fields) == {"project": "shop", "service": "web", "revision": "2"}
+    viewer.client.check_permissions = respond_with(CheckPermissionsResponse(HEADER))
+    assert f"<code>{REVERT.command}</code>" in await get_panel(viewer, panel)
+
+
+async def test_a_viewer_has_no_button_on_any_page():
+    """Nor a link to a shell, or an empty column for buttons."""
+    dashboard = diagnose(Dashboard(), CRASH)
+    dashboard.client.check_permissions = respond_with(CheckPermissionsResponse(HEADER))
+    panels = await dashboard.load_all()
+    assert not [name for name, html in panels.items() if re.search("data-action|/shell", html)]
+    assert not any("ACTION" in panels[name] for name in ("nodes", "replicas"))
+
+
+async def test_buttons_follow_a_changed_role_and_survive_a_failed_or_unknown_query():
+    """An older scheduler cannot tell, so every button is shown."""
+    dashboard = Dashboard()
+    for result, has_buttons in (
+        (Unavailable("gone"), False),
+        (Unimplemented("unknown method"), True),
+        (Unavailable("gone"), True),
+        (CheckPermissionsResponse(HEADER), False),
+    ):
+        dashboard.client.check_permissions = respond_with(result)
+        await dashboard.clock.advance(TTL_S + 1)
+        assert ("data-action" in await get_panel(dashboard, "summary")) is has_buttons
+
+
+def test_only_addresses_that_a_browser_can_open_are_links():
+    """The database runs on n2."""
+    objects = Dashboard().cluster.displayed
+    service = objects.services["shop/db"]
+    ports = (
+        PublishedPort(5432, 5432),
+        PublishedPort(53, 53, protocol=PortProtocol.UDP),
+        PublishedPort(80, 81, host_ip="127.0.0.1"),
+        PublishedPort(80, 82, app_protocol="javascript"),
+        PublishedPort(443, 83, host_ip="2001:db8::1"),
+    )
+    routes = (IngressRoute("*.example.com", 80), IngressRoute("db.example.com", 80))
+    spec = service.record.spec
+    spec = replace(spec, ports=ports, dray=replace(spec.dray, ingress=routes))
+    objects.services["shop/db"] = replace(service, record=replace(service.record, spec=spec))
+    assert list_addresses(objects, {"shop"})["shop/db"] == [
+        ("https://db.example.com", True),
+        ("https://[2001:db8::1]:83", True),
+        ("https://*.example.com", False),
+        ("192.0.2.2:5432", False),
+        ("192.0.2.2:53/udp", False),
+        ("127.0.0.1:81", False),
+        ("192.0.2.2:82", False),
+    ]
+
+
+@pytest.mark.parametrize("highest", [0, 1, 17, 999, 5_000, 3 << 30])
+def test_the_labels_of_an_axis_differ(highest):
+    """Also for an idle service."""
+    for metric in METRICS:
+        top = metric.choose_axis_top([0, highest])
+        assert top >= highest
+        assert len({metric.format_value(value) for value in (0, top // 2, top)}) == 3
