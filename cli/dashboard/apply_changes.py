@@ -114,7 +114,9 @@ async def _preview_revert(change: RevertService, client: Client) -> Confirmation
         for record in kept
         if record.revision == change.revision
     )
-    return revert_confirmation(change, reply.service, is_proven=is_proven)
+    prompt = revert_confirmation(change, reply.service, is_proven=is_proven)
+    warnings = (f"Warning: {warning}" for warning in reply.header.warnings)
+    return replace(prompt, detail_lines=(*warnings, *prompt.detail_lines))
 
 
 async def _preview_start(
