@@ -118,4 +118,6 @@ def _removes_slot(event: Event, container: Container) -> bool:
     is_own = (resolve_service(service), number) == (start.service, str(start.slot))
     if project == "dray-ingress":
         is_own = start.service == PROXY
-    return is_own and bool(re.search(rf"\b(stops on|moves from) {start.host}\b", event.message))
+    return is_own and bool(
+        re.search(rf"\b(stops on|moves from|replaced on) {start.host}\b", event.message)
+    )

@@ -29,8 +29,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
-    """Explain what is pending, node by node, and what is restarting, by its last attempts."""
+    """Print the service's diagnosis, and the details of its placement."""
     from dray.cli.views.status_and_explain import ExplainView
+    from dray.cli.workflows.diagnostics.output import print_lines
 
     if not 0 <= args.lines <= LOG_LINES_MAX:
         raise UsageError(f"--lines takes 0 to {LOG_LINES_MAX}, not {args.lines}")
@@ -38,9 +39,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     reply = context.call(
         lambda client: client.explain_service(name.project, name.service, args.lines)
     )
-    view = ExplainView(reply)
+    view = ExplainView(reply, context.unix_s())
     if context.is_table:
-        context.out.writelines(f"{line}\n" for line in view.lines())
+        print_lines(context, view.lines)
     else:
         context.print_result(view)
     return ExitCode.CONVERGED

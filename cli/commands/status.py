@@ -1,4 +1,4 @@
-"""Show the state of the cluster: leader, etcd, nodes, tasks, and the problems that last."""
+"""Show whether all is well: the problems with their causes and next commands, then key facts."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.base.arguments import add_format_flag
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.cli.workflows.diagnostics.problems import UNKNOWN_PROBLEMS, fetch_problems
+from dray.cli.workflows.diagnostics.problems import UNKNOWN_PROBLEMS, fetch_diagnosis
 from dray.cluster.ports import STORE_PORT
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.views import GetStatusResponse, Problem
+    from dray.views import Diagnosis, GetStatusResponse, Problem
 
 
 EXAMPLES = {
-    "dray status": "check the leader, etcd and the nodes, and list the problems",
-    "dray status --check": "exit with 1 if there is a problem",
+    "dray status": "see whether all is well, and what to do if not",
+    "dray status --check": "exit with 1 if a problem has lasted",
 }
 
 _RISKS_TIMEOUT_S: Final = 1.0
@@ -40,27 +40,39 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--check",
         action="store_true",
-        help="exit with 1 if there is a problem, even a silenced one",
+        help="exit with 1 if a problem has lasted long enough for an alert, even a silenced one",
     )
     parser.add_argument(
         "--history", action="store_true", help="list only problems, also those of the last 7 days"
+    )
+    parser.add_argument(
+        "-v",
+        "--verbose",
+        action="store_true",
+        help="cut nothing short, and add every etcd member and the scheduler's own figures",
     )
     add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the status; the exit status says whether there is a leader with quorum."""
+    import asyncio
+
     from dray.cli.views.problems import ProblemsView
     from dray.cli.views.status_and_explain import StatusView
+    from dray.cli.workflows.diagnostics.output import print_lines
+    from dray.cluster.quorum_loss import is_quorum_lost
 
     problems: tuple[Problem, ...] | None = None
+    diagnosis: Diagnosis | None = None
     risks = ""
 
     async def fetch(client: Client) -> GetStatusResponse:
-        nonlocal problems, risks
-        status = await client.get_status()
-        if status.header.is_observed or args.history:
-            problems = await fetch_problems(client, with_ended=args.history)
+        nonlocal problems, diagnosis, risks
+        # Both wait for an etcd member that is down.
+        status, (problems, diagnosis) = await asyncio.gather(
+            client.get_status(), fetch_diagnosis(client, with_ended=args.history)
+        )
         if context.is_table and not args.history:
             risks = await _summarize_risks(client, status)
         return status
@@ -71,13 +83,16 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         if context.settings.context is not None:  # a scheduler does not start without quorum
             error.hint = "; ".join(filter(None, (error.hint, _NO_SCHEDULER_HINT)))
         raise
-    if is_lost := _has_lost_quorum(reply):  # nobody can record that the leader's lease expired
+    if is_lost := is_quorum_lost(reply.etcd):  # nobody can record that the leader's lease expired
         reply = replace(reply, leader=None)
     now_s, listed = context.unix_s(), problems or ()
-    context.print_result(
-        ProblemsView(listed, now_s) if args.history else StatusView(reply, now_s, listed, risks)
-    )
-    if is_lost:
+    diagnosis = diagnosis or _derive_diagnosis(reply, problems)
+    view = StatusView(reply, now_s, listed, risks, diagnosis, args.verbose)
+    if args.history or not context.is_table:
+        context.print_result(ProblemsView(listed, now_s) if args.history else view)
+    else:
+        print_lines(context, view.lines, diagnosis.verdict)
+    if is_lost and (args.history or not context.is_table):  # otherwise the diagnosis says so
         is_managed = all(server.endpoint.endswith(f":{STORE_PORT}") for server in reply.etcd)
         context.warn(_NO_QUORUM_MESSAGE + (f"; {_RECOVER_HINT}" if is_managed else ""))
     if problems is None and (args.check or args.history):
@@ -91,8 +106,9 @@ async def _summarize_risks(client: Client, status: GetStatusResponse) -> str:
     import asyncio
 
     from dray.cli.views.risks import summarize_risks
+    from dray.cluster.quorum_loss import is_quorum_lost
 
-    if status.header.is_observed and not _has_lost_quorum(status):
+    if status.header.is_observed and not is_quorum_lost(status.etcd):
         # The summary says that risks are unknown.
         with contextlib.suppress(DrayError, TimeoutError):
             async with asyncio.timeout(_RISKS_TIMEOUT_S):
@@ -100,8 +116,10 @@ async def _summarize_risks(client: Client, status: GetStatusResponse) -> str:
     return summarize_risks(None)
 
 
-def _has_lost_quorum(reply: GetStatusResponse) -> bool:
-    """Return whether no etcd member has a leader."""
-    return bool(reply.etcd) and not any(
-        server.is_healthy or server.is_leader for server in reply.etcd
-    )
+def _derive_diagnosis(status: GetStatusResponse, problems: tuple[Problem, ...] | None) -> Diagnosis:
+    """Return the diagnosis of a scheduler that sends none."""
+    from dray.cli.views.diagnosis import derive_diagnosis
+    from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
+
+    is_lost = is_quorum_lost(status.etcd)
+    return derive_diagnosis([describe_lost_quorum(status.etcd)] if is_lost else problems)

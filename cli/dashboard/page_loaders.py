@@ -23,6 +23,7 @@ from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.page_state import ListPage, Page, TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.changes import DiffView
+from dray.cli.views.diagnosis import derive_diagnosis
 from dray.cli.views.ingress import IngressView
 from dray.cli.views.lists import HistoryView
 from dray.cli.views.log_lines import LogLineDecoder
@@ -89,7 +90,8 @@ async def load_page(page: Page, sources: PageDataSources, changed: Callable[[], 
             reply = await client.explain_service(
                 location.project, location.service, LOG_LINES_ON_EXPLAIN_PAGE
             )
-            page.append_lines(TextLine(line) for line in ExplainView(reply).lines())
+            view = ExplainView(reply, sources.clock.unix_s())
+            page.append_lines(TextLine(line) for line in view.lines())
     elif isinstance(page, GraphPage):
         await _reload_periodically(
             lambda: load_graphs(page, sources), page, changed, GRAPHS_REFRESH_INTERVAL_S
@@ -115,7 +117,9 @@ async def fetch_explanation(service: ServiceKey, client: Client) -> tuple[str, .
     """
     reply = await client.explain_service(service.project, service.service, LOG_LINES_IN_DETAILS)
     return tuple(
-        line for line in ExplainView(reply).lines()[1:] if not line.startswith("published ")
+        line
+        for line in ExplainView(reply).lines()[1:]
+        if line and not line.startswith("published ")
     )
 
 
@@ -184,11 +188,12 @@ async def _reload_periodically(
 
 
 async def _load_problems(page: ListPage, sources: PageDataSources) -> str:
-    reply = await sources.client.list_problems(page.location.project)
-    if not reply.header.is_observed:
+    reply = await sources.client.list_problems(page.location.project, with_diagnosis=True)
+    problems = (reply.diagnosis or derive_diagnosis(reply.problems)).problems
+    if not (reply.header.is_observed or (reply.diagnosis and problems)):
         raise Unavailable("the problems are unknown: there is no leader", hint="see `dray status`")
     page.set_entries(
-        [ListRow(f"{item.kind} {item.subject}", item.subject, item) for item in reply.problems]
+        [ListRow(f"{item.kind} {item.subject}", item.subject, item) for item in problems]
     )
     return ""
 

@@ -41,7 +41,9 @@ def describe_verdict(diagnosis: Diagnosis) -> str:
         case Verdict.CHANGING:
             return "No problems; changes are under way."
         case Verdict.UNKNOWN:
-            return "Unknown: not everything has reported."
+            if not diagnosis.activities:
+                return "Unknown: there is no leader, or it is too old to tell."
+            return "Unknown: no problem so far, but not every node has reported."
         case Verdict.FAILING:
             silenced = sum(problem.is_silenced for problem in diagnosis.problems)
             note = f", {silenced} silenced" if silenced else ""
@@ -73,7 +75,12 @@ def list_actions(problem: Problem) -> Sequence[NextAction]:
 
 
 def format_problem(
-    problem: Problem, now_s: float, width: int = 0, *, cause_lines_max: int | None = None
+    problem: Problem,
+    now_s: float,
+    width: int = 0,
+    *,
+    cause_lines_max: int | None = None,
+    with_headline: bool = True,
 ) -> list[str]:
     """Return a problem's lines: what, why, what to do, what has changed, and the last output.
 
@@ -82,7 +89,7 @@ def format_problem(
         width: Columns at which lines are wrapped; 0: they are not.
         cause_lines_max: A wrapped cause is cut after so many lines.
     """
-    lines = [escape_line(describe_headline(problem, now_s))]
+    lines = wrap_line(describe_headline(problem, now_s), width) if with_headline else []
     lines += _format_field("Cause:", problem.cause, width, cause_lines_max)
     for index, action in enumerate(list_actions(problem)):
         lines += _format_action("Or:" if index else "Next:", action, width)
@@ -96,6 +103,21 @@ def format_problem(
 def format_activity(activity: Problem) -> str:
     """Return "shop/web is starting: pulling nginx"."""
     return escape_line(": ".join(filter(None, (activity.headline, activity.cause))))
+
+
+def wrap_line(text: str, width: int, indent: int = 0) -> list[str]:
+    """Break a line between words; further lines are indented. A width of 0 keeps it whole."""
+    text = escape_line(text)
+    if not width or len(text) <= width:
+        return [text]
+    indent = indent or len(text) - len(text.lstrip()) + 2
+    return textwrap.wrap(
+        text,
+        max(width, _WIDTH_MIN),
+        subsequent_indent=" " * indent,
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
 
 
 def _format_action(label: str, action: NextAction, width: int) -> list[str]:
@@ -122,7 +144,7 @@ def _format_field(label: str, text: str, width: int, lines_max: int | None = Non
         subsequent_indent=" " * _LABEL_WIDTH,
         break_on_hyphens=False,
         max_lines=lines_max,
-        placeholder=" …",
+        placeholder=" … (--verbose)",
     )
 
 

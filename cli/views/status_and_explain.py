@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING
 
 from dray.cli.views.certificates import certificate_to_json, describe_certificate
 from dray.cli.views.changes import pending_reason_lines, pending_to_json
+from dray.cli.views.diagnosis import (
+    describe_verdict,
+    diagnosis_to_json,
+    format_activity,
+    format_problem,
+    wrap_line,
+)
 from dray.cli.views.jobs import job_lines, job_to_json
-from dray.cli.views.problems import describe_problem, problem_to_json
+from dray.cli.views.problems import problem_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.text import (
     enum_name,
@@ -24,9 +32,8 @@ from dray.cli.views.text import (
 from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
 from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS, describe_interruption
 from dray.model import ONLY_BY_HAND, AttemptReport, PublishMode
-from dray.utils.secret_text import hide_secrets
-from dray.views import Problem, SlotState
-from dray.views.text import pluralize
+from dray.views import Diagnosis, Problem, RolloutState, SlotState, Verdict
+from dray.views.text import format_last_output, format_replica_counts, join_truncated, pluralize
 
 if TYPE_CHECKING:
     from dray.views import (
@@ -44,6 +51,10 @@ if TYPE_CHECKING:
 
 
 _RELAYED_ROWS_MAX = 5
+_PROBLEMS_SHOWN_MAX = 10
+_CAUSE_LINES_MAX = 2  # so that the first command is within the first five lines
+_FACT_WIDTH = 13
+_UNKNOWN = Diagnosis(Verdict.UNKNOWN)
 _TWO_ETCD_MEMBERS_WARNING = (
     "both members must run for quorum; add a third one to tolerate a failure"
 )
@@ -51,27 +62,49 @@ _TWO_ETCD_MEMBERS_WARNING = (
 
 @dataclass(frozen=True, slots=True)
 class StatusView:
-    """The cluster's status; `now_s` is the wall clock."""
+    """The cluster's status.
+
+    Attributes:
+        now_s: The wall clock.
+        problems: Those that have lasted long enough for an alert.
+        is_verbose: Nothing is cut, and the scheduler's own figures are added.
+    """
 
     reply: GetStatusResponse
     now_s: float
     problems: tuple[Problem, ...] = ()
     risks: str = ""
+    diagnosis: Diagnosis = _UNKNOWN
+    is_verbose: bool = False
+
+    def lines(self, width: int = 0) -> list[str]:
+        """Return the verdict, the problems, what is under way, and the facts."""
+        diagnosis, is_cut = self.diagnosis, not self.is_verbose
+        lines = [describe_verdict(diagnosis)]
+        problems = diagnosis.problems[: _PROBLEMS_SHOWN_MAX if is_cut else None]
+        for problem in problems:
+            cause_lines_max = _CAUSE_LINES_MAX if is_cut else None
+            lines += format_problem(problem, self.now_s, width, cause_lines_max=cause_lines_max)
+            lines.append("")
+        activities = diagnosis.activities[: _PROBLEMS_SHOWN_MAX if is_cut else None]
+        for activity in activities:
+            lines += wrap_line(format_activity(activity), width)
+        omitted = len(diagnosis.problems + diagnosis.activities) - len(problems + activities)
+        lines += [f"and {omitted} more: `dray status --verbose`"] * bool(omitted)
+        lines += [""] * bool(lines[-1])
+        for name, text in self.table().rows:
+            lines += wrap_line(f"{name:<{_FACT_WIDTH}}{text}", width, _FACT_WIDTH)
+        return lines
 
     def table(self) -> Table:
         """Return one row per fact."""
         reply = self.reply
+        nodes = ", ".join(f"{count.count} {enum_name(count.condition)}" for count in reply.nodes)
         rows = [
-            ("cluster", reply.header.cluster_id or ""),
+            ("nodes", nodes),
+            ("containers", format_slot_counts(reply.slots)),
             ("leader", self._format_leader()),
-            *(("etcd", _format_etcd_member(server)) for server in reply.etcd),
-            *((("etcd", _TWO_ETCD_MEMBERS_WARNING),) if len(reply.etcd) == 2 else ()),
-            (
-                "nodes",
-                ", ".join(f"{count.count} {enum_name(count.condition)}" for count in reply.nodes),
-            ),
-            ("slots", format_slot_counts(reply.slots)),
-            ("last round", self._format_last_round()),
+            *(("etcd", text) for text in self._describe_etcd()),
         ]
         if self.risks:
             rows.append(("risks", self.risks))
@@ -83,24 +116,42 @@ class StatusView:
         rows += [("relayed", text) for text in reply.relayed_transfers[:_RELAYED_ROWS_MAX]]
         if (more := len(reply.relayed_transfers) - _RELAYED_ROWS_MAX) > 0:
             rows.append(("relayed", f"and {more} more: `dray status --format json`"))
-        rows += [("problem", describe_problem(problem, self.now_s)) for problem in self.problems]
-        # These are shown at once, until they have lasted long enough to be problems.
-        listed = {text for item in self.problems for text in (item.subject, item.message)}
+        # An older scheduler lists these as problems only once they have lasted.
+        listed = {text for item in self.diagnosis.problems for text in (item.subject, item.message)}
         rows += [("skipped", text) for text in reply.problems if text not in listed]
         rows += [
             ("certificate", f"{status.host}: {describe_certificate(status, self.now_s)}")
             for status in reply.certificate_warnings
             if status.host not in listed
         ]
+        if self.is_verbose:
+            epoch = reply.leader.epoch if reply.leader else None
+            rows += [
+                ("cluster", reply.header.cluster_id or ""),
+                ("epoch", f"{epoch.generation}.{epoch.create_revision}" if epoch else ""),
+                ("last round", self._format_last_round()),
+            ]
         return Table(("ITEM", "STATUS"), tuple((name, text or "none") for name, text in rows))
+
+    def _describe_etcd(self) -> list[str]:
+        servers = self.reply.etcd
+        healthy = sum(server.is_healthy for server in servers)
+        return [
+            *[f"{healthy} of {pluralize(len(servers), 'member')} healthy"] * bool(servers),
+            *(
+                _format_etcd_member(server)
+                for server in servers
+                if self.is_verbose or server.problems or not server.is_healthy
+            ),
+            *[_TWO_ETCD_MEMBERS_WARNING] * (len(servers) == 2),
+        ]
 
     def _format_leader(self) -> str:
         leader = self.reply.leader
         if leader is None:
             return "none: changes have to wait; containers, restarts and DNS continue"
         since = format_age(leader.since_unix_s, self.now_s)
-        term = f"epoch {leader.epoch.generation}.{leader.epoch.create_revision}"
-        return f"{leader.address or leader.scheduler_id}, {term}, for {since or 'an unknown time'}"
+        return f"{leader.address or leader.scheduler_id}, for {since or 'an unknown time'}"
 
     def _format_last_round(self) -> str:
         latest = self.reply.last_round
@@ -159,6 +210,7 @@ class StatusView:
             "certificate_warnings": list(map(certificate_to_json, reply.certificate_warnings)),
             "upgrade": upgrade_to_json(reply.upgrade),
             "relayed_transfers": list(reply.relayed_transfers),
+            "diagnosis": diagnosis_to_json(self.diagnosis),
         }
 
 
@@ -199,13 +251,13 @@ def _canary_lines(rollout: Rollout, name: str) -> list[str]:
 def _summarize_slots(service: Service) -> str:
     """Return the states of a service's slots, or why it has none."""
     spec = service.record.spec
-    if counts := format_slot_counts(service.slots):
-        return f"{counts} of {service.desired}"
+    if service.slots:
+        return format_replica_counts(service.slots, service.desired)
     if spec.is_stopped:
         return "suspended job (scaled to zero)" if spec.dray.schedule else "scaled to zero"
     if spec.dray.schedule:
         return "on-demand job" if spec.dray.schedule == ONLY_BY_HAND else "scheduled job"
-    return "no tasks"
+    return "no containers"
 
 
 def _port_lines(service: Service) -> list[str]:
@@ -228,52 +280,64 @@ def _port_lines(service: Service) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class ExplainView:
-    """The explanation of why a service has not converged."""
+    """The state of a service, and why; `now_s` is the wall clock, or 0 to leave out ages."""
 
     reply: ExplainServiceResponse
+    now_s: float = 0.0
 
-    def lines(self) -> list[str]:
-        """Return the explanation for people."""
-        return self.detail_lines()
+    def lines(self, width: int = 0) -> list[str]:
+        """Return its replicas, its diagnosis, and the details; wrapped unless `width` is 0."""
+        service, lines = self.reply.service, list[str]()
+        if service is not None:
+            lines.append(f"{_format_name(service)}: {_summarize_slots(service)}")
+        lines += self._verdict_lines(width)
+        return lines + [part for line in self.detail_lines() for part in wrap_line(line, width)]
+
+    def _verdict_lines(self, width: int) -> list[str]:
+        service, diagnosis = self.reply.service, self.reply.diagnosis or _UNKNOWN
+        lines: list[str] = []
+        for problem in diagnosis.problems:
+            actions = tuple(action for action in problem.actions if action.kind != "explain")
+            next_step = "" if problem.actions else problem.next_step
+            shown = replace(problem, actions=actions, next_step=next_step)
+            lines += [*format_problem(shown, self.now_s, width), ""]
+        for activity in diagnosis.activities:
+            lines += wrap_line(format_activity(activity), width)
+        is_settled = service is not None and service.is_converged and not service.problems
+        if is_settled and not (diagnosis.problems or self.reply.pending or self.reply.job):
+            has_looped = any(map(_has_crash_looped, self.reply.restarting))
+            return ["it runs again after a crash loop" if has_looped else "it runs as it should"]
+        return lines if self.detail_lines() or not lines or lines[-1] else lines[:-1]
 
     def detail_lines(self) -> list[str]:
-        """Return what the diagnosis does not say."""
-        service = self.reply.service
-        lines: list[str] = []
+        """Return what the diagnosis does not say; an older scheduler sends none."""
+        reply, diagnosis = self.reply, self.reply.diagnosis or _UNKNOWN
+        causes = [item.cause for item in diagnosis.problems + diagnosis.activities if item.cause]
+
+        def is_new(text: str) -> bool:
+            return not any(text in cause or cause in text for cause in causes)
+
+        service, lines = reply.service, list[str]()
         if service is not None:
-            record = service.record
-            name = f"{record.project}/{record.spec.name}"
-            lines.append(f"{name}: {_summarize_slots(service)}")
             lines += _port_lines(service)
-            lines += [f"URL: {route.url}" for route in record.spec.dray.ingress]
-            if service.blocked_reason:
+            lines += [f"URL: {route.url}" for route in service.record.spec.dray.ingress]
+            if service.blocked_reason and is_new(service.blocked_reason):
                 lines.append(f"blocked: {service.blocked_reason}")
-            if service.rollout is not None and service.rollout.message:
-                lines.append(f"rollout: {service.rollout.message}")
-                lines += _canary_lines(service.rollout, name)
-            lines += scaling_lines(self.reply.scaling, service.desired)
-        pending = self.reply.pending
-        lines += pending_reason_lines(pending)
-        for explanation in pending:
-            lines += [f"    {node.node}: {'; '.join(node.reasons)}" for node in explanation.nodes]
-        for restarting in self.reply.restarting:
-            lines += _restart_lines(restarting)
-        lines += map(_format_replaced_task, self.reply.replaced)
+            lines += _rollout_lines(service, is_new)
+            lines += scaling_lines(reply.scaling, service.desired)
+        for pending in reply.pending:
+            lines += pending_reason_lines([pending]) if is_new(pending.summary) else ()
+            lines += [f"    {node.node}: {'; '.join(node.reasons)}" for node in pending.nodes]
+            causes.append(pending.summary)
+        lines += _failure_lines(reply.restarting, causes)
+        if not any(problem.log_lines for problem in diagnosis.problems):
+            lines += _output_lines(reply.restarting)
+        lines += (_format_replaced_task(task) for task in reply.replaced if is_new(task.reason))
         if service is not None:
             printed = "\n".join(lines)
-            printed += "".join(
-                f"{explanation.summary}. {explanation.smallest_change}" for explanation in pending
-            )
-            lines += [problem for problem in service.problems if problem not in printed]
-        lines += [*self.reply.placements, *_estimate_lines(service), *self.reply.resource_advice]
-        if self.reply.job is not None:
-            lines += job_lines(self.reply.job)
-        elif service is not None and service.is_converged and not (service.problems or pending):
-            has_looped = any(map(_has_crash_looped, self.reply.restarting))
-            lines.append(
-                "it runs again after a crash loop" if has_looped else "it runs as it should"
-            )
-        return lines
+            lines += [text for text in service.problems if is_new(text) and text not in printed]
+        lines += [*reply.placements, *_estimate_lines(service), *reply.resource_advice]
+        return lines + (job_lines(reply.job) if reply.job is not None else [])
 
     def table(self) -> Table:
         """Return one row per line."""
@@ -328,16 +392,17 @@ class ExplainView:
             "estimate": asdict(service.estimate) if service and service.estimate else None,
             "placements": list(self.reply.placements),
             "resource_advice": list(self.reply.resource_advice),
+            "diagnosis": self.reply.diagnosis and diagnosis_to_json(self.reply.diagnosis),
         }
 
 
 def _estimate_lines(service: Service | None) -> list[str]:
     estimate = service.estimate if service else None
-    if estimate is None or not estimate.peak_memory_bytes:
+    if estimate is None or estimate.peak_memory_bytes <= 1:  # 1 stands for too little to measure
         return []
     source = f"measured peak: {format_size(estimate.peak_memory_bytes)}"
     cpus, size = format_cpu_millis(estimate.cpu_millis), format_size(estimate.memory_bytes)
-    return [f"placement counts {cpus} CPUs and {size} for each task ({source})"]
+    return [f"placement counts {cpus} CPUs and {size} for each replica ({source})"]
 
 
 def _format_replaced_task(task: Task) -> str:
@@ -351,26 +416,53 @@ def _has_crash_looped(restarting: RestartExplanation) -> bool:
     return any(len(item.short_runs_s) >= CRASH_LOOP_MIN_RUNS for item in restarting.attempts[:1])
 
 
-def _restart_lines(restarting: RestartExplanation) -> list[str]:
-    slot = restarting.slot
-    lines = [f"{slot.service}.{slot.slot} on {restarting.node or 'an unknown node'}:"]
-    lines += [f"    {_format_attempt(attempt)}" for attempt in restarting.attempts]
-    if restarting.log_lines:
-        lines.append("    its last output:")
-        lines += [
-            f"      {hide_secrets(entry.line.decode(errors='replace'))}"
-            for entry in restarting.log_lines
-        ]
+def _format_name(service: Service) -> str:
+    return f"{service.record.project}/{service.record.spec.name}"
+
+
+def _rollout_lines(service: Service, is_new: Callable[[str], bool]) -> list[str]:
+    rollout = service.rollout
+    if rollout is None or not rollout.message:
+        return []
+    lines = [f"rollout: {rollout.message}"] * is_new(rollout.message)
+    if not lines and rollout.state is RolloutState.PAUSED:
+        lines = [f"rollout: the update to revision {rollout.to_revision} is paused"]
+    return lines + _canary_lines(rollout, _format_name(service))
+
+
+def _failure_lines(restarting: Sequence[RestartExplanation], causes: list[str]) -> list[str]:
+    """Return each way in which containers have ended once, and add it to the known `causes`."""
+    ends_by_text: dict[str, list[RestartExplanation]] = {}
+    for task in restarting:
+        for text in filter(None, map(_describe_end, task.attempts)):
+            ends_by_text.setdefault(text, []).append(task)
+    lines = []
+    for text, ends in ends_by_text.items():
+        if not any(text in cause for cause in causes):
+            names = dict.fromkeys(
+                f"{t.slot.service}.{t.slot.slot} on {t.node or '?'}" for t in ends
+            )
+            times = f" ({len(ends)} times)" if len(ends) > 1 else ""
+            lines.append(f"{join_truncated(list(names), 3)}{times}: {text}")
+    causes += ends_by_text
     return lines
 
 
-def _format_attempt(attempt: AttemptReport) -> str:
-    code = "" if attempt.exit_code is None else f", exit code {attempt.exit_code}"
+def _describe_end(attempt: AttemptReport) -> str:
+    """Return why a container has ended or is unhealthy; empty: it runs well."""
     text = attempt.reason or describe_interruption(attempt)
-    if text.startswith("it failed with exit code "):
-        return f"attempt {attempt.attempt} {text.removeprefix('it ')}"
-    reason = f": {text}" if text else ""
-    return f"attempt {attempt.attempt} {enum_name(attempt.state)}{code}{reason}"
+    if text or attempt.exit_code is None:
+        return text
+    return f"it exited with code {attempt.exit_code}"
+
+
+def _output_lines(restarting: Sequence[RestartExplanation]) -> list[str]:
+    """Return the last output of one task; its replicas would repeat it."""
+    for task in restarting:
+        if lines := format_last_output(task.log_lines, len(task.log_lines)):
+            head = f"last output of {task.slot.service}.{task.slot.slot}:"
+            return [head, *(f"    {line}" for line in lines)]
+    return []
 
 
 @dataclass(frozen=True, slots=True)

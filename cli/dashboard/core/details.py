@@ -16,6 +16,12 @@ from dray.cli.dashboard.core.list_pages import (
 from dray.cli.dashboard.core.page_locations import PageKind
 from dray.cli.dashboard.core.styled_text import Line, Span, Tone, wrap_words
 from dray.cli.dashboard.core.usage import UsageSamples, sparkline
+from dray.cli.views.diagnosis import (
+    complete_problem,
+    describe_change,
+    describe_headline,
+    list_actions,
+)
 from dray.cli.views.jobs import job_lines, job_to_json
 from dray.cli.views.problems import problem_to_json
 from dray.cli.views.tasks import TasksView
@@ -32,6 +38,7 @@ from dray.cli.views.text import (
 )
 from dray.model import Event
 from dray.views import Job, Node, Problem, Project, Service, SlotState, StorageAnswer, Task
+from dray.views.text import format_action
 
 if TYPE_CHECKING:
     from dray.cli.dashboard.core.cluster_state import ClusterObjects
@@ -86,7 +93,7 @@ def detail_lines(
         case PageKind.EVENTS:
             texts = _describe_event(value)
         case PageKind.PROBLEMS:
-            texts = _describe_problem(value)
+            texts = _describe_problem(value, now_s)
         case PageKind.IMAGES:
             texts = _describe_image(value, now_s)
         case PageKind.VOLUMES:
@@ -224,12 +231,18 @@ def _describe_event(event: Event) -> _StyledLines:
     ]
 
 
-def _describe_problem(problem: Problem) -> _StyledLines:
-    silenced = ", silenced" if problem.is_silenced else ""
+def _describe_problem(problem: Problem, now_s: float) -> _StyledLines:
+    problem = complete_problem(problem)
+    steps = map(format_action, list_actions(problem))
+    change = describe_change(problem.change, now_s) if problem.change else ""
     return [
-        (problem.message, Tone.PLAIN),
-        (f"next: {problem.next_step}" if problem.next_step else "", Tone.STRONG),
-        (f"{problem.kind} since {format_timestamp(problem.since_unix_s)}{silenced}", Tone.DIM),
+        (describe_headline(problem, now_s), Tone.BAD),
+        (problem.cause, Tone.PLAIN),
+        *(
+            (f"{'or' if index else 'next'}: {step}", Tone.STRONG)
+            for index, step in enumerate(steps)
+        ),
+        (change and f"changed: {change}", Tone.DIM),
     ]
 
 

@@ -69,6 +69,7 @@ async def wait_and_report_outcome(
 ) -> ExitCode:
     """Show the progress of services until they converge, fail or time out."""
     from dray.cli.terminal.progress import progress_display
+    from dray.cli.workflows.diagnostics.output import fetch_failures, print_failures
     from dray.deploy.waiting import fetch_log_tails
 
     try:
@@ -82,7 +83,8 @@ async def wait_and_report_outcome(
         if not can_redraw(context.err):  # a terminal's progress block shows them
             for line in list_failure_reasons(progress, outcome):
                 context.warn(line)
-        lines = await fetch_log_tails(client, project, blocked)
+        problems = await fetch_failures(client, project, blocked)
+        lines = [] if problems else await fetch_log_tails(client, project, blocked)
         context.err.writelines(f"{line}\n" for line in lines)
     except asyncio.CancelledError:
         context.warn(
@@ -91,7 +93,11 @@ async def wait_and_report_outcome(
         raise
     text, next_commands = describe_failure(outcome, f"{project}/{blocked[0]}", timeout_s)
     context.warn(text)
-    width = max(map(len, next_commands))
-    for command, when in next_commands.items():
-        print(f"    {command:<{width}}   {when}", file=context.err)
+    if problems:
+        is_named = outcome is not WaitOutcome.PENDING and problems[0].service == blocked[0]
+        print_failures(context, problems, next_commands, is_first_named=is_named)
+    else:
+        width = max(map(len, next_commands))
+        for command, when in next_commands.items():
+            print(f"    {command:<{width}}   {when}", file=context.err)
     return _STATUS_BY_OUTCOME.get(outcome, ExitCode.REFUSED)

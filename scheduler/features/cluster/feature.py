@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
+from dray.scheduler.features.cluster.core.maintenance import list_maintenance_symptoms
 from dray.scheduler.features.cluster.core.problems import list_cluster_symptoms, list_node_symptoms
 from dray.scheduler.features.cluster.network_encryption import run_encryption_changes
 from dray.scheduler.features.cluster.node_queries import NodeQueryHandlers
@@ -28,6 +29,7 @@ def _list_checks(state: ClusterState, etcd: Sequence[EtcdStatus]) -> Checks:
     return {
         "nodes": partial(list_node_symptoms, state),
         "etcd": partial(list_cluster_symptoms, state, etcd),
+        "maintenance": partial(list_maintenance_symptoms, state),
     }
 
 

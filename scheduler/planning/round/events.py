@@ -59,6 +59,12 @@ _LOST_VOLUME_REFUSALS = frozenset({RefusalReason.NOT_READY, RefusalReason.PINNED
 SKIP_EVENT_INTERVAL_S: Final = (
     3_600.0  # consecutive skipped runs closer than this give no new event
 )
+# For an event's message; programs match its reason, which therefore keeps the planner's words.
+_PLAIN_REASONS: Final = {
+    ActionReason.NEW_SLOT: "new replica",
+    ActionReason.DUPLICATE: "the replica had two containers",
+    ActionReason.NOT_NEEDED: "another container of the replica serves",
+}
 
 
 def leader_elected_event(scheduler: str, epoch: str) -> EventDraft:
@@ -137,6 +143,8 @@ def task_action_events(
                 old = _node_name(snapshot, action.old_node_id)
                 to = "" if added is None else f" to {_node_name(snapshot, added)}"
                 message = f"{subject} moves from {old}{to}" if to else f"{subject} stops on {old}"
+                if added == action.old_node_id:
+                    message = f"{subject} is replaced on {old}"
                 if added is not None and action.reason is ActionReason.CANARY_STARTED:
                     message = f"{subject} starts on {_node_name(snapshot, added)}"
             case StopTask():
@@ -157,9 +165,8 @@ def task_action_events(
                 NodeChoice.RELIEF if is_moved and is_relief(snapshot.moves, action.slot) else choice
             )
             fields = ((NODE_CHOICE_FIELD, choice.name.lower()), *fields)
-        yield EventDraft(
-            EventKind.TASK, EventLevel.INFO, subject, f"{message}: {reason}", reason, fields
-        )
+        message += f": {_PLAIN_REASONS.get(action.reason, reason)}"
+        yield EventDraft(EventKind.TASK, EventLevel.INFO, subject, message, reason, fields)
         if task_id and (failure := role_failures.get(task_id)):
             message = f"{subject} was stopped although {failure}"
             yield EventDraft(

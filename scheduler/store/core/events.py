@@ -276,7 +276,7 @@ def limit_drafts(drafts: Sequence[EventDraft]) -> Sequence[EventDraft]:
         EventKind.CLUSTER,
         EventLevel.WARNING,
         "cluster",
-        f"{more} more events of the same round were dropped",
+        f"{more} more events of the same moment were dropped",
         "events left out",
     )
     counts: Counter[str] = Counter()

@@ -22,7 +22,7 @@ from dray.scheduler.features.alerts.sender import identify_service, send_message
 from dray.scheduler.features.projects.core import problems as services
 from dray.scheduler.store.core.keys import alert_target_key
 from dray.utils.backoff import Backoff
-from dray.views import AlertTarget, LogLine, LogLines, Problem
+from dray.views import AlertTarget, LogLine, LogLines, Problem, Verdict
 from dray.views.text import format_last_output
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import FakeRelay, cluster, project_of, running
@@ -201,6 +201,29 @@ async def test_dray_doctor_exits_1_and_lists_an_open_crash_loop_problem(monkeypa
             status, out, _ = await run_command(made, "doctor")
     assert status == 1
     assert "problem  shop/web" in out
+
+
+async def test_status_shows_a_failure_before_it_has_lasted_for_an_alert(monkeypatch):
+    """`--check` and the list of open problems wait for that."""
+    monkeypatch.setattr(tracking.ProblemTracker, "advance", lambda _, log, *__: log)
+    task = a_task(1, a_slot(1))
+    failed = replace(running(task), state=AttemptState.FAILED, reason="exit code 1")
+    async with cluster() as made, made.client() as root:
+        await made.register(a_node(1))
+        await root.apply_project(project_of(a_service(replicas=1)))
+        await made.assign({1: [task]})
+        made.report(failed)
+        made.lead()
+        async with run_in_background(made.first.alerts.run(FENCE)):
+            status, out, _ = await run_command(made, "status", "--check")
+            plain = json.loads((await run_command(made, "status", "--format", "json"))[1])
+            _, explained, _ = await run_command(made, "explain", "shop/web")
+            other = await root.list_problems("other", with_diagnosis=True)
+    assert (status, plain["open_problems"], plain["diagnosis"]["verdict"]) == (0, [], "failing")
+    assert out.startswith("Not healthy: 1 problem.\nshop/web has failed and is not restarted")
+    assert not any(word in out + explained for word in ("epoch", "slot", "round"))
+    assert explained.count("exit code 1") == 1
+    assert other.diagnosis.verdict is Verdict.HEALTHY
 
 
 async def test_an_alert_target_url_stays_secret():

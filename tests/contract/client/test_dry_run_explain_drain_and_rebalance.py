@@ -105,7 +105,7 @@ async def test_a_long_list_of_unplaced_slots_is_truncated_and_counted() -> None:
             (explained,) = (await client.explain_service("shop", "web")).pending
         for each in (pending, explained):
             assert len(each.slots) == 10_000
-            assert each.summary.endswith(" (1 further slots are not listed)")
+            assert each.summary.endswith(" (1 further replicas are not listed)")
 
 
 async def test_tasks_that_cannot_leave_a_drained_node_are_reported() -> None:

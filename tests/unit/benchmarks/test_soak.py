@@ -101,7 +101,7 @@ def ps(at, state="running") -> Report:
 
 def explain(at, service, desired) -> Report:
     """Return a report of `dray explain` that says that all is well."""
-    text = f"shop/{service}: {desired} running of {desired}\nit runs as it should\n"
+    text = f"shop/{service}: {desired} of {desired} running\nit runs as it should\n"
     return Report("explain", at, at + 1, 0, text, service)
 
 

@@ -403,7 +403,7 @@ def test_an_explanation_lists_every_problem_once() -> None:
     problem = "not published on node n1: port 80/tcp is taken by another program"
     service = a_service_view(problems=(problem,))
     lines = ExplainView(ExplainServiceResponse(service=service)).lines()
-    assert lines == ["shop/web: 1 starting of 1", problem]
+    assert lines == ["shop/web: 0 of 1 running, 1 starting", problem]
 
 
 def test_explain_prints_a_pending_slots_reason_and_suggestion_only_once() -> None:
@@ -413,7 +413,11 @@ def test_explain_prints_a_pending_slots_reason_and_suggestion_only_once() -> Non
     pending = PendingExplanation((a_slot(1),), summary, (), (), change)
     service = a_service_view(problems=(f"{pending.summary}. {change}",))
     lines = ExplainView(ExplainServiceResponse(service=service, pending=(pending,))).lines()
-    assert lines == ["shop/web: 1 starting of 1", f"web.1: {pending.summary}", f"    {change}"]
+    assert lines == [
+        "shop/web: 0 of 1 running, 1 starting",
+        f"web.1: {pending.summary}",
+        f"    {change}",
+    ]
 
 
 def test_orphaned_services_are_reported_but_unselected_ones_are_not() -> None:

@@ -7,24 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from dray.cli.base.connection import _report_loop_error
-from dray.cli.views.status_and_explain import _format_attempt
 from dray.cli.views.upgrades import describe_upgrade
-from dray.model import AttemptState
 from dray.views import UpgradePhase
-
-
-@pytest.mark.parametrize(
-    ("reason", "expected"),
-    [
-        ("it failed with exit code 3", "attempt 6 failed with exit code 3"),
-        ("it was unhealthy", "attempt 6 failed, exit code 3: it was unhealthy"),
-        ("its hook: exit code 30", "attempt 6 failed, exit code 3: its hook: exit code 30"),
-    ],
-)
-def test_a_failed_attempts_line_does_not_repeat_the_exit_code_in_its_reason(reason, expected):
-    """The node's reason may contain it already."""
-    attempt = SimpleNamespace(attempt=6, state=AttemptState.FAILED, exit_code=3, reason=reason)
-    assert _format_attempt(attempt) == expected
 
 
 @pytest.mark.parametrize("is_rollback", [False, True])

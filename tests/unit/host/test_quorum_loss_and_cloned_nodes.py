@@ -44,9 +44,9 @@ def test_dray_status_fails_and_shows_no_leader_when_etcd_has_no_quorum(
     reply = GetStatusResponse(leader=leader, etcd=servers)
     monkeypatch.setattr(connection, "call_cluster", lambda *_: reply)
     assert main(["status"], {}) == (ExitCode.REFUSED if words else ExitCode.CONVERGED)
-    out, err = capsys.readouterr()
-    assert words in err
-    assert ("recover-quorum" in err) is ("recover-quorum" in words)
+    out = capsys.readouterr().out
+    assert words in out
+    assert ("recover-quorum" in out) is ("recover-quorum" in words)
     assert (f"{ORIGINAL}:7400" in out) is not bool(words)
 
 

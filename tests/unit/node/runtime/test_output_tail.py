@@ -16,7 +16,8 @@ from dray.node.runtime.core.exits import (
     [
         (b"", ""),
         (b"\n \x00\x07\n", ""),
-        (b"  no such\r\n\ttable \n", "no such table"),
+        (b"starting\r\n  no such\ttable \n\n", "no such table"),
+        (b"Error: no table\n    at fail (app.js:1)\n\nNode.js v22\n", "Error: no table"),
         (b"\x1b[1;31mError\x1b[0m: \x1b]0;title\x07no \x1b(Btable", "Error: no table"),
         (b"\xff\xfe broken", "\ufffd\ufffd broken"),
         ("a lone \ud800 and \u202ebackwards", "a lone and backwards"),

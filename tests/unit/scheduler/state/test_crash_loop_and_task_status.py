@@ -146,7 +146,10 @@ def test_a_slow_crash_loop_shows_in_ps_explain_and_the_service_state(
     worker.now_s += 11
     assert (worker.ps()["STATE"], worker.ps()["RESTARTS"]) == ("crash-loop", "4")
     assert cause in worker.ps()["REASON"]
-    assert worker.explain() == ["shop/web: 1 crash-loop of 1", worker.ps()["REASON"]]
+    assert worker.explain() == [
+        "shop/web: 0 of 1 running, 1 in a crash loop",
+        worker.ps()["REASON"],
+    ]
     assert not worker.service().is_converged
     assert format_slot_counts(worker.state().slot_counts()) == "1 crash-loop"
     assert summarize_service_state(worker.service()) == ("crash-loop", Tone.BAD)
@@ -253,19 +256,22 @@ def test_a_task_is_unknown_while_its_engine_does_not_respond() -> None:
     """Its last report says running and healthy; only bad news is still certain."""
     worker = Worker()
     worker.node = replace(worker.node, faults=(Fault(FaultKind.DOCKER_AWAY, 0.0, "hangs"),))
-    assert worker.explain() == ["shop/web: 1 unknown of 1", "Docker on node n1 does not respond"]
+    assert worker.explain() == [
+        "shop/web: 0 of 1 running, 1 unknown",
+        "Docker on node n1 does not respond",
+    ]
     assert not worker.service().is_converged
     (plain,) = TasksView(worker.state().tasks_of(a_key()), worker.now_s).to_json()
     assert (plain["state"], plain["health"]) == ("unknown", "")
     worker.task = replace(worker.task, health=Health.UNHEALTHY, reason="its process has exited")
-    assert worker.explain() == ["shop/web: 1 unhealthy of 1", "its process has exited"]
+    assert worker.explain() == ["shop/web: 0 of 1 running, 1 unhealthy", "its process has exited"]
 
 
 def test_a_task_is_unknown_until_its_restarted_node_has_reported_it() -> None:
     """The last report may be from before a power cut."""
     worker = Worker()
     worker.node = replace(worker.node, is_catching_up=True, has_reported_all_attempts=False)
-    assert worker.explain()[0] == "shop/web: 1 unknown of 1"
+    assert worker.explain()[0] == "shop/web: 0 of 1 running, 1 unknown"
 
 
 def test_explain_says_that_a_tasks_node_is_isolated() -> None:

@@ -1,0 +1,290 @@
+"""A diagnosis shows a failure at once with its cause and a command, and no start as a failure."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cli.views.diagnosis import derive_diagnosis
+from dray.cli.views.status_and_explain import ExplainView, StatusView
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    EnvVar,
+    Fault,
+    FaultKind,
+    Health,
+    NodeCondition,
+    RevisionOutcome,
+    TaskPorts,
+)
+from dray.scheduler.features.alerts.core.messages import build_message, omit_output
+from dray.scheduler.features.alerts.core.tracking import ProblemTracker
+from dray.scheduler.features.alerts.loop import list_symptoms
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
+from dray.scheduler.server import FEATURES
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.diagnosis import diagnose
+from dray.scheduler.state.core.interfaces import LeaderState
+from dray.scheduler.store.core.alert_records import ProblemLog
+from dray.scheduler.store.core.records import RolloutVerdict
+from dray.views import (
+    EtcdStatus,
+    ExplainServiceResponse,
+    GetStatusResponse,
+    LogLine,
+    Problem,
+    RestartExplanation,
+    RolloutState,
+    Verdict,
+)
+from dray.views.text import format_last_output
+from tests.support.builders import (
+    a_key,
+    a_record,
+    a_service,
+    a_slot,
+    a_snapshot,
+    a_task,
+    an_info,
+    node_id,
+    task_id,
+)
+
+NOW_S = 1_700_000_000.0
+READY = NodeObservation(NodeCondition.READY, 0.0, an_info(1))
+RUNNING = AttemptReport(
+    task_id(1), 1, AttemptState.RUNNING, started_unix_s=NOW_S - 1, since_unix_s=NOW_S - 1
+)
+CAUSE = "it failed with exit code 1: no such table"
+CRASHED = replace(RUNNING, state=AttemptState.FAILED, exit_code=1, reason=CAUSE)
+LOOPING = replace(
+    CRASHED, attempt=4, restarts_total=4, short_runs_s=(1.0,) * 3, next_attempt_unix_s=NOW_S + 5
+)
+PULLING = replace(RUNNING, state=AttemptState.PULLING)
+WEB = a_service(replicas=1, image="web:2")
+
+
+def build_state(report=RUNNING, node=READY, *, spec=WEB, before=None, rollout=None, **memory):
+    """Return shop/web on one node; with `before`, anna has replaced that revision a minute ago."""
+    revision = 2 if before else 1
+    record = replace(a_record(spec), revision=revision, created_unix_s=NOW_S - 60, by="anna")
+    tasks = [a_task(1, a_slot(1), revision=revision)] * bool(report)
+    snapshot = replace(
+        a_snapshot([record], {1: tasks}),
+        revisions={(a_key(), 1): before} if before else {},
+        rollouts={a_key(): RolloutVerdict(a_key(), rollout, 1, 2, message=CAUSE)}
+        if rollout
+        else {},
+    )
+    index = TaskIndex()
+    index.update(snapshot)
+    observed = ObservedState({node_id(1): node}, {task_id(1): report} if report else {})
+    return ClusterState(snapshot, index, LeaderState(observed, **memory), NOW_S)
+
+
+def build_earlier(outcome=RevisionOutcome.SERVED, spec=None):
+    """Return revision 1."""
+    return replace(a_record(spec or a_service(replicas=1, image="web:1")), outcome=outcome)
+
+
+def run_diagnosis(state, tracked=(), etcd=()):
+    """Return the diagnosis of the whole cluster."""
+    return diagnose(state, list_symptoms(FEATURES, state, etcd), tracked)
+
+
+def with_fault(kind):
+    """Return a node with a fault."""
+    return replace(READY, faults=(Fault(kind, 0.0, "details"),))
+
+
+@pytest.mark.parametrize(
+    ("given", "headline", "command"),
+    [
+        ({"report": LOOPING}, "shop/web keeps crashing", "dray logs shop/web"),
+        ({"report": CRASHED}, "shop/web has failed and is not restarted", "dray logs shop/web"),
+        (
+            {
+                "report": replace(RUNNING, state=AttemptState.CREATING, attempt=2),
+                "earlier_attempts": {task_id(1): (CRASHED,)},
+            },
+            "shop/web has failed and is restarted",
+            "dray logs shop/web",
+        ),
+        (
+            {"report": replace(RUNNING, health=Health.UNHEALTHY)},
+            "shop/web is unhealthy",
+            "dray logs shop/web",
+        ),
+        (
+            {"report": replace(RUNNING, health=Health.UNHEALTHY, ports=TaskPorts((), (80,)))},
+            "shop/web does not listen on its port",
+            "dray up",
+        ),
+        ({"report": replace(PULLING, reason="denied")}, "shop/web cannot get its image", "dray up"),
+        (
+            {"report": None, "pending_reasons": {a_slot(1): reasons.NoSuitableNode("memory")}},
+            "shop/web fits on no node",
+            "dray explain shop/web",
+        ),
+        (
+            {"node": replace(READY, condition=NodeCondition.DOWN)},
+            "node n1 is down",
+            "dray ps --node n1",
+        ),
+        (
+            {"node": with_fault(FaultKind.DOCKER_AWAY)},
+            "Docker on n1 does not respond",
+            "systemctl restart docker",
+        ),
+        (
+            {"node": with_fault(FaultKind.DISK_FULL)},
+            "the disk of n1 is nearly full",
+            "dray system df",
+        ),
+        (
+            {
+                "before": build_earlier(),
+                "rollout": RolloutState.RUNNING,
+                "planning_notes": {"shop/web": (reasons.ImagePending("n1", "cannot pull"),)},
+            },
+            "shop/web is not updated",
+            "dray revert shop/web",
+        ),
+        (
+            {"before": build_earlier(), "rollout": RolloutState.ROLLED_BACK},
+            "the update of shop/web was rolled back",
+            "dray logs shop/web --revision 2",
+        ),
+    ],
+)
+def test_a_failure_is_the_first_problem_at_once(given, headline, command):
+    """No alert has been raised yet."""
+    diagnosis = run_diagnosis(build_state(**given))
+    first = diagnosis.problems[0]
+    assert (diagnosis.verdict, first.is_new) == (Verdict.FAILING, True)
+    assert (first.headline, first.actions[0].command) == (headline, command)
+
+
+@pytest.mark.parametrize(
+    ("given", "verdict"),
+    [
+        ({}, Verdict.HEALTHY),
+        ({"report": None, "spec": a_service(replicas=0)}, Verdict.HEALTHY),
+        ({"report": None}, Verdict.CHANGING),
+        ({"report": PULLING}, Verdict.CHANGING),
+        ({"report": replace(RUNNING, health=Health.STARTING)}, Verdict.CHANGING),
+        ({"before": build_earlier(), "rollout": RolloutState.RUNNING}, Verdict.CHANGING),
+        (
+            {"report": None, "pending_reasons": {a_slot(1): reasons.VolumeReverting("data")}},
+            Verdict.CHANGING,
+        ),
+        ({"node": NodeObservation(NodeCondition.UNKNOWN, NOW_S)}, Verdict.UNKNOWN),
+        ({"silent_nodes": frozenset({node_id(1)})}, Verdict.UNKNOWN),
+    ],
+)
+def test_a_start_or_a_missing_report_is_neither_a_failure_nor_health(given, verdict):
+    """Each is named as an activity."""
+    diagnosis = run_diagnosis(build_state(**given))
+    assert (diagnosis.verdict, diagnosis.problems) == (verdict, ())
+    assert bool(diagnosis.activities) is (verdict is not Verdict.HEALTHY)
+
+
+def test_without_a_leader_the_verdict_is_unknown_or_the_lost_quorum():
+    """Nothing is known about the containers."""
+    state = replace(build_state(), leader_state=None)
+    assert diagnose(state, (), ()).verdict is Verdict.UNKNOWN
+    lost = run_diagnosis(state, etcd=[EtcdStatus("192.0.2.1:7404")]).problems[0]
+    assert (lost.kind, lost.cause) == ("quorum", "no response from 192.0.2.1:7404")
+
+
+def test_a_crash_after_an_update_is_one_problem_with_the_change_and_a_revert():
+    """Although its replicas are down and its update is paused as well."""
+    container = replace(WEB.task.container, environment=(EnvVar("DB_PASSWORD", "hunter22"),))
+    spec = replace(WEB, task=replace(WEB.task, container=container))
+    state = build_state(LOOPING, spec=spec, before=build_earlier(), rollout=RolloutState.PAUSED)
+    diagnosis = run_diagnosis(state)
+    (problem,) = diagnosis.problems
+    revert = problem.actions[0]
+    assert (revert.kind, revert.service, revert.revision) == ("revert", "web", 1)
+    lines = StatusView(GetStatusResponse(), NOW_S, diagnosis=diagnosis).lines(80)
+    assert lines[:4] == [
+        "Not healthy: 1 problem.",
+        "shop/web keeps crashing (4 times)",
+        f"  Cause:   {CAUSE}",
+        "  Next:    dray revert shop/web  # go back to revision 1",
+    ]
+    alert = build_message([problem], "n1").text
+    for text in (" ".join(" ".join(lines).split()), alert):
+        assert "by anna" in text
+        assert "web:1 → web:2" in text
+        assert "hunter22" not in text
+    quiet = repr(build_message([omit_output(problem)], "n1"))
+    assert "no such table" not in quiet
+    assert "web:2" not in quiet
+
+
+def test_no_revert_is_suggested_to_a_revision_that_failed_or_for_a_lost_node():
+    """It would not help."""
+    failed = build_state(LOOPING, before=build_earlier(RevisionOutcome.FAILED))
+    lost = build_state(node=replace(READY, condition=NodeCondition.DOWN), before=build_earlier())
+    for state in (failed, lost):
+        kinds = [action.kind for item in run_diagnosis(state).problems for action in item.actions]
+        assert kinds
+        assert "revert" not in kinds
+
+
+def test_replicas_that_do_not_fit_after_scaling_suggest_the_earlier_number():
+    """A revert keeps the number of replicas."""
+    state = build_state(
+        spec=a_service(replicas=2, image="web:1"),
+        before=build_earlier(),
+        pending_reasons={a_slot(2): reasons.NoSuitableNode("memory")},
+    )
+    action = run_diagnosis(state).problems[0].actions[0]
+    assert (action.kind, action.replicas, action.command) == ("scale", 1, "dray scale shop/web=1")
+
+
+def test_a_lasting_problem_keeps_its_start_and_is_stored_without_its_diagnosis():
+    """Once its symptom is gone, it is no failure, but not forgotten at once."""
+    state, tracker, log = build_state(LOOPING), ProblemTracker(), ProblemLog()
+    for now_s in (0.0, 20.0):
+        log = tracker.advance(log, list_symptoms(FEATURES, state, ()), now_s, NOW_S + now_s)
+    stored = log.problems[0].problem
+    assert (stored.headline, stored.actions) == ("", ())
+    (problem,) = run_diagnosis(state, log.problems).problems
+    assert (problem.since_unix_s, problem.is_new) == (NOW_S, False)
+    assert run_diagnosis(build_state(), log.problems).verdict is Verdict.CHANGING
+
+
+@pytest.mark.parametrize("is_diagnosed", [True, False], ids=["current", "older scheduler"])
+def test_explain_tells_one_crash_once_with_plain_log_lines(is_diagnosed):
+    """Each container of the loop has printed the same."""
+    attempts = tuple(replace(LOOPING, attempt=number) for number in (4, 3, 2, 1))
+    output = tuple(
+        LogLine(task_id(1), a_slot(1), number, number, line=line)
+        for number in (3, 4)
+        for line in (b"booting", b"\x1b[31mgiving up\x1b[0m")
+    )
+    state = build_state(LOOPING, earlier_attempts={task_id(1): attempts[1:]})
+    diagnosis = run_diagnosis(state)
+    problem = replace(diagnosis.problems[0], log_lines=format_last_output(output, 10))
+    reply = ExplainServiceResponse(
+        service=state.service_view(state.snapshot.services[a_key()]),
+        restarting=(RestartExplanation(a_slot(1), task_id(1), "n1", attempts, output),),
+        diagnosis=replace(diagnosis, problems=(problem,)) if is_diagnosed else None,
+    )
+    lines = ExplainView(reply, NOW_S).lines()
+    text = "\n".join(lines)
+    assert (text.count(CAUSE), text.count("4 times"), text.count("booting")) == (1, 1, 1)
+    assert "    giving up" in lines
+
+
+def test_an_older_schedulers_problems_are_shown_but_their_absence_is_not_health():
+    """It lists a failure only once that has lasted."""
+    problem = Problem("job", "shop/web", message="run 1 failed", next_step="dray logs shop/web")
+    lines = StatusView(GetStatusResponse(), NOW_S, diagnosis=derive_diagnosis([problem])).lines()
+    assert lines[2:4] == ["  Cause:   run 1 failed", "  Next:    dray logs shop/web"]
+    assert derive_diagnosis([]).verdict is Verdict.UNKNOWN
