@@ -33,7 +33,13 @@ from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
 from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS, describe_interruption
 from dray.model import ONLY_BY_HAND, AttemptReport, PublishMode
 from dray.views import Diagnosis, Problem, RolloutState, SlotState, Verdict
-from dray.views.text import format_last_output, format_replica_counts, join_truncated, pluralize
+from dray.views.text import (
+    format_last_output,
+    format_number,
+    format_replica_counts,
+    join_truncated,
+    pluralize,
+)
 
 if TYPE_CHECKING:
     from dray.views import (
@@ -549,7 +555,8 @@ def scaling_lines(scaling: ServiceScaling | None, desired: int) -> list[str]:
 def _recommendation_line(advice: ScalingWish) -> str:
     if advice.measured is None or advice.replicas is None:
         return f"{advice.target}: unknown, as {advice.problem}; it is not scaled down meanwhile"
-    numbers = f"{advice.measured:.4g} for each replica, the target is {advice.goal:.4g}"
+    numbers = f"{format_number(advice.measured, 4)} for each replica, "
+    numbers += f"the target is {format_number(advice.goal, 4)}"
     return f"{advice.target}: {numbers}: recommends {pluralize(advice.replicas, 'replica')}"
 
 

@@ -82,7 +82,10 @@ class AlertService(Handlers):
         return HandlerResult(reply, state)
 
     async def _diagnose(self, request: cluster_pb2.ListProblemsRequest) -> Diagnosis:
-        etcd = () if request.project else await fetch_etcd_statuses(self._environment, self._states)
+        etcd = self._loop.etcd if self._loop else ()
+        # Asking again would wait for a member that is known to be down.
+        if not request.project and all(server.is_healthy for server in etcd):
+            etcd = await fetch_etcd_statuses(self._environment, self._states)
         state = self._states.current()
         # The verdict must not rest on problems that the caller does not get to see.
         tenant = find_tenant_scope(state.snapshot, request.header.caller)

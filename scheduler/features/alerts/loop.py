@@ -65,6 +65,7 @@ class ProblemLoop:
     Attributes:
         log: The problems; it is ahead of the store while that refuses writes.
         alerts: Sends the alerts.
+        etcd: The health of etcd's servers at their last poll.
     """
 
     def __init__(self, app: Application, fence: Compare) -> None:
@@ -75,7 +76,7 @@ class ProblemLoop:
         self._fence = fence
         self._tracker = ProblemTracker()
         self._relapses = RelapseWatch()
-        self._etcd: Sequence[EtcdStatus] = ()
+        self.etcd: Sequence[EtcdStatus] = ()
         self._symptoms: list[Symptom] = []
         self._is_poll_slow = False
         self.log = self._stored = environment.mirror.snapshot.problem_log or ProblemLog()
@@ -131,7 +132,7 @@ class ProblemLoop:
             partial(self._relapses.list_symptoms, state, self.log.problems)
         )
         # A service that cannot be checked is reported by `list_symptoms`.
-        symptoms = list_symptoms(self._features, state, self._etcd)
+        symptoms = list_symptoms(self._features, state, self.etcd)
         return symptoms + (relapses if isinstance(relapses, list) else [])
 
     async def _store_log(self) -> None:
@@ -150,4 +151,4 @@ class ProblemLoop:
         while True:
             await sleep_in_step(environment.clock, ETCD_POLL_INTERVAL_S)
             with log_failure(environment.log, "etcd health not checked", DrayError):
-                self._etcd = await fetch_etcd_statuses(environment, self._states)
+                self.etcd = await fetch_etcd_statuses(environment, self._states)

@@ -22,7 +22,7 @@ LISTED_MAX: Final = 500
 CHANGES_MAX: Final = 30  # problems whose service's history is searched
 # Likely causes come before their effects. A kind that is not listed comes after "job".
 _KIND_ORDER: Final = (
-    *("quorum", "zone-down", "node-down", "node", "disk", "memory"),
+    *("zone-down", "node-down", "node", "disk", "quorum", "memory"),
     *("database", "crash-loop", "port", "replicas", "route", "job", "", "rollout"),
 )
 _DOWN_KINDS: Final = frozenset({"crash-loop", "replicas", "port"})
