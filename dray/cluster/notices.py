@@ -71,7 +71,8 @@ class NoticeKind(enum.Enum):
     )
     DIRECTORY_VOLUME = _Style(
         Importance.DANGER,
-        "writable, so kept as volumes on the node of their services: {names}",
+        "writable, so kept as volumes on the node of their services: {names}; add `:ro` to those "
+        "that containers only read",
         "note",
     )
     IMPORTED_PATH = _Style(

@@ -4,9 +4,9 @@
 for word; do
   shift
   set -- "$@" "$word"
-  if [ "$word" = up ] && [ -n "$ALL_NOTES" ]; then
-    set -- "$@" "$ALL_NOTES"
-    ALL_NOTES=
-  fi
+  case $word in
+    up) set -- "$@" ${ALL_NOTES:+"$ALL_NOTES"}; ALL_NOTES= ;;
+    exec | run) ALL_NOTES= ;;
+  esac
 done
 eval "exec $PROGRAM \"\$@\""

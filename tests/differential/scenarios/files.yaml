@@ -37,7 +37,7 @@ env-files-stay-unresolved:
   compose: {services: {web: {image: a, env_file: [one.env, missing.env], environment: [B=inline, C]}}}
   files: {.env: C=dot, one.env: "A=one\nB=one"}
   steps:
-    - compose -p shop config --no-env-resolution --format json | $PYTHON -m json.tool --sort-keys --compact
+    - compose -p shop config --no-env-resolution --format json | sed "s,$PWD/,,g" | $PYTHON -m json.tool --sort-keys --compact
 
 env-file-syntax:
   compose: *one
