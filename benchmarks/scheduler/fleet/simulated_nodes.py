@@ -21,6 +21,7 @@ import sys
 import time
 from collections.abc import Collection
 from pathlib import Path
+from types import SimpleNamespace
 
 from benchmarks.scheduler.fleet.container_counts import Census
 from benchmarks.scheduler.fleet.simulated_gossip import Responder, ZoneGossip
@@ -80,6 +81,7 @@ class SimulatedNode:
     """Stands in for the agent and the reporter of a session."""
 
     assigned = None
+    volume_keeping = SimpleNamespace(note_assignment=lambda _: None, release=lambda _: None)
 
     def __init__(self, name: str, address: str, directory: Path, census: Census) -> None:
         self._name = name
