@@ -67,6 +67,10 @@ TICK_INTERVAL_MAX_S: Final = 0.3
 IDLE_TICK_INTERVAL_S: Final = (
     1.0  # while every node is ready; bounds the delay in noticing a removal
 )
+# A leader that stood still for this long first reads what nodes have sent meanwhile: its findings
+# have aged, and the reports that withdraw them are still unread.
+STALL_MIN_S: Final = 2.0
+CATCH_UP_S: Final = 1.0
 CLONE_CHECK_TIMEOUT_S: Final = 3.0  # for a node to show that it runs; below the timeout of a Hello
 CLOCK_STEP_MIN_S: Final = 10.0  # a smaller change of the wall clock is not treated as a step
 DECODE_ERROR_CHARS_MAX: Final = 200  # characters of the error of an unreadable report
@@ -184,6 +188,8 @@ class NodeStreams:
                 await self._clock.sleep(
                     min(max(TICK_INTERVAL_S, TICK_PAUSE_FACTOR * took_s), TICK_INTERVAL_MAX_S)
                 )
+                if self._clock.monotonic_s() - start_s > STALL_MIN_S:
+                    await self._clock.sleep(CATCH_UP_S)
 
     async def _wait_while_idle(self) -> None:
         """Wait for `IDLE_TICK_INTERVAL_S`, or until something is to be judged."""

@@ -95,6 +95,13 @@ class TimerFired:
 
 
 @dataclass(frozen=True, slots=True)
+class TcpProbeConnected:
+    """The kernel of `target` has accepted a probe's connection; the result follows."""
+
+    target: NodeId
+
+
+@dataclass(frozen=True, slots=True)
 class TcpProbeFinished:
     """The result of a TCP connect probe of `target`, which may be a timeout.
 
@@ -167,6 +174,7 @@ Event: TypeAlias = (
     DatagramReceived
     | StreamReceived
     | TimerFired
+    | TcpProbeConnected
     | TcpProbeFinished
     | EchoRepliesStopped
     | LoopLagged

@@ -40,6 +40,7 @@ from dray.node.gossip.core.interface import (
     Rng,
     StartTcpProbe,
     StreamReceived,
+    TcpProbeConnected,
     TcpProbeFinished,
     TimerFired,
     ViewChanged,
@@ -202,6 +203,8 @@ class SwimCore:
             case StreamReceived():
                 if event.stream_id < 0 or self._anti_entropy.is_awaiting_stream(event.stream_id):
                     self._on_raw_message(event.data, event.source, event.stream_id, now_s)
+            case TcpProbeConnected():
+                self._prober.on_tcp_probe_connected(event.target)
             case TcpProbeFinished():
                 self._on_tcp_probe_finished(event, now_s)
             case EchoRepliesStopped():

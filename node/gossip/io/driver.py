@@ -33,6 +33,7 @@ from dray.node.gossip.core.interface import (
     SendStreamResponse,
     StartTcpProbe,
     StreamReceived,
+    TcpProbeConnected,
     TcpProbeFinished,
     TimerFired,
     TimerKey,
@@ -279,7 +280,11 @@ class GossipIoDriver:
             effect.data, self._primary_key_ids_by_peer.get(effect.destination)
         )
         reach, answer = await sockets.send_tcp_request(
-            effect.destination, encrypted, effect.timeout_s, self._udp_socket.getsockname()[0]
+            effect.destination,
+            encrypted,
+            effect.timeout_s,
+            self._udp_socket.getsockname()[0],
+            on_connected=lambda: self.handle(TcpProbeConnected(effect.target)),
         )
         decrypted = self._decrypt(answer) if answer else None
         self.handle(

@@ -126,7 +126,11 @@ async def _read_exactly(connection: socket.socket, size: int) -> bytes:
 
 
 async def send_tcp_request(
-    to: GossipAddress, data: bytes, deadline_s: float, own_host: str = ""
+    to: GossipAddress,
+    data: bytes,
+    deadline_s: float,
+    own_host: str = "",
+    on_connected: Callable[[], None] = lambda: None,
 ) -> tuple[ReachKind, bytes]:
     """Connect and send a message; return the probe result and the response, if any."""
     reach = ReachKind.SILENT
@@ -137,6 +141,7 @@ async def send_tcp_request(
         async with asyncio.timeout(deadline_s):
             await asyncio.get_running_loop().sock_connect(connecting, (to.host, to.port))
             reach = ReachKind.ACCEPTED
+            on_connected()
             await write_message(connecting, data)
             answer = await read_message(connecting)
         if answer is not None:

@@ -11,6 +11,8 @@ Details that the table leaves open:
   live stream. A node does not report about itself.
 - *Isolated* needs enough witnesses for 10 s, and more of them than peers that reach the node: two
   nodes that cannot receive must not cause all others to be evacuated.
+- A peer whose TCP connection the node's kernel accepts reaches the node, which is only slow. That
+  ends after 30 s in which the node reports no overload: then its gossip is broken.
 - A node without a stream in this term may have died before the term began, so the rows for a lost
   stream apply to it as well. The last row is only for nodes that no witness has ever heard from.
 - Many nodes that fall silent together suggest a network fault, so the verdict is delayed.
@@ -24,7 +26,7 @@ from __future__ import annotations
 import enum
 import math
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -39,6 +41,7 @@ WITNESSES_NEEDED_FOR_SILENCE: Final = 3
 # After a false alarm, the verdict waits this long for each witness that a small cluster lacks.
 LOSSY_NETWORK_VERDICT_DELAY_S: Final = 3.0
 ISOLATED_AFTER_S: Final = 10.0
+BROKEN_GOSSIP_AFTER_S: Final = 30.0  # gossip's `stalled_until_dead_s`: peers then send no traffic
 STALLED_TIMEOUT_S: Final = 20.0  # then it is down
 AGENT_DOWN_TIMEOUT_S: Final = 30.0  # then it is down; an upgrade of the daemon takes less
 FEW_REPORTERS_VERDICT_DELAY_S: Final = (
@@ -119,6 +122,7 @@ class PeerEvidence:
             connected; None: they are not.
         is_network_lossy: A reporter has lately heard a node again that it had found silent.
         is_in_mass_failure: It has recently fallen silent together with many other nodes.
+        overloaded_at_s: When the node last said that it is short of CPU time.
     """
 
     reporter_count: int
@@ -128,6 +132,7 @@ class PeerEvidence:
     half_connected_since_s: float | None = None
     is_network_lossy: bool = False
     is_in_mass_failure: bool = False
+    overloaded_at_s: float = -math.inf
 
 
 def find_mass_failure(
@@ -196,9 +201,17 @@ def _witnesses_needed(evidence: PeerEvidence) -> int:
 
 def _is_isolated(evidence: PeerEvidence, now_s: float) -> bool:
     """Return whether enough peers have not reached a node with a live stream for long enough."""
-    reached = sum(finding.reach is ReachKind.ANSWERED for finding in evidence.findings)
-    missed = _count_findings_older_than(_failed_probes(evidence.findings), now_s - ISOLATED_AFTER_S)
+    failures = [item for item in evidence.findings if not _is_reached(item, evidence, now_s)]
+    reached = len(evidence.findings) - len(failures)
+    missed = sum(finding.since_s <= now_s - ISOLATED_AFTER_S for finding in failures)
     return missed >= max(1, _witnesses_needed(evidence)) and missed > reached
+
+
+def _is_reached(finding: ProbeFinding, evidence: PeerEvidence, now_s: float) -> bool:
+    """Return whether a peer reaches a connected node, which may be too busy to respond."""
+    if finding.reach is ReachKind.ACCEPTED:
+        return now_s - max(finding.since_s, evidence.overloaded_at_s) < BROKEN_GOSSIP_AFTER_S
+    return finding.reach is ReachKind.ANSWERED
 
 
 def _may_leader_be_cut_off(evidence: PeerEvidence, now_s: float) -> bool:
@@ -241,14 +254,6 @@ def _condition_of_silent_node(
         and now_s - evidence.half_connected_since_s >= NEVER_SEEN_TIMEOUT_S
     )
     return NodeCondition.DOWN if is_unseen and has_waited else NodeCondition.UNKNOWN
-
-
-def _failed_probes(findings: Iterable[ProbeFinding]) -> Iterable[ProbeFinding]:
-    return (finding for finding in findings if finding.reach is not ReachKind.ANSWERED)
-
-
-def _count_findings_older_than(findings: Iterable[ProbeFinding], latest_s: float) -> int:
-    return sum(finding.since_s <= latest_s for finding in findings)
 
 
 @dataclass(frozen=True, slots=True)

@@ -122,6 +122,7 @@ class _NodeState:
     usage: NodeUsage | None = None
     task_usage: dict[TaskId, TaskUsage] = field(default_factory=dict)
     faults: tuple[Fault, ...] = ()
+    overloaded_until_s: float = -math.inf  # infinite while it reports that fault
     clone_fault: Fault | None = None
     encryption: EncryptionReport | None = None
     goodbye: Goodbye | None = None
@@ -414,12 +415,7 @@ class Observations:
                 self.traffic.add_report(node_id, message.routes, now_s)
                 return False
             case FaultReport():
-                has_changed = node.faults != message.faults
-                node.faults = message.faults
-                is_away = any(fault.kind is FaultKind.DOCKER_AWAY for fault in message.faults)
-                since_unix_s = node.engine_down_since_unix_s or now_unix_s
-                node.engine_down_since_unix_s = since_unix_s if is_away else 0.0
-                return has_changed
+                return self._apply_faults(node, message, now_s, now_unix_s)
             case EvidenceReport():
                 self._apply_evidence(node_id, message, now_s)
                 return False
@@ -705,6 +701,17 @@ class Observations:
         node.info = replace(node.info, capacity=message.capacity)
         return True
 
+    def _apply_faults(
+        self, node: _NodeState, message: FaultReport, now_s: float, now_unix_s: float
+    ) -> bool:
+        has_changed, node.faults = node.faults != message.faults, message.faults
+        kinds = {fault.kind for fault in message.faults}
+        since_unix_s = node.engine_down_since_unix_s or now_unix_s
+        node.engine_down_since_unix_s = since_unix_s if FaultKind.DOCKER_AWAY in kinds else 0.0
+        is_late = FaultKind.DAEMON_LATE in kinds
+        node.overloaded_until_s = math.inf if is_late else min(node.overloaded_until_s, now_s)
+        return has_changed
+
     def _apply_evidence(self, reporter: NodeId, message: EvidenceReport, now_s: float) -> None:
         if any(self._is_false_alarm(reporter, entry) for entry in message.evidence):
             self._false_alarm_at_s = now_s
@@ -883,6 +890,7 @@ class Observations:
             self._half_connected_since_s,
             is_network_lossy=now_s - self._false_alarm_at_s < LOSSY_NETWORK_PERIOD_S,
             is_in_mass_failure=is_one_of_many,
+            overloaded_at_s=min(node.overloaded_until_s, now_s),
         )
         after = node_condition(node.stream, evidence, now_s)
         was_down = node.condition is NodeCondition.DOWN and node.stream.kind in _LOST_STREAM_KINDS

@@ -26,6 +26,7 @@ from dray.node.gossip.core.interface import (
     SendStreamResponse,
     StartTcpProbe,
     StreamReceived,
+    TcpProbeConnected,
     TcpProbeFinished,
     TimerFired,
     TimerKey,
@@ -103,6 +104,8 @@ class GossipMachine:
                 return []
             return self.command(StreamReceived(GossipAddress(to, PORT), tag, data), now_s)
         assert isinstance(tag, str)
+        if outcome is Outcome.CONNECTED:
+            return self.command(TcpProbeConnected(NodeId(tag)), now_s)
         return self.command(TcpProbeFinished(NodeId(tag), REACHES[outcome], data), now_s)
 
     def _actions(self, effects: list[Effect]) -> list[Action]:

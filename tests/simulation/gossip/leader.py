@@ -38,6 +38,7 @@ class Leader:
 
     def __init__(self, cluster: GossipCluster, rng: random.Random, host: str = "") -> None:
         self.zones: dict[NodeId, str] = {}
+        self.prompt_streams: set[str] = set()  # nodes of which a pause stops only gossip
         self._cluster = cluster
         self._rng = rng
         self._host = host
@@ -63,7 +64,7 @@ class Leader:
         now_s = world.now_s
         reachable = [
             name
-            for name in self._cluster.running()
+            for name in sorted({*self._cluster.running(), *self.prompt_streams})
             if world.passes(self._cluster.host(name), self._host)
         ]
         self._update_streams(reachable, now_s)
@@ -73,12 +74,19 @@ class Leader:
             if summary != self._reported.get(name):
                 self._reported[name] = summary
                 self._send(name, EvidenceReport(True, evidence), trips=1)
+        unsent = []
         while self._in_flight and self._in_flight[0][0] <= now_s:
-            _, _, name, message = heapq.heappop(self._in_flight)
+            _, _, name, message = entry = heapq.heappop(self._in_flight)
             if name in reachable:
                 self.sessions.handle(MessageReceived(self._streams[name], message, now_s), now_s)
+            elif name in self._reachable_at_s and world.passes(
+                self._cluster.host(name), self._host
+            ):
+                unsent.append(entry)  # its daemon is paused, and sends when it resumes
             elif name in self._reachable_at_s:
                 self._send(name, message, trips=1, after_s=RETRANSMIT_S)
+        for entry in unsent:
+            heapq.heappush(self._in_flight, entry)
         changes: list[ConditionChange] = []
         tick = TimerTicked(frozenset(self._ids.values()), now_s, self.zones)
         for effect in self.sessions.handle(tick, now_s):

@@ -88,12 +88,13 @@ Action: TypeAlias = Send | Arm | Note | Connect | Reply
 
 
 class Outcome(enum.Enum):
-    """How a connection ended."""
+    """How a connection ended; CONNECTED comes first if it is accepted and the response is late."""
 
     ANSWERED = 1
     SILENT = 2
     REFUSED = 3
     ACCEPTED = 4
+    CONNECTED = 5
 
 
 class Machine(Protocol):
@@ -401,6 +402,8 @@ class World:
             at_s += 2 * self.links[source, connect.to].delay_min_s  # the request and its response
             if at_s > ends_s:
                 outcome, at_s, data = Outcome.ACCEPTED, ends_s, b""
+        if outcome is Outcome.ACCEPTED:
+            self._connected(source, run, connect, Outcome.CONNECTED, b"")
         self.at(at_s, lambda: self._connected(source, run, connect, outcome, data))
 
     def _connected(

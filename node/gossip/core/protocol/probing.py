@@ -11,6 +11,8 @@ in large clusters 1 of 25. A wrong clock makes a node's probes uneven, but still
 
 A member that only helpers can reach is alive but may be cut off from most nodes. Its witnesses
 probe it in every period, and `DIRECT_FAILURES_MIN` consecutive failures count as evidence.
+
+An overloaded member is not silent: its kernel accepts the connection, and its acks come late.
 """
 
 from __future__ import annotations
@@ -243,6 +245,7 @@ class Prober:
         if probe is None or probe.sequence != ack.sequence:
             if not is_streamed:
                 self._contacts.record_late_ack(sender.node_id, ack.sequence, now_s)
+                self._suspicions.withdraw_failure(sender, now_s)
                 self._relay_ack(ack, sender)
             return
         contact = self._contacts.get_or_create(sender.node_id)
@@ -281,6 +284,12 @@ class Prober:
             is_same_probe = probe.sequence == message.sequence
             if is_same_probe and member is not None and gossip_address_of(member) == source:
                 probe.tcp_probe_result = ReachKind.REFUSED
+
+    def on_tcp_probe_connected(self, node_id: NodeId) -> None:
+        """Note that a target's host is up: a probe ends before its connection times out."""
+        probe = self._pending_probes.get(node_id)
+        if probe is not None and probe.tcp_probe_result is None:
+            probe.tcp_probe_result = ReachKind.ACCEPTED
 
     def on_tcp_probe_result(self, node_id: NodeId, reach: ReachKind) -> None:
         """Record the result of a TCP connect probe."""

@@ -552,8 +552,10 @@ class SuspicionTracker:
     def restart_all(self, now_s: float) -> None:
         """Restart all suspicions: this node stood still, and missed what would have ended them.
 
-        Other accusers still count; the suspects get their whole time again.
+        Other accusers still count; the suspects get their whole time again. Members whose last
+        probe failed are probed again, since the probe that would have cleared them may be lost.
         """
+        self._recovered_node_ids.update(self._probe_results.list_reportable(now_s))
         for node_id, suspicion in sorted(self._suspicions_by_node.items()):
             suspicion.started_at_s = now_s
             suspicion.final_pings_left = self._parameters.final_pings
@@ -582,6 +584,12 @@ class SuspicionTracker:
             self._store.put_member(after)
             if is_daemon_down(known) is not is_daemon_down(after):
                 self._outbox.add_effect(MemberChanged(known, after))
+
+    def withdraw_failure(self, member: Member, now_s: float) -> None:
+        """Note a direct ack that no probe waits for: however late, it shows a working path."""
+        result = self._probe_results.get_result(member.node_id, member.life)
+        if result is not None and result.reachability is not ReachKind.ANSWERED:
+            self.record_probe_result(member, ReachKind.ANSWERED, now_s)
 
     def on_evidence_timer(self, node_id: NodeId) -> None:
         """Report a member's silence, which has now outlasted a change of its path."""

@@ -16,6 +16,7 @@ from dray.node.gossip.core.interface import (
     JoinCluster,
     PublishFact,
     SendDatagram,
+    TcpProbeConnected,
     TcpProbeFinished,
     TimerFired,
     TimerKey,
@@ -94,6 +95,10 @@ class Bench:
         return self._take(
             self.core.handle(TimerFired(timer.key, timer.generation, late_s), self.now_s)
         )
+
+    def connect(self, name: str) -> None:
+        """Let a member's kernel accept a probe's connection."""
+        self._take(self.core.handle(TcpProbeConnected(node_id(name)), self.now_s))
 
     def reach(self, name: str, kind: ReachKind, data: bytes = b"") -> None:
         """Let a member's kernel answer."""

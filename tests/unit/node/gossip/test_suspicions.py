@@ -431,3 +431,30 @@ def test_a_node_that_misses_most_members_marks_itself_cut_off() -> None:
     evidence = bench.core.evidence(bench.now_s)
     assert {(e.reach, e.cut_off) for e in evidence} == {(ReachKind.SILENT, True)}
     assert len(evidence) == 2
+
+
+def list_findings(bench: Bench) -> list[ReachKind]:
+    """Return what the core would report to the leader."""
+    return [entry.reach for entry in bench.core.evidence(bench.now_s)]
+
+
+def test_a_member_whose_kernel_has_accepted_is_not_reported_as_silent() -> None:
+    """The probe ends before its connection does, and silence can mean `down` at once."""
+    bench = Bench()
+    bench.hear(A, PiggybackOnly())
+    probe_of(bench)
+    bench.fire("ask", A.node_id)
+    bench.connect("a")
+    bench.fire("verdict", A.node_id)
+    assert list_findings(bench) == [ReachKind.ACCEPTED]
+
+
+def test_a_late_ack_withdraws_a_failure_but_other_datagrams_do_not() -> None:
+    """Only an ack shows that both directions work."""
+    bench = Bench()
+    suspected(bench)
+    bench.hear(A, PiggybackOnly())
+    bench.hear(B, Ack(1, A.node_id, A.boot_number, A.incarnation))
+    assert list_findings(bench) == [ReachKind.SILENT]
+    bench.hear(A, Ack(1))
+    assert list_findings(bench) == [ReachKind.ANSWERED]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from dray.model import NodeCondition, ReachKind
@@ -45,6 +47,11 @@ def said(reporters: int, *findings: ProbeFinding, may_judge: bool = True) -> Pee
     return PeerEvidence(reporters, findings, may_judge, half_connected_since_s=NOW_S - 1.0)
 
 
+def overloaded(evidence: PeerEvidence) -> PeerEvidence:
+    """Return the same evidence about a node that reported an overload 20 s ago."""
+    return replace(evidence, overloaded_at_s=NOW_S - 20.0)
+
+
 ROWS = {
     # a live stream
     "up": (UP, said(5), C.READY),
@@ -54,6 +61,15 @@ ROWS = {
     "up, missed by one of many": (UP, said(5, *found(S, for_s=60)), C.READY),
     "up, missed by the only one": (UP, said(1, *found(S, for_s=60)), C.ISOLATED),
     "up, refused counts as missed": (UP, said(2, *found(R, T, for_s=60)), C.ISOLATED),
+    "up, its kernel accepts": (UP, said(2, *found(T, T, for_s=29.9)), C.READY),
+    "up, its kernel accepts most": (
+        UP,
+        said(5, *found(S, S, for_s=60), *found(T, T)),
+        C.READY,
+    ),
+    "up, overloaded for long": (UP, overloaded(said(2, *found(T, T, for_s=600))), C.READY),
+    "up, overloaded and cut off": (UP, overloaded(said(2, *found(S, S, for_s=10))), C.ISOLATED),
+    "up, its gossip is broken": (UP, said(2, *found(T, T, for_s=30)), C.ISOLATED),
     "up, more hear it": (UP, said(5, *found(S, S, A, A, for_s=60)), C.READY),
     "up, fewer hear it": (UP, said(5, *found(S, S, A, for_s=60)), C.ISOLATED),
     "up, a new leader judges nobody": (

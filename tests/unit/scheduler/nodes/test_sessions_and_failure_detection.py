@@ -10,6 +10,7 @@ from dray.cluster.node_messages import (
     AssignmentPush,
     AssignmentResult,
     AttemptReports,
+    FaultReport,
     Goodbye,
     GoodbyeKind,
     Hello,
@@ -23,6 +24,7 @@ from dray.model import (
     Assignment,
     AttemptReport,
     AttemptState,
+    Fault,
     FaultKind,
     NodeCondition,
     ProjectParts,
@@ -473,3 +475,23 @@ def test_silent_nodes_lists_a_node_only_while_all_its_peers_find_it_silent() -> 
     assert term.observations.silent_nodes() == {node_id(3)}
     term.miss(2, 3, ReachKind.REFUSED)
     assert not term.observations.silent_nodes()
+
+
+def test_a_node_that_accepts_connections_is_isolated_only_30_s_after_its_overload() -> None:
+    """It responds to the leader, and to no probe."""
+    term = settled()
+    term.say(3, FaultReport((Fault(FaultKind.DAEMON_LATE, 0.0, "late"),)))
+    for reporter in (1, 2):
+        term.miss(reporter, 3, ReachKind.ACCEPTED)
+
+    def run_responding(duration_s: int) -> NodeCondition:
+        for _ in range(round(duration_s / TICK_INTERVAL_S)):
+            for effect in term.tick():
+                if isinstance(effect, SendMessage) and isinstance(effect.message, Ping):
+                    term.say(effect.stream, Pong(effect.message.sequence))
+        return term.condition(3)
+
+    assert run_responding(60) is NodeCondition.READY
+    term.say(3, FaultReport())
+    assert run_responding(29) is NodeCondition.READY
+    assert run_responding(2) is NodeCondition.ISOLATED

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 
@@ -20,7 +21,8 @@ from dray.cluster.node_messages import (
 from dray.daemon.log import get_logger
 from dray.errors import Unavailable
 from dray.model import AttemptReport, AttemptState, ClusterRecord, Epoch, FaultKind, NodeRecord
-from dray.scheduler.nodes.streams import CLONE_CHECK_TIMEOUT_S, NodeStreams
+from dray.scheduler.nodes.core.sessions import TICK_INTERVAL_S
+from dray.scheduler.nodes.streams import CATCH_UP_S, CLONE_CHECK_TIMEOUT_S, NodeStreams
 from tests.support.builders import CLUSTER_ID, an_id, an_info, node_id, task_id
 
 NODE, ADDRESS, ELSEWHERE = node_id(1), "192.0.2.2", "192.0.2.3"
@@ -140,3 +142,20 @@ async def test_a_node_that_never_connected_has_no_last_seen_time():
     with pytest.raises(Unavailable) as raised:
         await streams.remove_orphans(node_id(2), ())
     assert raised.value.message == "node n2 is not connected to the leader"
+
+
+async def test_a_leader_that_stood_still_reads_reports_before_it_judges_nodes():
+    """Its findings have aged meanwhile; what withdraws them is still unread."""
+    clock = ManualClock()
+    streams, _ = await connect(clock)
+    with mock.patch.object(streams, "tick") as tick:
+        judging = asyncio.create_task(streams.run())
+        await clock.advance(0.0)
+        read_s = clock.monotonic_s
+        clock.monotonic_s = lambda: read_s() + 25.0  # no task has run meanwhile
+        await clock.advance(TICK_INTERVAL_S + CATCH_UP_S - 0.01)
+        assert tick.call_count == 1
+        await clock.advance(0.02)
+        assert tick.call_count == 2
+        judging.cancel()
+        await asyncio.wait([judging])
