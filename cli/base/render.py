@@ -38,7 +38,7 @@ def write_view(
         write_table(view.table(), stream, None)
         return
     is_bold = is_color and environment.get("TERM") not in _UNSTYLED_TERM_NAMES
-    width = _terminal_width(stream, environment.get("COLUMNS", ""))
+    width = terminal_width(stream, environment.get("COLUMNS", ""))
     write_table(view.table(), stream, width, is_bold=is_bold)
 
 
@@ -75,7 +75,7 @@ def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: boo
     get_raw_stream(stream).write("".join(f"{line}\n" for line in lines))
 
 
-def _terminal_width(terminal: TextIO, override: str) -> int:
+def terminal_width(terminal: TextIO, override: str) -> int:
     """Return the terminal's width, unless a valid `COLUMNS` value overrides it."""
     if (
         override.isascii()

@@ -76,7 +76,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default="",
         metavar="always|missing",
         help="resolve tags again, and update services whose image has changed; "
-        "`missing` keeps pinned images whatever `pull_policy` says",
+        "`missing` keeps the deployed images whatever `pull_policy` says",
     )
     parser.add_argument(
         "--dry-run", action="store_true", help="show what would change, without changing anything"

@@ -232,8 +232,10 @@ class ClusterApp(App[None]):
         session = self._session
         while True:
             try:
-                reply = await self._client.list_problems(session.project)
-                session.problems = reply.problems if reply.header.is_observed else None
+                reply = await self._client.list_problems(session.project, with_diagnosis=True)
+                current = reply.diagnosis or reply  # an older scheduler lists only lasting ones
+                session.problems = current.problems if reply.header.is_observed else None
+                session.activities = reply.diagnosis.activities if reply.diagnosis else ()
             except DrayError:  # the footer reports an outage, the problems page the rest
                 session.problems = None
             await asyncio.sleep(PROBLEMS_REFRESH_INTERVAL_S)

@@ -401,7 +401,9 @@ _PROBLEM_COLUMNS: Final = (
         drop_priority=1,
         cell_tone=lambda entry: Tone.DIM if entry.value.is_silenced else Tone.BAD,
     ),
-    replace(_text_column("CAUSE", lambda problem: problem.message), is_wrapped=True),
+    replace(
+        _text_column("CAUSE", lambda problem: problem.cause or problem.message), is_wrapped=True
+    ),
 )
 _IMAGE_COLUMNS: Final = (
     _name_column("IMAGE"),

@@ -89,7 +89,8 @@ class SessionState:
         usage_samples: The recent resource usage.
         usage_by_key: The current resource usage.
         explanation: The explanation for the selected service.
-        problems: The lasting problems; None if they are unknown.
+        problems: The current problems; None if they are unknown.
+        activities: What is under way, and no failure so far.
     """
 
     def __init__(
@@ -110,6 +111,7 @@ class SessionState:
         self.usage_by_key: dict[str, Usage] = {}
         self.explanation = Explanation()
         self.problems: Sequence[Problem] | None = None
+        self.activities: Sequence[Problem] = ()
         first = PageKind.SERVICES if project and kind is PageKind.PROJECTS else kind
         self.page_stack: list[Page] = [_create_page(PageLocation(first, project=project))]
 

@@ -17,7 +17,7 @@ _NAMES_SHOWN_MAX: Final = 2
 def summarize_health(state: SessionState, now_s: float) -> Span:
     """Return the verdict; a click on it opens the page that says more.
 
-    The leader lists a problem only once it has lasted, so the states of nodes and replicas count
+    Problems are polled, so the states of nodes and replicas, which arrive at once, count
     too. "All is well" needs both, and a current view of the cluster.
     """
     cluster = state.cluster
@@ -27,7 +27,8 @@ def summarize_health(state: SessionState, now_s: float) -> Span:
         return Span("? The current state is unknown", Tone.WARNING)
     if state.problems:
         first, count = state.problems[0], pluralize(len(state.problems), "problem")
-        return Span(f"✘ {count}: {first.subject}: {first.message}", Tone.BAD, "problems")
+        text = first.headline or f"{first.subject}: {first.message}"
+        return Span(f"✘ {count}: {text}", Tone.BAD, "problems")
     projects = cluster.displayed.projects.values()
     nodes = [
         f"{node.record.name}: {', '.join(list_faults(node)) or enum_name(node.condition)}"
@@ -40,6 +41,8 @@ def summarize_health(state: SessionState, now_s: float) -> Span:
         return Span(f"✘ {text}", Tone.BAD, "nodes" if nodes else "tasks")
     if waiting := [f"{name}: {text}" for name, text, tone in states if tone is Tone.WARNING]:
         return Span(f"… {join_truncated(waiting, _NAMES_SHOWN_MAX)}", Tone.WARNING, "tasks")
+    if state.activities:
+        return Span(f"… {state.activities[0].headline}", Tone.WARNING, "services")
     counts = (count for project in projects for count in project.slots)
     running = sum(count.count for count in counts if count.state is SlotState.RUNNING)
     text = f"{pluralize(running, 'replica')} running"

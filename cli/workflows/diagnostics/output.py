@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, TextIO
 
-from dray.cli.base.render import _terminal_width
+from dray.cli.base.render import terminal_width
 from dray.cli.views.diagnosis import format_problem
 from dray.errors import DrayError
 from dray.utils.terminal_text import get_raw_stream
@@ -76,4 +76,4 @@ def print_failures(
 def _find_width(context: Context, stream: TextIO) -> int:
     """Return a terminal's width; 0 for a pipe, whose lines stay whole for programs."""
     columns = dict(context.settings.environment).get("COLUMNS", "")
-    return _terminal_width(stream, columns) if stream.isatty() else 0
+    return terminal_width(stream, columns) if stream.isatty() else 0

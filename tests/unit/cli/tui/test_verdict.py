@@ -36,7 +36,7 @@ def a_session_with(state):
     ],
 )
 def test_replicas_count_before_they_become_a_problem(state, start):
-    """The leader lists only the problems that have lasted."""
+    """Problems are polled, while states arrive at once."""
     assert read_first_line(a_session_with(state)).startswith(start)
 
 
@@ -53,11 +53,12 @@ def test_a_lost_node_and_a_problem_are_named():
 
 
 def test_all_is_not_said_to_be_well_without_knowing():
-    """Neither the problems nor the connection may be missing."""
+    """Not while the problems or the connection are missing, nor during an update."""
     session = a_session_with(SlotState.RUNNING)
     session.problems = None
     assert read_first_line(session).startswith("2 replicas running")
-    session.problems = ()
+    session.problems, session.activities = (), (Problem(headline="shop/web is being updated"),)
+    assert read_first_line(session).startswith("… shop/web is being updated")
     session.cluster.mark_disconnected("connection refused", NOW_S - 10)
     assert read_first_line(session).startswith("? The current state is unknown")
 
