@@ -535,10 +535,10 @@ class Server:
             app, self._settings, self._metrics, parts.store, term, streams, parts.leadership
         )
         supervisor = LoopSupervisor(clock=self._clock, rng=self._rng, log=self._log)
-        _add_loops(supervisor, [self._list_scheduling_loops(parts, daemon)])
-        _add_loops(supervisor, (feature.leader_loops(daemon) for feature in FEATURES))
         loading = asyncio.create_task(asyncio.to_thread(_import_numpy), name="load arrays")
         try:
+            _add_loops(supervisor, [self._list_scheduling_loops(parts, daemon)])
+            _add_loops(supervisor, (feature.leader_loops(daemon) for feature in FEATURES))
             await supervisor.run()
         finally:
             await asyncio.wait({loading})
