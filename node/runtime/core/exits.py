@@ -54,7 +54,12 @@ def format_output_tail(output: str | bytes) -> str:
     That is the exception of a Python traceback, the last line that names an error, or the last one.
     """
     text = output.decode(errors="replace") if isinstance(output, bytes) else output
-    line = hide_secrets(_to_plain_line(_find_exception(text) or _find_telling_line(text)))
+    return join_output(_find_exception(text) or _find_telling_line(text))
+
+
+def join_output(output: str) -> str:
+    """Return the end of a short output as one line."""
+    line = hide_secrets(_to_plain_line(output))
     return line if len(line) <= OUTPUT_LENGTH_MAX else "…" + line[1 - OUTPUT_LENGTH_MAX :]
 
 
@@ -68,7 +73,7 @@ def describe_check_failure(exit_code: int, output: str) -> str:
     if exit_code < 0:
         line = _to_plain_line(output).removesuffix(": unknown")  # runc's empty ending
         return line if len(line) <= OUTPUT_LENGTH_MAX else line[: OUTPUT_LENGTH_MAX - 1] + "…"
-    tail = format_output_tail(output)
+    tail = join_output(_find_exception(output) or output)
     return f"exit code {exit_code}: {tail}" if tail else f"exit code {exit_code}"
 
 

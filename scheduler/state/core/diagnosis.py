@@ -81,7 +81,10 @@ def diagnose(
         if key not in by_key and state.leader_state is not None:
             ended = replace(problem, message="", next_step="")
             activities.append(Symptom(key[0], 0.0, ended, activity=_describe_recovery(problem)))
-    activities += _list_progress(state, is_wanted)
+    down = {item.problem.subject for item in failures if item.problem.kind in _DOWN_KINDS}
+    activities = [item for item in activities if item.problem.subject not in down]
+    listed = down | {item.problem.subject for item in activities if item.problem.message}
+    activities += _list_progress(state, lambda item: item.subject not in listed and is_wanted(item))
     return _summarize(state, _drop_effects(state, failures), activities)
 
 
@@ -106,12 +109,10 @@ def _summarize(
         complete_problem(state, symptom, with_change=index < CHANGES_MAX)
         for index, symptom in enumerate(failures[:LISTED_MAX])
     )
-    shown = {problem.subject for problem in problems if problem.kind in _DOWN_KINDS}
     by_subject: dict[str, Problem] = {}
     for symptom in sorted(activities, key=lambda item: not item.is_unknown):
-        if (problem := symptom.problem).subject not in shown:
-            activity = replace(problem, headline=symptom.activity, next_step="", actions=())
-            by_subject.setdefault(problem.subject, activity)
+        activity = replace(symptom.problem, headline=symptom.activity, next_step="", actions=())
+        by_subject.setdefault(activity.subject, activity)
     if problems:
         verdict = Verdict.FAILING
     elif state.leader_state is None or any(symptom.is_unknown for symptom in activities):

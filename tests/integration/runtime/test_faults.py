@@ -182,11 +182,11 @@ def faults(registry: Registry) -> dict[str, Fault]:
     size = 32 * 1024**2  # runc itself needs more than 8 MiB on newer releases
     memory = ResourceLimits(memory_bytes=size, memory_swap_bytes=size)
     absent = Mount(MountKind.BIND, "/absent", "/mnt", bind=BindOptions(create_host_path=False))
-    crash = {"command": ("sh", "-c", "echo begins; echo no table >&2; exit 3")}
+    crash = {"command": ("sh", "-c", "echo begins; echo Error: no table >&2; exit 3")}
     loop = RestartPolicy(RestartCondition.ON_FAILURE, delay_s=0.05, attempts_max=2)
     device = {"devices": (DeviceMapping("/dev/absent", "/dev/absent"),)}
     return {
-        "crash": Fault(crash, S.FAILED, ("exit code 3: ", "begins", "no table")),
+        "crash": Fault(crash, S.FAILED, ("exit code 3: Error: no table",)),
         "loop": Fault(crash, S.FAILED, ("exit code 3", "restarted 2 times", "limit"), loop),
         "memory": Fault({"command": hungry, "limits": memory}, S.FAILED, ("out of memory",)),
         "command": Fault({"command": ("/absent",)}, S.REJECTED, ("/absent",)),

@@ -23,11 +23,11 @@ from dray.convert import CHUNK_BYTES_MAX
 from dray.errors import FailedPrecondition
 from dray.machine.os_release import describe_remedy
 from dray.node.features.volumes.backups import bridge
-from dray.node.runtime.core.exits import format_output_tail
+from dray.node.runtime.core.exits import join_output
 from dray.utils.priority import wrap_as_helper
 from dray.utils.processes import Worker
 
-_ERROR_BYTES_MAX: Final = 300
+_ERROR_CHARS_MAX: Final = 300
 
 WaitingConnections: TypeAlias = dict[str, tuple[asyncio.StreamReader, asyncio.StreamWriter]]
 
@@ -135,5 +135,5 @@ async def serve_repository(
         finally:
             result = await worker.finish() if worker.stdout.at_eof() else None
     if result is not None and result.status:
-        tail = format_output_tail(result.errors.encode()[-_ERROR_BYTES_MAX:])
+        tail = join_output(result.errors[-_ERROR_CHARS_MAX:])
         raise FailedPrecondition(f"rclone failed on the node that stores the backups: {tail}")

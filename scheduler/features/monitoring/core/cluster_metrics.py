@@ -21,10 +21,10 @@ _VOLUME: Final = ("project", "volume", "target")
 
 _PROBLEM: Final = MetricSpec(
     "dray_problem",
-    "1 for each problem that `dray status` lists, also if it is silenced.",
+    "1 for each problem that has lasted long enough for an alert, also if it is silenced.",
     ("kind", "project", "subject"),
 )
-_PROBLEMS: Final = MetricSpec("dray_problems", "Number of problems that `dray status` lists.")
+_PROBLEMS: Final = MetricSpec("dray_problems", "Number of such problems.")
 _NODE_READY: Final = MetricSpec("dray_cluster_node_ready", "1 while a node is ready.", ("node",))
 _DESIRED: Final = MetricSpec(
     "dray_service_replicas_desired",

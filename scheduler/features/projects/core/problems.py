@@ -127,7 +127,8 @@ def _list_slot_symptoms(
         yield build("crash-loop", CRASH_LOOP_GRACE_S, summary, looping)
     lacking = wanted - {task.slot for task in tasks if task.state in _SERVING_STATES}
     waiting = [task for task in tasks if task.slot in lacking and not task.is_stopping]
-    failing = [task for task in waiting if _is_failing(state, task, is_serving=lacking != wanted)]
+    is_serving = lacking != wanted
+    failing = [task for task in waiting if _is_failing(state, task, is_serving=is_serving)]
     summary = f"{len(wanted) - len(lacking)} of {len(wanted)} replicas run"
     for grace_s, affected in ((FAILURE_GRACE_S, failing), (START_GRACE_S, waiting)):
         if affected:
