@@ -151,7 +151,10 @@ def describe_skipped(state: ClusterState) -> Iterator[str]:
 def list_cluster_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> Iterator[Symptom]:
     """Yield the symptoms of etcd's servers, and what the leader skips."""
     if failing := [server for server in etcd if not server.is_healthy]:
-        yield Symptom("quorum", DOWN_GRACE_S, _describe_failing_servers(etcd, failing))
+        problem = _describe_failing_servers(etcd, failing)
+        is_expected = len(failing) == 1 < len(etcd) - 1 and _is_in_maintenance(state)
+        activity = f"etcd member {failing[0].endpoint} restarts" if is_expected else ""
+        yield Symptom("quorum", DOWN_GRACE_S, problem, activity=activity)
     for server in etcd:
         if server.is_healthy and server.problems:
             problem = Problem("cluster", f"etcd {server.endpoint}", message=server.problems[0])
@@ -159,6 +162,11 @@ def list_cluster_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> It
     for message in describe_skipped(state):
         topic = hashlib.sha256(message.partition(":")[0].encode()).hexdigest()[:16]
         yield Symptom(topic, FAULT_GRACE_S, Problem("cluster", "cluster", message=message))
+
+
+def _is_in_maintenance(state: ClusterState) -> bool:
+    steps = (state.snapshot.reboot, state.snapshot.upgrade)
+    return any(step is not None and step.is_running for step in steps)
 
 
 def _describe_failing_servers(etcd: Sequence[EtcdStatus], failing: list[EtcdStatus]) -> Problem:
