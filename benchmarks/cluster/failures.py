@@ -18,9 +18,9 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final, NamedTuple
 
 from benchmarks.support.provenance import about
-from tests.e2e.cluster import DRAY
+from tests.e2e.cluster import DRAY, Failed
 from tests.e2e.hosts import Machines, machines
-from tests.lab import Lab
+from tests.lab import Lab, LabError
 from tests.lab.images import Image, image_archive, program_files
 
 CADDY: Final = "dray-test/caddy:1"
@@ -80,8 +80,10 @@ def crash_after_update(user: Operator) -> Iterator[None]:
     """It has data, so its update is paused and not rolled back."""
     service, volumes = {**SERVER, "volumes": ["data:/data"]}, {"data": {}}
     user.dray("up", "-f", user.write("shop", service, volumes=volumes))
-    with user.deploy("shop", {**service, "command": ["sh", "-c", CRASH]}, volumes=volumes):
+    broken = {**service, "command": ["sh", "-c", CRASH]}
+    with user.deploy("shop", broken, volumes=volumes):
         yield
+        print(*user.look("up", "-f", "/run/shop.yaml")[-15:], sep="\n", file=sys.stderr)
 
 
 @contextmanager
@@ -253,7 +255,10 @@ def main() -> int:
             user.wait_for_status(lambda lines: lines[0] == "All is well.")
             results["verdicts_in_good_times"] = verdicts = watch_good_deployments(user)
             for name in filter(names.__contains__, FAILURES):
-                measured[name] = measure(user, FAILURES[name])
+                try:
+                    measured[name] = measure(user, FAILURES[name])
+                except (Failed, LabError) as error:  # the others are still worth the lab
+                    measured[name] = {"is_named": False, "error": str(error)[:500]}
         finally:
             print(json.dumps(results, indent=2, ensure_ascii=False))
     has_false_alarm = any(verdict.startswith("Not healthy") for verdict in verdicts)
