@@ -181,7 +181,7 @@ def list_checks(team):
         "tenant": lambda: check_tenant(team),
         "pages": as_admin(DESKTOP, user_actions.check_every_page, team.axe),
         "repair": as_admin(PHONE, user_actions.repair_crash_loop, "shop/worker"),
-        "picture": as_admin(DESKTOP, user_actions.take_picture),
+        "overview": as_admin(DESKTOP, user_actions.check_healthy_overview),
     }
 
 

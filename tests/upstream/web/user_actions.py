@@ -172,8 +172,8 @@ def check_backup_and_restore(page, cluster):
     assert run("cat /data/word") == "first\n"
 
 
-def take_picture(page):
-    """Save the overview for the manual, once the failures have been repaired."""
+def check_healthy_overview(page):
+    """Once the failures are repaired, all is well, and the test's traffic and backup show."""
     visit(page, f"/service?{WEB}")
     expect(page.locator("#graphs figure")).to_have_count(5)
     visit(page, "/")
@@ -182,18 +182,18 @@ def take_picture(page):
         page.locator("#overview-projects").get_by_role("link", name=SIBLING).first
     ).to_be_visible()
     expect(page.locator("#overview-data")).to_contain_text("ago, to nas")
-    page.screenshot(path=SCREENSHOTS / "dashboard.png", full_page=True)
+    page.screenshot(path=SCREENSHOTS / "overview-healthy.png", full_page=True)
 
 
-def check_every_page(page, axe):
+def check_every_page(page, axe, path_by_name=PATH_BY_NAME):
     """No panel fails, nothing is beside the screen, and axe finds nothing serious."""
     faults = []
-    for name, path in PATH_BY_NAME.items():
+    for name, path in path_by_name.items():
         visit(page, path)
         faults += page.locator(".error:visible").all_inner_texts()
         assert SECRET not in page.content(), name
         assert not page.locator("main script, main img").count(), name
-        if name == "nodes":  # with a dialog
+        if path == "/nodes":  # with a dialog
             page.get_by_role("button", name="Drain").first.click()
             expect(page.locator("dialog[open]")).to_be_visible()
             faults += find_serious_violations(page, axe)
@@ -213,10 +213,10 @@ def check_every_page(page, axe):
     assert not faults, "\n".join(map(str, faults))
 
 
-def list_actions(page):
+def list_actions(page, path_by_name=PATH_BY_NAME):
     """Visit every page; return the actions and shells that it offers."""
     offered = []
-    for path in PATH_BY_NAME.values():
+    for path in path_by_name.values():
         visit(page, path)
         offered += page.locator("[data-action], a[href^='/shell']").all_inner_texts()
     return offered

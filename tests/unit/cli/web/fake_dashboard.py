@@ -13,6 +13,13 @@ from dray.cli.web.request_guard import Tokens
 from dray.cli.web.serving import create_app
 from dray.clock import ManualClock
 from dray.views import (
+    Diagnosis,
+    ExplainServiceResponse,
+    ListProblemsResponse,
+    NextAction,
+    Problem,
+    RecentChange,
+    Verdict,
     WatchResponse,
 )
 from tests.support.tui.fake_cluster import HEADER, NOW_S, FakeClient, shop
@@ -24,6 +31,17 @@ PAGES = (
     *(f"/service?{WEB}&revision=3", f"/logs?{WEB}", "/problems", "/domains"),
 )
 MARKUP = '"><script>alert(1)</script>'
+REVERT = NextAction("revert", "dray revert shop/web", "go back", "shop", "web", revision=2)
+CRASH = Problem(
+    *("crash-loop", "shop/web", "shop", "web"),
+    since_unix_s=NOW_S - 60,
+    headline="shop/web keeps crashing",
+    cause=f"exit code 1: {MARKUP}",
+    count=10,
+    change=RecentChange(3, NOW_S - 90, "ann", ("image: web:1.3 → web:1.4",)),
+    log_lines=("\x1b[31mno such table\x1b[0m",),
+    actions=(REVERT, NextAction("unheard-of", "dray repair shop/web", "", "shop", "web")),
+)
 
 
 class Reply(NamedTuple):
@@ -76,3 +94,23 @@ class Dashboard:
     async def load_all(self):
         """Return the panels of all pages."""
         return {name: html for page in PAGES for name, html in (await self.load(page)).items()}
+
+
+def respond_with(result):
+    """Return a client's method that returns a response or raises an error."""
+
+    async def call(*_, **__):
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    return call
+
+
+def diagnose(dashboard, *problems):
+    """Let the cluster and its services have these problems."""
+    diagnosis = Diagnosis(Verdict.FAILING if problems else Verdict.HEALTHY, problems)
+    dashboard.client.list_problems = respond_with(ListProblemsResponse(HEADER, (), diagnosis))
+    explanation = ExplainServiceResponse(HEADER, diagnosis=diagnosis)
+    dashboard.client.explain_service = respond_with(explanation)
+    return dashboard

@@ -15,54 +15,23 @@ from dray.errors import Unavailable, Unimplemented
 from dray.model import IngressRoute, PortProtocol, PublishedPort
 from dray.views import (
     CheckPermissionsResponse,
-    Diagnosis,
-    ExplainServiceResponse,
-    ListProblemsResponse,
     ListProtectedVolumesResponse,
-    NextAction,
     ObjectChange,
-    Problem,
     Project,
     ProtectedVolume,
-    RecentChange,
     RevertServiceResponse,
     RunHistory,
-    Verdict,
 )
 from tests.support.tui.fake_cluster import HEADER, NOW_S, a_screen_node, shop
-from tests.unit.cli.web.fake_dashboard import MARKUP, WEB, Dashboard
-
-REVERT = NextAction("revert", "dray revert shop/web", "go back", "shop", "web", revision=2)
-CRASH = Problem(
-    *("crash-loop", "shop/web", "shop", "web"),
-    since_unix_s=NOW_S - 60,
-    headline="shop/web keeps crashing",
-    cause=f"exit code 1: {MARKUP}",
-    count=10,
-    change=RecentChange(3, NOW_S - 90, "ann", ("image: web:1.3 → web:1.4",)),
-    log_lines=("\x1b[31mno such table\x1b[0m",),
-    actions=(REVERT, NextAction("unheard-of", "dray repair shop/web", "", "shop", "web")),
+from tests.unit.cli.web.fake_dashboard import (
+    CRASH,
+    MARKUP,
+    REVERT,
+    WEB,
+    Dashboard,
+    diagnose,
+    respond_with,
 )
-
-
-def respond_with(result):
-    """Return a client's method that returns a response or raises an error."""
-
-    async def call(*_, **__):
-        if isinstance(result, Exception):
-            raise result
-        return result
-
-    return call
-
-
-def diagnose(dashboard, *problems):
-    """Let the cluster and its services have these problems."""
-    diagnosis = Diagnosis(Verdict.FAILING if problems else Verdict.HEALTHY, problems)
-    dashboard.client.list_problems = respond_with(ListProblemsResponse(HEADER, (), diagnosis))
-    explanation = ExplainServiceResponse(HEADER, diagnosis=diagnosis)
-    dashboard.client.explain_service = respond_with(explanation)
-    return dashboard
 
 
 async def get_panel(dashboard, name):
@@ -132,6 +101,7 @@ async def test_the_next_step_is_a_button_or_else_a_command(panel):
     for text in ("10 times", MARKUP, "web:1.3 → web:1.4", ">no such table<", "dray repair"):
         assert unescape(html).count(text) == 1, text
     assert "<script>" not in html
+    assert html.index("Revert to revision 2") < html.index("dray repair")
     form = re.search(r'(?s)<form data-action="revert">.*?</form>', html)[0]
     fields = re.findall(r'name="(\w+)" value="(\w+)"', form)
     assert dict(fields) == {"project": "shop", "service": "web", "revision": "2"}
