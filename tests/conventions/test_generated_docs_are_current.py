@@ -29,4 +29,4 @@ def test_every_compose_key_is_documented() -> None:
     }
     own = {name for name in names if "." not in name and not name.endswith(("*", "[]"))}
     assert len(own) > 100
-    assert not [name for name in sorted(own - {"x-dray"}) if f"| `{name}` |" not in text]
+    assert not [name for name in sorted(own - {"x-dray"}) if f" `{name}`" not in text]

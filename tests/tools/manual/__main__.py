@@ -30,8 +30,10 @@ DOCS: Final = Path(__file__).parents[3] / "docs"
 MAN: Final = DOCS.parent / "packaging/man/dray.1"
 TABLES: Final[Mapping[str, Callable[[], str]]] = {
     "api.calls": api.calls,
+    "api.objects": api.objects,
     "capabilities": capabilities.render_table,
     "commands.all": commands.all_commands,
+    "commands.compose": commands.compose_flags,
     "commands.shared": commands.shared_flags,
     "compose.changes": compose.changes,
     "compose.differences": compose.list_differences,

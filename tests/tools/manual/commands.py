@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import argparse
+import functools
 from collections import Counter
 from typing import Final
 
-from dray.cli.parser.builder import build_verb_parser, format_examples, import_command
+from dray.cli.parser.builder import (
+    build_verb_parser,
+    format_examples,
+    import_command,
+    list_examples,
+)
 from dray.cli.parser.tree import NEW_SPELLING_BY_OLD, VERB_HELP_GROUPS, VERBS
 from tests.tools.manual.markdown import table
 
 # Global flags: the page's introduction covers them.
 _COMMON: Final = frozenset({"-h", "--host", "--context", "--insecure"})
 _SHARED_MIN: Final = 4  # commands with the same flag and meaning: it is listed once
+_COMPOSE_FLAGS: Final = ("-f", "-p", "--project-directory", "--profile", "--env-file")
 
 
 def all_commands() -> str:
@@ -36,6 +43,20 @@ def paragraphs_of(verb: str) -> list[str]:
 def shared_flags() -> str:
     """Return the flags that many commands have, each with the meaning that most of them give it."""
     return table(("flag", "meaning"), _shared())
+
+
+def compose_flags() -> str:
+    """Return the flags of the commands that load a Compose file."""
+    return table(("flag", "meaning"), _list_compose_lines())
+
+
+@functools.cache
+def _list_compose_lines() -> list[tuple[str, str]]:
+    return [line for line in _lines(build_verb_parser("up")) if _first_flag(line) in _COMPOSE_FLAGS]
+
+
+def _first_flag(line: tuple[str, str]) -> str:
+    return line[0].split(", ")[0].split()[0].strip("`")
 
 
 def _shared() -> list[tuple[str, str]]:
@@ -65,13 +86,21 @@ def _details(
 ) -> list[str]:
     """Return the examples and arguments of a command or action."""
     parts = [f"Usage: `dray {command}{_usage(parser)}`\n"] if _usage(parser) else []
-    parts.append(f"```sh\n{format_examples(command)}```\n")
+    examples = list(list_examples(command))
+    # The comment of a sole example would repeat the description above it.
+    script = f"{examples[0]}\n" if len(examples) == 1 else format_examples(command)
+    parts.append(f"```sh\n{script}```\n")
     lines = [line for line in _lines(parser) if line[1] or line[0].startswith("`-")]
+    loads_files = all(line in lines for line in _list_compose_lines())
+    if loads_files:
+        lines = [line for line in lines if line not in _list_compose_lines()]
     if own := [line for line in lines if line not in shared]:
-        parts.append(table(("argument", "meaning"), own))
-    if others := [line[0].split(", ")[0].split()[0].strip("`") for line in lines if line in shared]:
-        names = ", ".join(f"`{other}`" for other in others)
-        parts.append(f"{'Also' if own else 'Takes'} {names} ([shared flags](#shared-flags)).\n")
+        parts.append("".join(f"- {name}: {text}".rstrip(": ") + "\n" for name, text in own))
+    others = [f"`{_first_flag(line)}`" for line in lines if line in shared]
+    if loads_files:
+        others.append("and those that [load a Compose file](#flags-that-load-a-compose-file)")
+    if others:
+        parts.append(f"[Shared flags](#shared-flags): {', '.join(others).removeprefix('and ')}.\n")
     if parser.epilog:
         parts.append(f"{parser.epilog}\n")
     return parts

@@ -35,6 +35,7 @@ _NOT_IN_FILES: Final = (
     "services.placement.platforms",
     "services.ports.takes_over",
     "secrets.stored_key",
+    "volumes.has_explicit_single_copy",
 )
 _OF_FILE: Final = ("include", "jobs", "models", "name", "version")
 _OF_PROJECT: Final = {"name": "name"}
@@ -48,11 +49,16 @@ _OF_RESOURCE: Final = {
 
 
 def keys() -> str:
-    """Return how each key is treated, in a table for each part of a file."""
-    parts = [
-        f"### {title}\n\n{table(('key', 'support', 'notes'), _key_lines(prefix))}"
-        for title, prefix in _SECTIONS.items()
-    ]
+    """Return how each key is treated, in a section for each part of a file."""
+    parts = []
+    for title, prefix in _SECTIONS.items():
+        lines = list(_key_lines(prefix))
+        plain = [line for line in lines if line[1:] == ("works", "")]
+        parts += [
+            f"### {title}\n",
+            f"These work: {', '.join(line[0] for line in plain)}.\n",
+            table(("key", "support", "notes"), (line for line in lines if line not in plain)),
+        ]
     return "\n".join(parts)
 
 
