@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import functools
+import itertools
 from collections import Counter
 from typing import Final
 
@@ -19,6 +20,7 @@ from tests.tools.manual.markdown import table
 # Global flags: the page's introduction covers them.
 _COMMON: Final = frozenset({"-h", "--host", "--context", "--insecure"})
 _SHARED_MIN: Final = 4  # commands with the same flag and meaning: it is listed once
+_REPEATED_WORDS_MAX: Final = 9  # a longer meaning is a link to the first command that has it
 _COMPOSE_FLAGS: Final = ("-f", "-p", "--project-directory", "--profile", "--env-file")
 
 
@@ -95,7 +97,7 @@ def _details(
     if loads_files:
         lines = [line for line in lines if line not in _list_compose_lines()]
     if own := [line for line in lines if line not in shared]:
-        parts.append("".join(f"- {name}: {text}".rstrip(": ") + "\n" for name, text in own))
+        parts.append("".join(_format_argument(command, line) for line in own))
     others = [f"`{_first_flag(line)}`" for line in lines if line in shared]
     if loads_files:
         others.append("and those that [load a Compose file](#flags-that-load-a-compose-file)")
@@ -104,6 +106,28 @@ def _details(
     if parser.epilog:
         parts.append(f"{parser.epilog}\n")
     return parts
+
+
+def _format_argument(command: str, line: tuple[str, str]) -> str:
+    name, text = line
+    first = _map_first_commands()[line]
+    if first != command and len(text.split()) > _REPEATED_WORDS_MAX:
+        text = f"as for [`{first}`](#dray-{first.replace(' ', '-')})"
+    return f"- {name}: {text}\n" if text else f"- {name}\n"
+
+
+@functools.cache
+def _map_first_commands() -> dict[tuple[str, str], str]:
+    """Return the first command of the page that has each argument with this meaning."""
+    first: dict[tuple[str, str], str] = {}
+    for verb in itertools.chain.from_iterable(VERB_HELP_GROUPS.values()):
+        parser = build_verb_parser(verb)
+        actions = parser.actions._choices_actions if parser.actions else []
+        parsers = {f"{verb} {a.dest}": parser.actions.choices[a.dest] for a in actions}
+        for command, command_parser in (parsers or {verb: parser}).items():
+            for line in _lines(command_parser):
+                first.setdefault(line, command)
+    return first
 
 
 def _lines(parser: argparse.ArgumentParser) -> list[tuple[str, str]]:
