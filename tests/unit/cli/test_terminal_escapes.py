@@ -95,6 +95,7 @@ def test_only_known_modules_write_unescaped_text() -> None:
         if any(word in path.read_text() for word in ("get_raw_stream(", "stdout.buffer"))
     }
     assert modules == {
+        "workflows/diagnostics/output.py",
         "workflows/foreground/output.py",
         "commands/cp.py",
         "commands/logs.py",

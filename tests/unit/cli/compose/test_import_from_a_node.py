@@ -13,6 +13,7 @@ from dray.cli.workflows.takeover.local_paths import resolve_local_paths
 from dray.cli.workflows.takeover.node_files import NodeFiles
 from dray.deploy.files import FileSelection
 from dray.deploy.local_files import resolve_local_mounts
+from dray.deploy.notice_log import NoticeLog
 from dray.deploy.options import DeployOptions
 from dray.model import Mount, MountKind
 from dray.node.features.takeovers.host_files import read_host_file
@@ -131,6 +132,7 @@ async def test_a_file_that_cannot_be_linked_stays_writable_on_its_node(tmp_path,
         loaded, _ = await resolve_local_mounts(
             FakeCluster("/proc"),
             SimpleNamespace(warn=lambda _: None, err=io.StringIO(), is_color=False),
+            NoticeLog(lambda _: None),
             await asyncio.to_thread(files.load, ("web",)),
             paths.project,
             here,
