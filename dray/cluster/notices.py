@@ -11,6 +11,7 @@ from typing import Final
 from dray.views.text import join_truncated
 
 DIGEST_BYTES: Final = 4
+_VARIABLE_BIT: Final = 0x80  # in a digest's first byte
 _SUBJECTS_SHOWN_MAX: Final = 5
 _CHOOSE_NODE: Final = "choose the node with deploy.placement.constraints"
 
@@ -186,6 +187,9 @@ class NoticeKind(enum.Enum):
     )
 
 
+VARIABLE_KINDS: Final = (NoticeKind.UNSET_VARIABLE, NoticeKind.UNSET_IN_ENV_FILE)
+
+
 @dataclass(frozen=True, slots=True)
 class Notice:
     """One thing to tell the user of a deployment.
@@ -194,14 +198,14 @@ class Notice:
         subject: The service, path or variable. With the kind, it identifies the notice.
         text: The sentence for a notice that is alone; empty: the kind's template.
         cause: Only notices with the same cause form a group.
-        is_deployed: The deployed project shows that an earlier deployment had it too.
+        is_deployed: Whether the deployed project has its cause too; None: that does not show.
     """
 
     kind: NoticeKind
     subject: str
     text: str = ""
     cause: str = ""
-    is_deployed: bool = False
+    is_deployed: bool | None = None
 
     @property
     def importance(self) -> Importance:
@@ -212,11 +216,18 @@ class Notice:
     def digest(self) -> bytes:
         """What a cluster stores to remember it; the same in every checkout."""
         identity = f"{self.kind.name} {self.subject}".encode(errors="backslashreplace")
-        return hashlib.sha256(identity).digest()[:DIGEST_BYTES]
+        first, *rest = hashlib.sha256(identity).digest()[:DIGEST_BYTES]
+        is_variable = self.kind in VARIABLE_KINDS
+        return bytes((first | _VARIABLE_BIT if is_variable else first & ~_VARIABLE_BIT, *rest))
 
     def __str__(self) -> str:
         """Return its sentence."""
         return self.text or self.kind.value.template.format(names=self.subject, cause=self.cause)
+
+
+def is_variable_digest(digest: bytes) -> bool:
+    """Return whether a stored digest is that of an unset variable."""
+    return bool(digest[0] & _VARIABLE_BIT)
 
 
 def format_notices(

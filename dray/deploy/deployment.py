@@ -54,7 +54,15 @@ from dray.deploy.volume_checks import (
     fetch_changed_replication,
     fetch_protected_sources,
 )
-from dray.errors import DrayError, FailedPrecondition, InvalidCompose, NotFound, UsageError
+from dray.errors import (
+    DeadlineExceeded,
+    DrayError,
+    FailedPrecondition,
+    InvalidCompose,
+    NotFound,
+    Unavailable,
+    UsageError,
+)
 from dray.files import DiskFiles
 from dray.images import registry_of
 from dray.model import JOB_KINDS, ProjectSource, ProjectSpec, ServiceModeKind, ServiceSpec
@@ -135,7 +143,7 @@ class Deployment:
         self._targets: Targets = {}
         self._directories: CheckoutDirectories | None = None
         self._kept_sources: set[str] = set()  # local paths that become no volumes
-        self._risks: list[Notice] = []  # known after `apply`
+        self._risks: list[Notice] = []  # set by `apply`
 
     async def prepare(self, client: Client) -> str:
         """Read the deployed project, and add copies of the local files that nodes lack.
@@ -260,6 +268,8 @@ class Deployment:
             response = await self._send_project(client)
         except DrayError as error:
             add_source_position(error, self.loaded)
+            if not isinstance(error, Unavailable | DeadlineExceeded):  # else it may be stored
+                self._risks = []
             raise
         read_ago_s = time.monotonic() - self._read_at_s
         stale = list_stale_file_warnings(name, others, response.services)
@@ -309,11 +319,11 @@ class Deployment:
 
     async def _record_notices(self, client: Client) -> ProjectSource:
         """Return the source to store, with which the next deployment tells what is new."""
-        risks = await self._find_unprotected_databases(client)
+        self._risks = await self._find_unprotected_databases(client)
         is_partial = any(
             spec.name in self.loaded.declared_services for spec in self._list_other_services()
         )
-        return self.notices.record_in(self._source, risks, is_partial=is_partial)
+        return self.notices.record_in(self._source, self._risks, is_partial=is_partial)
 
     async def _update_directories(self, client: Client, applied: ProjectSpec) -> None:
         if self._directories is not None:

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from dray.cluster.notices import Notice, NoticeKind
+from dray.cluster.notices import VARIABLE_KINDS, Notice, NoticeKind
 from dray.compose import Loaded
 from dray.compose.changes.diff import Change, diff_backups, diff_replication
 from dray.compose.checks.backups import find_source_problem, merge_backups, normalize_volume
@@ -43,7 +43,7 @@ def list_file_notices(loaded: Loaded) -> list[Notice]:
     notices = []
     for problem in (*loaded.warnings, *ignored):
         # Not the position, which differs between checkouts.
-        is_named = problem.kind in (NoticeKind.UNSET_VARIABLE, NoticeKind.UNSET_IN_ENV_FILE)
+        is_named = problem.kind in VARIABLE_KINDS
         subject = problem.path if is_named else str(replace(problem, position=None))
         notices.append(Notice(problem.kind, subject, str(problem)))
     return notices

@@ -11,7 +11,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
-from dray.cluster.notices import DIGEST_BYTES, Importance, Notice, format_notices
+from dray.cluster.notices import (
+    DIGEST_BYTES,
+    Importance,
+    Notice,
+    format_notices,
+    is_variable_digest,
+)
 from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.model import ProjectSource
 
@@ -71,7 +77,9 @@ class NoticeLog:
         if is_partial:
             if _MARKER not in self._stored and any(item.is_deployed for item in self._notices):
                 return source  # the other services' notices would count as new
-            digests |= self._stored
+            # A variable that was set for some of the services is new when it is unset again.
+            changed = set(filter(is_variable_digest, digests ^ self._stored))
+            digests = (digests | self._stored) - changed
         texts = (*source.files, *source.env_files, source.directory, source.git_url, "")
         used_bytes = sum(len(text.encode()) + _FIELD_OVERHEAD_BYTES for text in texts)
         count_max = max(0, (SOURCE_BYTES_MAX - used_bytes) // DIGEST_BYTES)
@@ -82,4 +90,6 @@ class NoticeLog:
             return True
         if notice.importance is Importance.DETAIL:
             return self._shows_details and not notice.is_deployed
+        if notice.importance is Importance.DANGER and notice.is_deployed is False:
+            return True  # a revert or a partial deployment has ended it, and left its digest
         return notice.digest not in self._stored if self._stored else not notice.is_deployed

@@ -6,6 +6,8 @@ import asyncio
 from dataclasses import replace
 
 from dray.cli.base.exit_status import ExitCode
+from dray.client import Client
+from dray.errors import DeadlineExceeded
 from dray.scheduler.features.projects import writes
 from dray.scheduler.features.risks import feature
 from dray.views import DataEntry, DataInventory, DataWriter, ImageInfo
@@ -57,6 +59,33 @@ async def test_a_warning_appears_once_for_all_checkouts_and_again_after_it_was_f
 
         assert await up(made, tmp_path, text=PLAIN.replace('"5432:', '"127.0.0.1:5432:')) == []
         assert await up(made, tmp_path) == [port]
+
+
+async def test_a_danger_that_a_partial_deployment_has_ended_is_new_when_it_returns(tmp_path):
+    """Such a deployment keeps the digests of all other services."""
+    fixed = PLAIN.replace('"5432:', '"127.0.0.1:5432:').replace("$UNSET_B", "b")
+    async with cluster() as made:
+        await add_nodes(made)
+        await up(made, tmp_path)
+        assert await up(made, tmp_path, "db", text=fixed) == []
+        variable, port = await up(made, tmp_path)
+    assert ("UNSET_A" in variable, "UNSET_B" in variable) == (False, True)
+    assert "port 5432" in port
+
+
+async def test_a_missing_backup_is_reported_although_the_response_is_lost(tmp_path, monkeypatch):
+    """The cluster has stored its digest, so no later deployment would report it."""
+    apply = Client.apply_project
+
+    async def lose_response(*args, **options):
+        await apply(*args, **options)
+        raise DeadlineExceeded("no response")
+
+    monkeypatch.setattr(Client, "apply_project", lose_response)
+    async with cluster() as made:
+        await add_nodes(made)
+        lines = await up(made, tmp_path, status=ExitCode.TIMED_OUT)
+    assert any("has no backup" in line for line in lines)
 
 
 async def test_a_database_that_has_lost_its_backup_in_the_cluster_is_new(tmp_path, monkeypatch):
