@@ -61,7 +61,8 @@ def test_incremental_changes_give_the_same_table_as_a_full_write(
         tables.set_owner_entries(
             f"members {number}", build_network_membership_entries(known, views, {"a"}, LAYOUT)
         )
-        task = TaskFirewallInfo(f"10.192.2.{number + 2}", "02:42:00:00:00:01", ("a",), affinity)
+        networks = (("a",), ("b",), ("a", "c"), ())[number]
+        task = TaskFirewallInfo(f"10.192.2.{number + 2}", "02:42:00:00:00:01", networks, affinity)
         tables.set_owner_entries("task", build_isolation_entries(task, tables))
         if is_written:
             nft.carry_out(tables.render_update_transaction())
@@ -75,6 +76,9 @@ def test_incremental_changes_give_the_same_table_as_a_full_write(
     fresh.carry_out(tables.render_update_transaction())
     for name, elements in nft.elements.items():
         assert fresh.elements.get(name, {}) == elements, name
+    for kind in ("elements", "chains"):
+        names = getattr(nft, kind).keys() ^ getattr(fresh, kind).keys()
+        assert not [name for name in names if name.startswith(("net_", "to_", "ask_"))]
 
 
 ADDRESSES = st.lists(st.sampled_from("abcdefgh"), unique=True)

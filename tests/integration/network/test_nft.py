@@ -20,6 +20,7 @@ import pytest
 from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.machine.tools import CommandFailed
 from dray.node.network.core.check_triggers import BRIDGE_JOIN_TIMEOUT_S
+from dray.node.network.core.table.isolation import TaskFirewallInfo, build_isolation_entries
 from dray.node.network.core.table.state import NftEntry, NftTableState
 from dray.node.network.linux import nft
 from dray.node.network.linux.firewall import Firewall
@@ -341,6 +342,27 @@ def test_a_table_is_repaired_when_the_helper_dies_during_an_update(
     assert inside.submit(firewall.is_table_intact).result()
     assert tables.render_update_transaction() == ""
     firewall.close()
+
+
+def test_the_kernel_deletes_a_networks_chains_and_sets_with_their_last_elements(inside):
+    """In one transaction; a refused one would replace the whole table."""
+
+    def do() -> None:
+        firewall, tables, kernel = Firewall(), NftTableState(LAYOUT), NftClient()
+        firewall.rebuild_table(tables)
+        empty = firewall.list_table()
+        task = TaskFirewallInfo("10.192.2.2", "02:42:00:00:00:01", ("a", "b"), True)
+        for is_running in (True, False):
+            entries = build_isolation_entries(task, tables) if is_running else {}
+            tables.set_owner_entries("task", entries)
+            kernel.run_transaction(tables.render_update_transaction())
+            tables.mark_written()
+            assert ("set net_" in firewall.list_table()) == is_running
+        assert firewall.list_table() == empty
+        kernel.close()
+        firewall.close()
+
+    inside.submit(do).result()
 
 
 def test_close_aborts_a_pending_call(inside: ThreadPoolExecutor) -> None:

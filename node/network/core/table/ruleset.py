@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import functools
 import ipaddress
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -55,6 +55,7 @@ SHARED_PLACES_MAX: Final = 32
 # The oldest and the newest nftables that lists work with (`tests/upstream/test_nftables.py`). Both
 # 0.9.8 and 1.1.7 silently swap the bytes of their keys, so that most connections find no endpoint.
 LISTS_NFT_VERSIONS: Final = ((1, 0, 6), (1, 1, 3))
+NETWORK_SET_PREFIX: Final = "net_"
 LIST_PREFIX: Final = "list_"
 AFFINITY_BUCKETS: Final = 64  # buckets of clients of a service with session affinity
 # The same on all nodes, so that they pick the same endpoint.
@@ -441,6 +442,16 @@ def list_removal_commands(name: str) -> list[str]:
 def network_set_commands(name: str) -> list[str]:
     """Return the commands that add the set of a Compose network's addresses."""
     return [f"add set ip {NFT_TABLE_NAME} {name} {{ type ipv4_addr; }}"]
+
+
+def network_removal_commands(names: Collection[str]) -> list[str]:
+    """Return the commands that delete networks' sets and chains, after the elements with them."""
+    sets = sorted(name for name in names if name.startswith(NETWORK_SET_PREFIX))
+    chains = sorted(name for name in names if not name.startswith(NETWORK_SET_PREFIX))
+    return [
+        *(f"{verb} chain ip {NFT_TABLE_NAME} {n}" for n in chains for verb in ("flush", "delete")),
+        *(f"delete set ip {NFT_TABLE_NAME} {name}" for name in sets),
+    ]
 
 
 def network_group_chain_commands(name: str, networks: tuple[str, ...]) -> list[str]:

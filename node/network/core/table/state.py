@@ -13,7 +13,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Set
 from typing import Final, NamedTuple
 
@@ -21,6 +21,7 @@ from dray.node.network.core.table.ranges import RANGE_RULES, render_range_chain
 from dray.node.network.core.table.ruleset import (
     DNAT_MAP_FAMILIES,
     LIST_PREFIX,
+    NETWORK_SET_PREFIX,
     NFT_TABLE_NAME,
     AddressLayout,
     backend_map_commands,
@@ -28,6 +29,7 @@ from dray.node.network.core.table.ruleset import (
     list_commands,
     list_removal_commands,
     network_group_chain_commands,
+    network_removal_commands,
     network_set_commands,
     picker_chain_commands,
 )
@@ -61,7 +63,7 @@ NftChanges = Mapping[NftEntry, str | None]
 @functools.lru_cache(maxsize=1_024)  # called for every changed endpoint
 def network_set_name(network: str) -> str:
     """Return the set that holds the addresses of a Compose network, by its full name."""
-    return f"net_{_short_hash(network)}"
+    return f"{NETWORK_SET_PREFIX}{_short_hash(network)}"
 
 
 def network_group_chain_name(kind: str, networks: Iterable[str]) -> str:
@@ -99,6 +101,9 @@ class NftTableState:
         self._declared_objects: set[str] = set()
         self._pending_values: dict[NftEntry, str | None] = {}  # changes in the latest transaction
         self._pending_objects: set[str] = set()
+        # How many written entries need each network's set and chain, which go with the last one.
+        self._use_counts: Counter[str] = Counter()
+        self._pending_use_changes: Counter[str] = Counter()
 
     @property
     def layout(self) -> AddressLayout:
@@ -146,7 +151,9 @@ class NftTableState:
         return frozenset(self._entries_by_owner)
 
     def register_network_group(self, kind: str, networks: tuple[str, ...]) -> str:
-        """Return the chain for containers on these Compose networks; it is made when it is used.
+        """Return the chain for containers on these Compose networks; it exists while it is used.
+
+        Set the entries that lead to it before the next write.
 
         Args:
             kind: "to" (who may reach them) or "ask" (which services they may reach).
@@ -193,7 +200,7 @@ class NftTableState:
             layout: New addresses to build it around; None: the same ones.
         """
         self._layout = layout or self._layout
-        self._applied_values, self._declared_objects = {}, set()
+        self._applied_values, self._declared_objects, self._use_counts = {}, set(), Counter()
         self._deferred_entries = {
             entry: None
             for entry in self._owner_values_by_entry
@@ -216,6 +223,7 @@ class NftTableState:
         sent: dict[NftEntry, str | None] = {}
         lists: list[str] = []
         removed_lists: list[str] = []
+        use_changes: Counter[str] = Counter()
         has_range_changed = False
         applied, served = self._applied_values, self._effective_values
         for entry in entries:  # tens of thousands
@@ -233,11 +241,18 @@ class NftTableState:
                 else:
                     lists += list_commands(key, wanted, is_new=old is None)
                 continue
+            if name.startswith(NETWORK_SET_PREFIX):
+                use_changes[name] += (old is None) - (wanted is None)
+            elif old or wanted:
+                for value, change in ((old, -1), (wanted, 1)):
+                    for used in self._list_group_objects(value):
+                        use_changes[used] += change
             if old is not None:
                 deletions[name].append(f"{key} : {old}" if old else key)
             if wanted is not None:
                 additions[name].append(f"{key} : {wanted}" if wanted else key)
         self._pending_values, self._pending_objects = sent, set()
+        self._pending_use_changes = use_changes
         if not sent:
             return ""
         lines = lists + self._declare_missing_objects(additions.keys())
@@ -245,11 +260,31 @@ class NftTableState:
         lines += _element_commands("add", additions)
         if has_range_changed:
             lines += render_range_chain({entry.key: served[entry] for entry in self._range_entries})
-        return "\n".join(lines + removed_lists) + "\n"
+        lines += removed_lists + network_removal_commands(self._list_unused_objects())
+        return "\n".join(lines) + "\n"
+
+    def _list_group_objects(self, value: str | None) -> tuple[str, ...]:
+        """Return the network group's chain that a value leads to, and its sets."""
+        chain = (value or "").removeprefix("goto ")
+        sets = self._network_sets_by_chain.get(chain)
+        return () if sets is None else (chain, *sets)
+
+    def _list_unused_objects(self) -> set[str]:
+        """Return the networks' sets and chains whose last entries the latest transaction drops."""
+        changes = self._pending_use_changes.items()
+        return {name for name, change in changes if self._use_counts[name] + change == 0}
 
     def mark_written(self) -> None:
         """Record that the latest transaction was applied."""
         self._declared_objects |= self._pending_objects
+        unused = self._list_unused_objects()
+        self._declared_objects -= unused
+        self._use_counts.update(self._pending_use_changes)
+        self._pending_use_changes = Counter()
+        for name in unused:
+            del self._use_counts[name]
+        for name in self._network_sets_by_chain.keys() - self._use_counts.keys():
+            del self._network_sets_by_chain[name]
         self._applied_values |= self._pending_values
         for entry in [entry for entry, value in self._pending_values.items() if value is None]:
             del self._applied_values[entry]
@@ -278,7 +313,7 @@ class NftTableState:
             if value is not None and value.startswith("goto ")
             if not value.startswith(f"goto {LIST_PREFIX}")
         }
-        networks = {n for n in names if n.startswith("net_")}
+        networks = {n for n in names if n.startswith(NETWORK_SET_PREFIX)}
         networks |= {n for target in targets for n in self._network_sets_by_chain.get(target, ())}
         structures = [(name, network_set_commands(name)) for name in sorted(networks)]
         structures += [

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 ELEMENT = re.compile(r"(add|delete) element ip dray (\S+) \{ (.*) \}")
 ADDED = re.compile(r"(add|flush) (map|set|chain) ip dray (\S+)")
-DELETED = re.compile(r"delete (map|chain) ip dray (\S+)")
+DELETED = re.compile(r"delete (map|set|chain) ip dray (\S+)")
 LIST_RULE = re.compile(r"mod (\d+) map @(\w+)(?: : (\d+))?")
 RULE = re.compile(r"add rule ip dray (\S+) (.*)")
 SKELETON = re.compile(r"^(map|set|chain) (\S+) \{")

@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+from dray.node.network.core.table.isolation import TaskFirewallInfo, build_isolation_entries
 from dray.node.network.core.table.load_balancing import NodePort, build_service_entries
 from dray.node.network.core.table.ruleset import BASE_CHAINS, AddressLayout, base_table_commands
-from dray.node.network.core.table.state import ELEMENTS_PER_COMMAND, NftEntry, NftTableState
+from dray.node.network.core.table.state import (
+    ELEMENTS_PER_COMMAND,
+    NftEntry,
+    NftTableState,
+    network_group_chain_name,
+    network_set_name,
+)
 from tests.unit.node.network.builders import LAYOUT, VIP, facts, view
 from tests.unit.node.network.nft_model import Nft
 
@@ -90,6 +97,24 @@ def test_a_chain_for_two_networks_has_a_rule_for_each_and_ends_in_refuse() -> No
     written(tables, nft)
     assert len(nft.chains[chain]) == 3
     assert nft.chains[chain][-1] == "goto refuse"
+
+
+def test_the_sets_and_chains_of_networks_go_with_their_last_entries() -> None:
+    """Projects come and go, and may return."""
+    tables, nft = started()
+    empty = {*nft.elements, *nft.chains}
+    for _ in range(2):
+        for number, networks in ((2, ("a", "b")), (3, ("b",))):
+            task = TaskFirewallInfo(f"10.192.2.{number}", "02:42:00:00:00:01", networks, True)
+            tables.set_owner_entries(f"task {number}", build_isolation_entries(task, tables))
+        written(tables, nft)
+        tables.set_owner_entries("task 2", {})
+        written(tables, nft)
+        chains = {network_group_chain_name(kind, ["b"]) for kind in ("to", "ask")}
+        assert {*nft.elements, *nft.chains} - empty == {network_set_name("b"), *chains}
+        tables.set_owner_entries("task 3", {})
+        written(tables, nft)
+        assert {*nft.elements, *nft.chains} == empty
 
 
 def test_a_full_rewrite_reaches_the_desired_table_from_any_state() -> None:
