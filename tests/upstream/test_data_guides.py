@@ -291,7 +291,7 @@ def lose_all_nodes(reader):
     reader.follow("All nodes")
     reader.expect("first")
     reader.follow("Remove a volume")
-    assert "pgdata" not in reader.run("dray volume ls")
+    assert "pgdata" not in reader.run("dray volume ls host5")  # the lost nodes cannot say
 
 
 @pytest.mark.timeout(1800)
