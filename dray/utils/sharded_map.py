@@ -16,6 +16,8 @@ __all__ = ["ShardedMap", "ShardedMapView", "changed_keys"]
 
 _SHARD_COUNT: Final = 1_024
 _WRITTEN_KEYS_MAX: Final = 100_000  # tracked keys; older views are compared shard by shard
+# A small cluster writes few keys between views, and each new view goes through all tracked ones.
+_TRACKED_VIEWS_MAX: Final = 512
 _V = TypeVar("_V")
 _K = TypeVar("_K", bound=Hashable)
 
@@ -171,7 +173,7 @@ class ShardedMap(Generic[_K, _V]):
         return clone
 
     def _record_written_keys(self) -> None:
-        """Number the next view and record the keys written before it, within the limit."""
+        """Number the next view and record the keys written before it, within the limits."""
         self._view_sequence += 1
         if not self._written_keys_max:
             return
@@ -179,13 +181,13 @@ class ShardedMap(Generic[_K, _V]):
         size = 0
         for keys in (
             frozenset(self._keys_written_since_view),
-            *reversed(self._written_key_history),
+            *reversed(self._written_key_history[1 - _TRACKED_VIEWS_MAX :]),
         ):
             size += len(keys) + 1
             if size > self._written_keys_max:
                 break
-            kept.insert(0, keys)
-        self._written_key_history = tuple(kept)
+            kept.append(keys)
+        self._written_key_history = tuple(reversed(kept))
         self._keys_written_since_view = set()
 
     def _track_written_key(self, key: _K) -> None:

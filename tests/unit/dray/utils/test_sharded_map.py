@@ -98,3 +98,15 @@ def test_copies_are_independent() -> None:
     assert (first.get((1, "a")), second.get((1, "a"))) == (-1, 1)
     assert (first.get((2, "a")), second.get((2, "a"))) == (2, None)
     assert (len(first), len(second), sorted(first)[2]) == (20, 19, (2, "a"))
+
+
+def test_only_the_latest_views_are_tracked_however_few_keys_were_written() -> None:
+    """The leader makes a view for each report, for months; older ones are still compared right."""
+    entries: ShardedMap[str, int] = ShardedMap()
+    views = []
+    for number in range(600):
+        entries.put(f"task {number}", number)
+        views.append(entries.view())
+    assert views[-1].written_since(views[-3]) == {"task 598", "task 599"}
+    assert views[-1].written_since(views[0]) is None
+    assert len(changed_keys(views[0], views[-1])) == 599
