@@ -36,6 +36,7 @@ run_to_end() (
   if ! flock -n 9; then
     echo "waiting for an earlier setup of this host"
     flock -w 1800 9 || fail "another setup of this host has been running for 30 minutes"
+    echo "the earlier setup has ended"
   fi
   # The second cat takes over when nobody reads, so the step never gets SIGPIPE.
   exit "$({
