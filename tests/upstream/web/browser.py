@@ -65,6 +65,26 @@ def dashboard(cluster, log, **variables):
     assert "Traceback" not in log.read_text(), log.read_text()
 
 
+@contextlib.contextmanager
+def open_page(browser, link):
+    """Yield a page that has logged in; fail for script errors, dialogs and foreign requests."""
+    address, faults = link.partition("/#")[0], []
+    context = browser.new_context(base_url=address, viewport={"width": 1280, "height": 800})
+    page = context.new_page()
+    page.on("pageerror", faults.append)
+    page.on("dialog", lambda dialog: (faults.append(dialog.message), dialog.dismiss()))
+    page.on("console", lambda note: "Content Security" in note.text and faults.append(note.text))
+    page.on("request", lambda sent: sent.url.startswith(address) or faults.append(sent.url))
+    try:
+        page.goto(link)
+        yield page
+        assert not faults
+        assert not context.cookies()
+    finally:
+        page.screenshot(path=SCREENSHOTS / "last.png")
+        context.close()
+
+
 def fetch_axe(directory):
     """Return the script of the accessibility checker axe, from npm."""
     command = ["npm", "pack", "--silent", "--prefer-offline", AXE]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-
 import pytest
 from playwright.sync_api import expect
 
@@ -11,7 +9,7 @@ from tests.e2e.cluster import DRAY
 from tests.e2e.hosts import TOKEN
 from tests.e2e.secure_cluster import joined_cluster_on
 from tests.lab.process import program_environment
-from tests.upstream.web.browser import MARKUP, SCREENSHOTS, chromium, dashboard
+from tests.upstream.web.browser import MARKUP, SCREENSHOTS, chromium, dashboard, open_page
 from tests.upstream.web.shared_dashboard_cluster import PHONE
 
 pytestmark = pytest.mark.timeout(900)
@@ -60,26 +58,6 @@ services:
     image: dray-test/web:1
     deploy: {replicas: 2000, placement: {constraints: [node.labels.absent == yes]}}
 """
-
-
-@contextlib.contextmanager
-def open_page(browser, link):
-    """Yield a page that has logged in; fail for script errors, dialogs and foreign requests."""
-    address, faults = link.partition("/#")[0], []
-    context = browser.new_context(base_url=address, viewport={"width": 1280, "height": 800})
-    page = context.new_page()
-    page.on("pageerror", faults.append)
-    page.on("dialog", lambda dialog: (faults.append(dialog.message), dialog.dismiss()))
-    page.on("console", lambda note: "Content Security" in note.text and faults.append(note.text))
-    page.on("request", lambda sent: sent.url.startswith(address) or faults.append(sent.url))
-    try:
-        page.goto(link)
-        yield page
-        assert not faults
-        assert not context.cookies()
-    finally:
-        page.screenshot(path=SCREENSHOTS / "last.png")
-        context.close()
 
 
 def act(page, button):

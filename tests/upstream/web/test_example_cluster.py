@@ -32,8 +32,13 @@ from tests.support.builders import GIB, a_port, a_record, a_service
 from tests.support.tui.fake_cluster import HEADER, NOW_S, a_screen_node
 from tests.unit.cli.web.fake_dashboard import CRASH, WEB, Dashboard, diagnose, respond_with
 from tests.upstream.web import user_actions
-from tests.upstream.web.browser import SCREENSHOTS, chromium, fetch_axe, find_serious_violations
-from tests.upstream.web.test_dashboard import open_page
+from tests.upstream.web.browser import (
+    SCREENSHOTS,
+    chromium,
+    fetch_axe,
+    find_serious_violations,
+    open_page,
+)
 
 pytestmark = pytest.mark.timeout(900)
 
