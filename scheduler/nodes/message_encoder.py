@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Any, Final
 
@@ -11,6 +12,7 @@ from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, to_bytes
 from dray.model import ServiceKey, TaskSpecEntry
 
 CACHED_BYTES_MAX: Final = 4 * 1024**2  # some 10,000 usual revisions; beyond it, the cache restarts
+REMOVED_SERVICES_MIN: Final = 64  # fewer are not worth a pass over the cache
 
 
 class MessageEncoder:
@@ -36,6 +38,12 @@ class MessageEncoder:
         for spec in specs:
             field.add().MergeFromString(self._encode_spec(spec))
         return response
+
+    def forget_removed(self, services: Collection[ServiceKey]) -> None:
+        """Drop the other services once they are most of the cache; each run of a job is one."""
+        if len(self._encoded) >= 2 * len(services) + REMOVED_SERVICES_MIN:
+            self._encoded = {key: known for key, known in self._encoded.items() if key in services}
+            self._encoded_bytes = sum(len(data) for _, data in self._encoded.values())
 
     def _encode_spec(self, spec: TaskSpecEntry) -> bytes:
         known = self._encoded.get(spec.service)

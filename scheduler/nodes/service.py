@@ -557,9 +557,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                 return
 
     async def _write(self, context: Any, message: m.Down, epoch: Epoch | None) -> None:
+        snapshot = self._get_snapshot()
+        self._encoder.forget_removed(snapshot.services)
         response = self._encoder.to_proto(
             message,
-            cluster_id=id_bytes(self._get_snapshot().cluster.cluster_id),
+            cluster_id=id_bytes(snapshot.cluster.cluster_id),
             epoch=None if epoch is None else to_proto(epoch, state_pb2.Epoch),
             sent_unix_s=self._clock.unix_s(),
         )

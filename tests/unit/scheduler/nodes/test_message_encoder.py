@@ -5,7 +5,7 @@ from __future__ import annotations
 from dray.cluster.node_messages import AssignmentPush, Ping, SpecPush
 from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER
 from dray.model import Assignment
-from dray.scheduler.nodes.message_encoder import MessageEncoder
+from dray.scheduler.nodes.message_encoder import REMOVED_SERVICES_MIN, MessageEncoder
 from tests.support.builders import CLUSTER_ID, EPOCH, a_record, a_service, a_task, node_id
 
 
@@ -19,3 +19,15 @@ def test_cached_encoding_equals_uncached_encoding() -> None:
         for message in (SpecPush(specs), AssignmentPush(assignment), Ping(1)):
             expected = LEADER_TO_NODE_CONVERTER.to_proto(message, sent_unix_s=1.0)
             assert encoder.to_proto(message, sent_unix_s=1.0) == expected
+
+
+def test_the_cache_does_not_grow_with_the_runs_of_a_job() -> None:
+    """A service that still exists stays in it."""
+    encoder, web = MessageEncoder(), a_record().spec_entry
+    encoder.to_proto(SpecPush((web,)))
+    for number in range(2 * REMOVED_SERVICES_MIN):
+        run = a_record(a_service(f"mail-run-{number}")).spec_entry
+        encoder.to_proto(SpecPush((run,)))
+        encoder.forget_removed({web.service})
+        assert web.service in encoder._encoded
+        assert len(encoder._encoded) < 2 + REMOVED_SERVICES_MIN
