@@ -5,7 +5,8 @@ three nodes with small disks. Each has 12 builds and deployments, 80 job runs, a
 are created and removed; every fourth replaces a node. After each period the cluster rests and is
 measured. PostgreSQL must keep its container and its rows throughout.
 
-Prints JSON; returns 1 if a quantity grows, an operation failed, or no disk came under pressure.
+Prints JSON; see `verdict.py`. Returns 1 if a quantity grows, an operation failed, or no disk
+came under pressure.
 """
 
 from __future__ import annotations
@@ -15,12 +16,13 @@ import json
 import sys
 import tempfile
 import time
+from collections.abc import Collection
 from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.cluster.year import sampling, verdict
 from benchmarks.cluster.year.cluster import Cluster, create_cluster
-from benchmarks.cluster.year.workload import Team
+from benchmarks.cluster.year.workload import PARTS, Team
 from benchmarks.support.provenance import about
 from tests.lab.errors import LabError
 from tests.lab.wait import wait_for
@@ -72,7 +74,7 @@ def take_checkpoint(cluster: Cluster, team: Team, period: int) -> dict[str, Any]
     }
 
 
-def run_year(directory: Path, periods: int) -> None:
+def run_year(directory: Path, periods: int, parts: Collection[str]) -> None:
     """Run some periods, and append a checkpoint to a file after each."""
     with create_cluster(directory, len(REPLACEMENT_PERIODS)) as cluster:
         log(f"lab {cluster.lab.id} is up; checkpoints and logs go to {directory}")
@@ -85,7 +87,7 @@ def run_year(directory: Path, periods: int) -> None:
             known_failures = len(team.failures)
             if period in REPLACEMENT_PERIODS:
                 team.attempt("node_replacements", replace_node, cluster, period)
-            team.work(period)
+            team.work(period, parts)
             checkpoint = take_checkpoint(cluster, team, period)
             checkpoint["has_same_container"] = checkpoint.pop("database") == [database]
             checkpoint["elapsed_s"] = round(time.monotonic() - began_s)
@@ -115,14 +117,18 @@ def summarize(directory: Path) -> dict[str, Any]:
         "all_operations_succeeded": not last["failures"],
         "database_kept_its_container": all(c["has_same_container"] for c in checkpoints),
         "database_kept_its_rows": all(c["has_all_rows"] for c in checkpoints),
-        "old_builds_were_removed": last["done"]["images_removed"] > 0,
     }
-    if last["has_buildkit"]:
-        checks["build_cache_was_removed"] = last["done"]["build_cache_removals"] > 0
+    if "builds" in last["done"]:
+        checks["old_builds_were_removed"] = last["done"]["images_removed"] > 0
+        if last["has_buildkit"]:
+            checks["build_cache_was_removed"] = last["done"]["build_cache_removals"] > 0
     return {
         **{key: last[key] for key in ("period", "elapsed_s", "done", "has_buildkit", "failures")},
         "checks": checks,
-        "growing": [name for name, q in quantities.items() if q["verdict"] == "grows"],
+        **{
+            kind: [name for name, quantity in quantities.items() if quantity["verdict"] == kind]
+            for kind in ("grows", "cap_not_checked")
+        },
         "quantities": quantities,
     }
 
@@ -131,6 +137,9 @@ def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--scale", type=float, default=1.0, help="the part of the year to run")
+    parser.add_argument(
+        "--only", nargs="+", choices=PARTS, default=PARTS, help="what the team does"
+    )
     parser.add_argument("--logs", type=Path, help="a new directory for checkpoints and logs")
     parser.add_argument("--recheck", type=Path, help="only judge the checkpoints in a directory")
     options = parser.parse_args()
@@ -140,7 +149,7 @@ def main() -> int:
         directory.mkdir(exist_ok=options.logs is None)
         origin.write_text(json.dumps(about("year")))
         try:
-            run_year(directory, max(round(PERIODS * options.scale), 1))
+            run_year(directory, max(round(PERIODS * options.scale), 1), options.only)
         except LabError as caught:
             if not (directory / CHECKPOINTS).exists():
                 raise

@@ -142,6 +142,7 @@ def sample_etcd(manager: Host) -> Counter[str]:
         sample[f"key_bytes/{kind}"] += len(key) + len(base64.b64decode(item.get("value", "")))
         if kind == "requests":
             request_leases.add(item.get("lease", 0))
+            sample["requests_without_lease"] += "lease" not in item
     sample["request_ttl_s"] = max(
         (call("lease", "timetolive", f"{lease:x}")["granted-ttl"] for lease in request_leases),
         default=0,

@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import threading
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ from tests.lab.errors import LabError
 from tests.lab.process import program_path
 from tests.lab.wait import wait_for
 
+PARTS: Final = ("builds", "jobs", "projects")
 LAYER_BYTES: Final = 8_000_000
 BUILDS_PER_APP: Final = 4  # in a period, like the next two
 JOB_RUNS: Final = 80
@@ -154,9 +155,9 @@ class Team:
         for app in APPS:
             self._deploy(app, "0")
 
-    def work(self, period: int) -> None:
-        """Do a period's builds, job runs and previews side by side."""
-        lanes = [
+    def work(self, period: int, parts: Collection[str]) -> None:
+        """Do a period's builds, job runs and previews side by side, or some of these `PARTS`."""
+        builds = [
             [
                 partial(self.attempt, "builds", self._deploy, app, f"{period}.{number}")
                 for number in range(BUILDS_PER_APP)
@@ -167,8 +168,12 @@ class Team:
             partial(self.attempt, "projects", self._preview, period * PREVIEWS + number)
             for number in range(PREVIEWS)
         ]
-        lanes += [previews[lane::PREVIEW_LANES] for lane in range(PREVIEW_LANES)]
-        lanes.append([self._run_jobs])
+        lanes_by_part = {
+            "builds": builds,
+            "jobs": [[self._run_jobs]],
+            "projects": [previews[lane::PREVIEW_LANES] for lane in range(PREVIEW_LANES)],
+        }
+        lanes = [lane for part in PARTS if part in parts for lane in lanes_by_part[part]]
         with ThreadPoolExecutor(len(lanes)) as pool:
             list(pool.map(lambda lane: [step() for step in lane], lanes))
 
