@@ -41,8 +41,8 @@ from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches, verdict_batches
 from dray.views import ImageInfo
+from tests.contract.client.directory_nodes import Rig
 from tests.contract.client.rig import PATIENT, FakeRelay, cluster
-from tests.contract.client.test_local_directories import Rig
 from tests.support.builders import EPOCH, GIB, a_node
 from tests.support.fakes.engine import FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
