@@ -87,13 +87,27 @@ def _set_secret(args: argparse.Namespace, context: Context) -> ExitCode:
     async def set_and_wait() -> ExitCode:
         async with open_client(context) as client:
             reply = await client.set_secret(project, key, content)
-            context.warn(f"{project}/{key} is stored")
+            remark = "" if reply.services else await _describe_unused(client, project, key)
+            context.warn(f"{project}/{key} is stored{remark}")
             if not reply.services and context.is_table:
                 return ExitCode.CONVERGED
             view = ChangesView(project, reply.revision, reply.services)
             return await report_changes_and_wait(client, context, args, project, view)
 
     return asyncio.run(set_and_wait())
+
+
+async def _describe_unused(client: Client, project: str, key: str) -> str:
+    """Return a remark if no service uses a secret: its name or project may be mistyped."""
+    from dray.compose.stored_secrets import list_used_secrets
+
+    spec = (await client.get_project(project, with_environment=False)).spec
+    if spec is None or not spec.services:
+        return f", but {project} has no services yet"
+    used = sorted(list_used_secrets(spec.services))
+    if key in used:
+        return ""
+    return f", but no service uses it; those of {project} use {', '.join(used) or 'no secret'}"
 
 
 def _remove_secret(args: argparse.Namespace, context: Context) -> ExitCode:

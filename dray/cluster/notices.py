@@ -61,7 +61,7 @@ class NoticeKind(enum.Enum):
     )
     STORED_SECRET = _Style(
         Importance.DANGER,
-        "{names} have no value here, so the values in the cluster are kept",
+        "{names} have no value here; values that the cluster has are kept",
         "note",
     )
 

@@ -47,10 +47,12 @@ def use_stored_secrets(
         elif key in needed:
             hint = f"{problem.hint}; or store it with `dray secrets set {project.name}/{key}`"
             refusals.append(replace(problem, hint=hint))
-    empty = {key: note for key, note in _find_empty_variables(loaded).items() if key in stored}
-    notes += empty.values()
+    empty = _find_empty_secrets(loaded)
+    notes += (replace(note, hint=_KEPT_HINT * (key in stored)) for key, note in empty.items())
     secrets = tuple(
-        replace(secret, stored_key=secret.key) if secret.key in empty else secret
+        replace(secret, stored_key=secret.key)
+        if secret.key in empty and secret.key in stored
+        else secret
         for secret in project.secrets
         if secret.key not in absent or secret.key in stored
     )
@@ -60,15 +62,16 @@ def use_stored_secrets(
     return replace(loaded, project=project, refusals=tuple(refusals)), tuple(notes)
 
 
-def _find_empty_variables(loaded: Loaded) -> dict[str, Problem]:
-    """Return a note for each secret from an empty variable: CI sets those for secrets it lacks."""
+def _find_empty_secrets(loaded: Loaded) -> dict[str, Problem]:
+    """Return a note for each empty variable or file: those stand in for secrets that one lacks."""
     declared: Any = loaded.config.get("secrets") or {}
     notes = {}
     for secret in loaded.project.secrets:
-        name = (declared.get(secret.key) or {}).get("environment")
-        if name and not (secret.content or secret.stored_key or secret.external):
-            path = format_key_path(("secrets", secret.key, "environment"))
-            notes[secret.key] = Problem(None, path, f"the variable {name} is empty", _KEPT_HINT)
+        for source, noun in (("environment", "variable"), ("file", "file")):
+            name = (declared.get(secret.key) or {}).get(source)
+            if name and not (secret.content or secret.stored_key or secret.external):
+                path = format_key_path(("secrets", secret.key, source))
+                notes[secret.key] = Problem(None, path, f"the {noun} {name} is empty")
     return notes
 
 

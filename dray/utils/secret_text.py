@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 HIDDEN: Final = "(hidden)"
+_KNOWN_LENGTH_MIN: Final = 6  # characters; a shorter value would match ordinary words
+_KNOWN_VALUES_MAX: Final = 200
 
 _NAME_WORD: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
 _SECRET_WORD: Final = re.compile(
@@ -33,8 +35,11 @@ _SWITCHES: Final = frozenset({"", "true", "false", "yes", "no", "on", "off", "no
 _VALUE: Final = r"""(?:"[^"\n]*+"?|'[^'\n]*+'?|[^\s"'`][^\s`]*+)"""
 _VALUE_PATTERN: Final = re.compile(rf"(?:(?i:bearer|basic|token) ++)?{_VALUE}")
 _QUERY_VALUE_PATTERN: Final = re.compile(r"""[^\s&"'`]+""")
-# A name, and what separates it from a value: NAME=, "name": , Name: , --name .
-_NAME_PATTERN: Final = re.compile(r"""(?<![\w.-])([\w.-]++)(["']? ?= ?|["']: *+|: ++| ++)""")
+# A name, and what separates it from a value: NAME=, ['name'] = , "name": , ('NAME', , Name: ,
+# --name .
+_NAME_PATTERN: Final = re.compile(
+    r"""(?<![\w.-])([\w.-]++)((?:["']\]?)? ?=>? ?|["']: *+|["'], ?(?=["'])|: ++| ++)"""
+)
 _WORD_PATTERN: Final = re.compile(r"\S+")
 # Each has the text to keep as its first group.
 _PATTERNS: Final = tuple(
@@ -78,6 +83,28 @@ def hide_value(name: str, value: str) -> str:
     if value.lower() not in _SWITCHES and is_secret_name(name):
         return HIDDEN
     return hide_secrets(value)
+
+
+def list_secret_values(environment: Iterable[tuple[str, str]], files: Iterable[str]) -> list[str]:
+    """Return what a container's output must not show.
+
+    A password that is also the value of a harmless variable, as "postgres" often is, is left out.
+
+    Args:
+        files: The contents of its secrets; programs log them line by line.
+    """
+    values, harmless = {line.strip() for text in files for line in text.splitlines()}, set[str]()
+    for name, value in environment:
+        (values if is_secret_name(name) else harmless).add(value)
+    known = (value for value in values - harmless if len(value) >= _KNOWN_LENGTH_MIN)
+    return sorted(known, key=lambda value: (len(value), value))[:_KNOWN_VALUES_MAX]
+
+
+def hide_known_values(output: bytes, values: Iterable[str]) -> bytes:
+    """Return a program's output without these values, of which one may contain another."""
+    for value in sorted(values, key=len, reverse=True):
+        output = output.replace(value.encode(errors="replace"), HIDDEN.encode())
+    return output
 
 
 def hide_command(words: Sequence[str]) -> str:
@@ -158,5 +185,7 @@ def _is_assignment(name: str, separator: str) -> bool:
     """Tell an assignment from prose, such as "invalid token: expired"."""
     if not separator.strip():
         return name.startswith("-")
+    if "," in separator:  # a constant's definition, not a list of words
+        return name.isupper()
     is_word = name.isalpha() and name.islower() and name != "password"
     return not (separator.startswith(":") and is_word)

@@ -98,6 +98,8 @@ class LogQuery:
         kept_revisions: Set by schedulers for nodes: earlier revisions whose tasks `revision` kept.
         attempts: Set by schedulers for nodes: only these attempts, whose positions are ignored;
             empty: all.
+        hides_secrets: Set by schedulers for nodes: the lines are quoted in a diagnosis or an alert,
+            so the secrets and passwords of the services' tasks on that node are hidden.
     """
 
     project: str
@@ -115,6 +117,7 @@ class LogQuery:
     removed_since_unix_s: float = 0.0
     kept_revisions: tuple[int, ...] = ()
     attempts: tuple[LogPosition, ...] = ()
+    hides_secrets: bool = False
 
     @property
     def has_filter(self) -> bool:

@@ -117,6 +117,7 @@ class LogQuery(_message.Message):
     REMOVED_SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     KEPT_REVISIONS_FIELD_NUMBER: _builtins.int
     ATTEMPTS_FIELD_NUMBER: _builtins.int
+    HIDES_SECRETS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project. Must be set."""
     tail: _builtins.int
@@ -145,6 +146,10 @@ class LogQuery(_message.Message):
     """
     removed_since_unix_s: _builtins.float
     """Of removed containers, only those that were removed at or after this time. 0: all."""
+    hides_secrets: _builtins.bool
+    """Set by schedulers for nodes: the lines are quoted in a diagnosis or an alert, so the secrets and
+    passwords of the services' tasks on that node are hidden.
+    """
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of services; empty: all of the project."""
@@ -185,10 +190,11 @@ class LogQuery(_message.Message):
         removed_since_unix_s: _builtins.float = ...,
         kept_revisions: _abc.Iterable[_builtins.int] | None = ...,
         attempts: _abc.Iterable[Global___LogPosition] | None = ...,
+        hides_secrets: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "revision", b"revision", "since_unix_s", b"since_unix_s", "tail", b"tail", "until_unix_s", b"until_unix_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "attempts", b"attempts", "follow", b"follow", "grep", b"grep", "kept_revisions", b"kept_revisions", "kept_since_unix_s", b"kept_since_unix_s", "previous", b"previous", "project", b"project", "read_to", b"read_to", "removed_since_unix_s", b"removed_since_unix_s", "revision", b"revision", "services", b"services", "since_unix_s", b"since_unix_s", "slots", b"slots", "tail", b"tail", "until_unix_s", b"until_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "attempts", b"attempts", "follow", b"follow", "grep", b"grep", "hides_secrets", b"hides_secrets", "kept_revisions", b"kept_revisions", "kept_since_unix_s", b"kept_since_unix_s", "previous", b"previous", "project", b"project", "read_to", b"read_to", "removed_since_unix_s", b"removed_since_unix_s", "revision", b"revision", "services", b"services", "since_unix_s", b"since_unix_s", "slots", b"slots", "tail", b"tail", "until_unix_s", b"until_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__revision: _TypeAlias = _typing.Literal["revision"]  # noqa: Y015
     _WhichOneofArgType__revision: _TypeAlias = _typing.Literal["_revision", b"_revision"]  # noqa: Y015

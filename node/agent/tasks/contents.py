@@ -22,11 +22,12 @@ from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.images import registry_of
 from dray.model import ContentKind, ContentRef, ProjectParts
 from dray.names import TaskId
-from dray.node.agent.core.container_request import ContentFileRequest
+from dray.node.agent.core.container_request import AttemptSpec, ContentFileRequest
 from dray.node.runtime.core.images import parse_credentials
 from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredentials
 from dray.node.system.files import make_directory
 from dray.templates.swarm import TemplateProblem, called_file_functions
+from dray.utils.secret_text import list_secret_values
 
 __all__ = ["Content", "ContentFileStore", "ContentSource", "TemplateRenderer", "parse_credentials"]
 
@@ -189,6 +190,13 @@ class ContentFileStore:
                 )
         return None
 
+    async def list_secret_values(self, work: AttemptSpec) -> list[str]:
+        """Return the secrets and passwords of a task, for hiding them in its quoted output."""
+        directory = self._directory_by_kind[ContentKind.SECRET] / work.task.task_id
+        container = work.spec_entry.template.container
+        files = await asyncio.to_thread(_read_secret_files, directory) if container.secrets else []
+        return list_secret_values(((v.name, v.value or "") for v in container.environment), files)
+
     async def remove_task_files(self, task_id: TaskId) -> None:
         """Remove the files of a task."""
         for directory in self._directory_by_kind.values():
@@ -204,6 +212,13 @@ class ContentFileStore:
                 for name in os.listdir(directory):
                     if name not in task_ids:
                         shutil.rmtree(directory / name, ignore_errors=True)
+
+
+def _read_secret_files(directory: Path) -> list[str]:
+    with contextlib.suppress(OSError):  # the task is being removed
+        paths = (path for path in directory.iterdir() if path.name.isdigit())
+        return [path.read_bytes().decode(errors="replace") for path in paths]
+    return []
 
 
 def _digest_path(path: Path) -> Path:

@@ -91,7 +91,7 @@ from dray.node.volumes.keeping import VolumeKeeping
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.templates.swarm import expand_file_content
 from dray.utils.polling import poll
-from dray.utils.secret_text import hide_command
+from dray.utils.secret_text import hide_command, hide_known_values, hide_secrets
 
 LAST_REQUESTS_TIMEOUT_S: Final = 2.0
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
@@ -170,6 +170,10 @@ class StepContext(Protocol):
 
     def find_running_container_id(self, service: ServiceKey) -> str | None:
         """Return the container id of a running task of a service; None: there is none here."""
+        ...
+
+    def get_attempt_spec(self, state: TaskState) -> AttemptSpec:
+        """Return the spec of a task's newest attempt."""
         ...
 
     def list_slot_tasks(self, slot: SlotKey) -> Sequence[TaskState]:
@@ -585,7 +589,7 @@ class TaskStepExecutor:
             remark = self._platform_checker.describe_platform_mismatch(state.image_digest)
             if remark and result.kind is RefusalKind.COMMAND_NOT_EXECUTABLE:
                 result = replace(result, message=f"{remark}: {result.message}")
-            return StepRejected(result)
+            return StepRejected(replace(result, message=hide_secrets(result.message)))
         assert isinstance(result, StartResult)
         await self._connect_ipv6(work, state)
         for hook in work.spec_entry.template.container.post_start:
@@ -697,19 +701,23 @@ class TaskStepExecutor:
             if kill := await self._memory_kills.explain_exit(task_id, container_id, presumed):
                 ended = replace(ended, oom_killed=True, is_over_limit=kill.is_over_limit)
         if ended.exit_code and not ended.detail:
-            ended = replace(ended, detail=await self._read_log_tail(container_id, timeout_s))
+            ended = replace(ended, detail=await self._read_log_tail(state, timeout_s))
         return ended
 
-    async def _read_log_tail(self, container_id: str, timeout_s: float) -> str:
+    async def list_secret_values(self, state: TaskState) -> list[str]:
+        """Return the values that quotes of a task's output must not show."""
+        return await self._contents.list_secret_values(self._context.get_attempt_spec(state))
+
+    async def _read_log_tail(self, state: TaskState, timeout_s: float) -> str:
         """Return the end of a container's output; empty when it cannot be read in time."""
         output = b""
         with contextlib.suppress(DrayError, TimeoutError):  # the log tail is optional
             async with asyncio.timeout(timeout_s):
                 query = LogQuery(tail_lines=LOG_TAIL_LINES)
-                async with self._runtime.logs(container_id, query) as chunks:
+                async with self._runtime.logs(state.container_id, query) as chunks:
                     async for chunk in chunks:
                         output = (output + chunk.data + b"\n")[-OUTPUT_BYTES_MAX:]
-        return format_output_tail(output)
+        return format_output_tail(hide_known_values(output, await self.list_secret_values(state)))
 
     # ---- stop ------------------------------------------------------------------------------------
 

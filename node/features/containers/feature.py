@@ -6,16 +6,19 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
+from dataclasses import replace
 from typing import Any, Final
 
 from dray.convert import CHUNK_BYTES_MAX, from_proto
 from dray.errors import DrayError, FailedPrecondition, NotFound, PeerMisbehaved, Unavailable
 from dray.node.agent.logs.reader import LogReader
+from dray.node.agent.logs.sources import query_matches_slot
 from dray.node.daemon.node import Feature, Node
 from dray.node.runtime.interface import Container, ExecRequest, ExecSession, LogStream
 from dray.node.runtime.processes import create_socket_in_netns
 from dray.node.session.relays import Relay
+from dray.utils.secret_text import hide_known_values
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import (
     ExecInput,
@@ -47,10 +50,14 @@ def declare_containers() -> Feature:
 async def _serve_logs(node: Node, relay: Relay, query: LogQuery) -> None:
     """Send log lines until there are no more, or the user's side ends the call."""
     reader = node.agent.create_log_reader(query)
-    await relay.run_until_closed(_send_log_lines(relay, reader))
+    hidden: set[str] = set()
+    for state in list(node.agent.tasks.states.values()) if query.hides_secrets else ():
+        if query_matches_slot(query, state.slot):
+            hidden.update(await node.agent.steps.list_secret_values(state))
+    await relay.run_until_closed(_send_log_lines(relay, reader, hidden))
 
 
-async def _send_log_lines(relay: Relay, reader: LogReader) -> None:
+async def _send_log_lines(relay: Relay, reader: LogReader, hidden: Collection[str] = ()) -> None:
     """Send lines at once, all that are available in one message."""
     queue: asyncio.Queue[LogLine | LogNotice | None] = asyncio.Queue(QUEUE_LINES_MAX)
     reading = asyncio.create_task(_enqueue_log_lines(queue, reader))
@@ -67,6 +74,8 @@ async def _send_log_lines(relay: Relay, reader: LogReader) -> None:
                 items.append(queue.get_nowait())
             is_done = items[-1] is None
             if lines := tuple(item for item in items if isinstance(item, LogLine)):
+                if hidden:
+                    lines = tuple(replace(i, line=hide_known_values(i.line, hidden)) for i in lines)
                 await relay.send(LogLines(lines))
             for item in items:
                 if isinstance(item, LogNotice):

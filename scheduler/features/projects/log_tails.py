@@ -56,7 +56,7 @@ async def read_log_tail(
     relays: RelayBroker, node_id: NodeId, query: LogQuery, timeout_s: float
 ) -> list[LogLine]:
     """Return the lines that a node sends in time."""
-    lines = deque[LogLine](maxlen=_READ_LINES_MAX)
+    lines, query = deque[LogLine](maxlen=_READ_LINES_MAX), replace(query, hides_secrets=True)
     with contextlib.suppress(DrayError, TimeoutError):  # the log tail is optional
         async with asyncio.timeout(timeout_s), relays.open(node_id, OpenRelay(logs=query)) as relay:
             async for message in relay.output():

@@ -60,6 +60,26 @@ async def test_up_without_the_secrets_file_keeps_the_stored_value_and_replaces_n
         assert await read_password(made) == b"hunter2"
 
 
+async def test_an_empty_placeholder_file_keeps_the_stored_value(checkout):
+    """Compose needs the file to exist, so teammates create it."""
+    await asyncio.to_thread((checkout / "password.txt").touch)
+    async with cluster() as made, made.client() as client:
+        await client.set_secret("shop", "password", b"hunter2")
+        status, _, err = await run_command(made, "up", "-d")
+        assert (status, "the value in the cluster is kept" in err) == (0, True)
+        assert await read_password(made) == b"hunter2"
+
+
+async def test_set_says_when_no_service_uses_the_secret(checkout):
+    """After a typing error, a user would revoke the credential that is still in use."""
+    await asyncio.to_thread((checkout / "password.txt").write_text, "hunter2")
+    arguments = ("secrets", "set", "--from-file", "password.txt")
+    async with cluster() as made:
+        await run_command(made, "up", "-d")
+        assert "those of shop use password" in (await run_command(made, *arguments, "pasword"))[2]
+        assert "shpo has no services" in (await run_command(made, *arguments, "shpo/password"))[2]
+
+
 async def test_up_fails_on_an_oversized_secret_file_despite_a_stored_value(checkout):
     """It may hold a new value, which must not be skipped in silence."""
     await asyncio.to_thread((checkout / "password.txt").write_bytes, b"x" * 9_000_000)

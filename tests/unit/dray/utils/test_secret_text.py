@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from dray.utils.secret_text import hide_command, hide_in_document, hide_secrets, hide_value
+from dray.utils.secret_text import (
+    hide_command,
+    hide_in_document,
+    hide_known_values,
+    hide_secrets,
+    hide_value,
+    list_secret_values,
+)
 
 SECRET_NAMES = """DB_PASSWORD PGPASSWORD MYSQL_PWD SMTP_PASS ADMIN_PW APP_KEY SECRET_KEY_BASE apiKey
     GITHUB_TOKEN AWS_SECRET_ACCESS_KEY NEO4J_AUTH AUTH_SALT SLACK_WEBHOOK_URL splunk-token
@@ -87,3 +94,19 @@ def test_text_that_only_resembles_credentials_is_unchanged(text: str) -> None:
 def test_hiding_secrets_finishes_on_long_repetitive_input(unit: str) -> None:
     """A quadratic pattern would run into the test's timeout."""
     assert hide_secrets(unit * 100_000 + "@")
+
+
+@pytest.mark.parametrize(
+    "text", ["gitlab_rails['smtp_password'] = 'hunter2'", "define('WP_REDIS_PASSWORD', 'hunter2');"]
+)
+def test_a_password_in_a_line_of_ruby_or_php_is_hidden(text: str) -> None:
+    """The images of GitLab and WordPress take their configuration in a variable."""
+    assert "hunter2" not in hide_secrets(text)
+
+
+def test_output_loses_known_passwords_but_not_words_that_equal_one() -> None:
+    """A user called postgres often has that password too."""
+    environment = [("USER", "postgres"), ("PASSWORD", "postgres"), ("API_KEY", "hunter2")]
+    values = list_secret_values([*environment, ("PIN_PW", "42")], ["first line\nhunter22\n"])
+    output = hide_known_values(b"postgres 42 hunter2 hunter22", values)
+    assert output == b"postgres 42 (hidden) (hidden)"
