@@ -306,7 +306,19 @@ def _remove_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
         reply = context.call(partial(Client.remove_node, node=node, force=args.force))
         moved = f"; {len(reply.moved)} tasks start elsewhere" if reply.moved else ""
         print(f"node {node}: removed{moved}", file=context.out)
+        _warn_of_firewall_rules(context, reply.header.cluster_id or "", node)
     return ExitCode.CONVERGED
+
+
+def _warn_of_firewall_rules(context: Context, cluster_id: str, node: str) -> None:
+    """Say that rules for a node that was added over ssh stay; a cloud reuses its address."""
+    from dray.cli.workflows.remote.setup_steps import KnownNodes
+
+    if destination := KnownNodes(dict(context.settings.environment), cluster_id).read().get(node):
+        context.warn(
+            f"the other nodes' firewalls still admit {node}: `dray node rm {destination}` removes "
+            "those rules if its host responds; otherwise remove them yourself"
+        )
 
 
 def _list_or_remove_orphans(args: argparse.Namespace, context: Context) -> ExitCode:

@@ -49,7 +49,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     elif not reboot.confirm_and_start(args, context):
         return ExitCode.CONVERGED
     if args.stop:
-        print("no further host is rebooted", file=context.out)
+        drained = reboot.describe_drained_node(context.call(lambda client: client.get_reboot()))
+        print(f"no further host is rebooted{drained}", file=context.out)
     elif not args.detach:
         context.call(lambda client: reboot.follow_reboot(client, context))
     return ExitCode.CONVERGED

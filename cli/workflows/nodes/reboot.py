@@ -61,12 +61,17 @@ async def follow_reboot(client: Client, context: Context) -> None:
     if response.reboot.done:
         print(f"rebooted: {', '.join(response.reboot.done)}", file=context.out)
     if response.reboot.failure:
-        names = response.pending[:1] if response.reboot.has_drained else ()
-        drained = "".join(f"; {name} stays drained" for name in names)
+        drained = describe_drained_node(response)
         raise FailedPrecondition(
             f"the reboot has stopped: {response.reboot.failure}{drained}",
             hint="fix the cause, then run `dray cluster reboot --resume`",
         )
+
+
+def describe_drained_node(response: GetRebootResponse) -> str:
+    """Return a remark on the node that a stopped reboot leaves drained, if there is one."""
+    names = response.pending[:1] if response.reboot and response.reboot.has_drained else ()
+    return "".join(f"; {name} stays drained" for name in names)
 
 
 async def _wait_for_end(client: Client, line: StatusLine) -> GetRebootResponse:

@@ -69,6 +69,7 @@ async def _change_rules(setup: RemoteSetup, host: Host, args: argparse.Namespace
         raise FailedPrecondition("ssh does not show this computer's address", hint="name it")
     elif not args.remove:
         await setup.open_ports(host, rules)
+        setup.report(host, f"opened TCP {API_PORT} to {', '.join(rule.source for rule in rules)}")
     elif unknown := [rule.source for rule in rules if rule.source not in host.facts.api_clients]:
         setup.report(host, f"dray has added no rule for {', '.join(unknown)}")
     if args.remove and (added := [rule for rule in rules if rule.source in host.facts.api_clients]):

@@ -224,6 +224,9 @@ run_doctor() {
     sleep $delay
     output=$(dray node doctor 2>&1) && return
   done
+  systemctl is-active -q dray-node ||
+    fail "$output
+dray-node is not running: systemctl enable --now dray-node (on a manager also dray-etcd dray-scheduler)"
   fail "$output"
 }
 

@@ -200,7 +200,8 @@ def remove_node(
         will_be_down = condition in (NodeCondition.AGENT_DOWN, NodeCondition.STALLED)
         raise FailedPrecondition(
             f"cannot remove a node that is not down: {describe_condition(record.name, condition)}",
-            hint="it counts as down 30 s after its daemon has stopped: retry then"
+            hint="it counts as down 30 s after its daemon has stopped, or 2 minutes after its "
+            "host began to reboot: retry then"
             if will_be_down
             else "stop its daemon first, or use --force: the data of its volumes is then lost",
         )

@@ -26,6 +26,7 @@ TIMEOUT_RANGE_S: Final = (10.0, 86_400.0)
 SETTLE_S: Final = 5.0  # until an activated node has been given its global tasks
 SERVICES_MAX: Final = 1_000
 ACCEPTED_OUTAGES_MAX: Final = 5_000
+_QUORUM_LOSS_KEY: Final = "loss of quorum"  # among the accepted outages
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +53,11 @@ class RebootFacts:
     def find_node(self, node_id: NodeId) -> NodeFacts | None:
         """Return a node; None if it has been removed."""
         return next((node for node in self.cluster.nodes if node.node_id == node_id), None)
+
+    @property
+    def can_spare_manager(self) -> bool:
+        """Whether etcd keeps its quorum without one manager."""
+        return not self.cluster.is_etcd_managed or len(self.cluster.etcd) >= 3
 
     def find_quorum_problem(self, node: NodeFacts) -> str:
         """Return why a manager may not go down now; empty for a worker."""
@@ -123,6 +129,8 @@ def start_reboot(
     if problem := next(filter(None, map(facts.find_quorum_problem, nodes)), ""):
         raise FailedPrecondition(f"no manager may reboot now: {problem}", hint="see `dray status`")
     accepted = sorted({key for risk in outages for key in _list_outage_keys(risk)})
+    if not facts.can_spare_manager:
+        accepted.insert(0, _QUORUM_LOSS_KEY)
     return Reboot(
         call.request_id,
         RebootPhase.CHECKING,
@@ -217,6 +225,11 @@ def _begin_next_node(reboot: Reboot, facts: RebootFacts) -> RebootStep:
         return _wait(reboot, f"{node.name} is not ready")
     if problem := facts.find_quorum_problem(node):
         return _wait(reboot, problem)
+    if node.is_manager and not (
+        facts.can_spare_manager or _QUORUM_LOSS_KEY in reboot.accepted_outages
+    ):  # before the drain, which would move tasks for nothing
+        reason = f"a manager was removed, so the others would lose their quorum without {node.name}"
+        return stop_reboot(reboot, reason)
     is_active = node.node_id not in facts.drained
     after = replace(
         reboot,

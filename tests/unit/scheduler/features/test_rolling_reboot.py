@@ -179,3 +179,14 @@ def test_a_new_reboot_activates_the_host_that_a_stopped_one_left_drained(names, 
     nodes = [node for node in hosts.facts.cluster.nodes if node.name in names]
     new = machine.start_reboot(nodes, (), hosts.facts, 0, WriteContext(an_id(2), 0.0))
     assert machine.replace_reboot(hosts.reboot, new, hosts.facts).availability == activated
+
+
+def test_no_manager_is_drained_once_a_removal_has_made_the_quorum_depend_on_it():
+    """A reboot that starts with two managers has announced that outage."""
+    hosts = Hosts()
+    cluster = hosts.facts.cluster
+    facts = replace(hosts.facts, cluster=replace(cluster, etcd=cluster.etcd[:2]))
+    step = machine.advance(replace(hosts.reboot, pending_node_ids=("b",)), facts, 0.0)
+    assert (step.availability, "quorum" in step.reboot.failure) == (None, True)
+    new = machine.start_reboot(cluster.nodes[1:2], (), facts, 0, WriteContext(an_id(2), 0.0))
+    assert machine.advance(new, facts, 0.0).availability == ("b", Availability.DRAIN)
