@@ -23,12 +23,11 @@ from dray.model import (
     RestartCondition,
     ServiceSpec,
 )
-from dray.utils.secret_text import HIDDEN
+from dray.utils.secret_text import HIDDEN, PUBLIC_PATHS
 from dray.views import ReplicatedVolume, ServiceChange, SpecChange
 from dray.views.text import join_truncated
 
 # A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
-_VISIBLE_PATHS: Final = ("image", "deploy.replicas", "deploy.resources", "secrets", "configs")
 _NAMES_SHOWN_MAX: Final = 5
 _BACKUP_HINT: Final = "run `dray cluster protect`, or add x-dray.backup"
 
@@ -218,7 +217,7 @@ def hide_values(change: ServiceChange) -> ServiceChange:
 
 
 def _hide_value(change: SpecChange) -> SpecChange:
-    if change.path.startswith(_VISIBLE_PATHS):
+    if change.path.startswith(PUBLIC_PATHS):
         return change
     return SpecChange(
         change.path, change.before and HIDDEN, change.after and HIDDEN, change.replaces_tasks

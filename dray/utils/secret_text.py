@@ -12,6 +12,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 HIDDEN: Final = "(hidden)"
+# Keys of a service whose values are shown even if others may come from an encrypted env file.
+PUBLIC_PATHS: Final = ("image", "deploy.replicas", "deploy.resources", "secrets", "configs")
 _KNOWN_LENGTH_MIN: Final = 6  # characters; a shorter value would match ordinary words
 _KNOWN_VALUES_MAX: Final = 200
 

@@ -12,6 +12,7 @@ from dray.scheduler.state.core.changes import service_changes
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.outcomes import RevisionOutcomes, observed_outcome
 from dray.scheduler.state.core.symptoms import suggest_for_service
+from dray.utils.secret_text import PUBLIC_PATHS
 from dray.views import NextAction, Problem, RecentChange, RolloutState
 from dray.views.text import format_difference
 
@@ -41,7 +42,11 @@ def add_recent_change(state: ClusterState, problem: Problem) -> Problem:
 def _describe_change(before: ServiceRecord, after: ServiceRecord) -> RecentChange:
     specs = (ProjectSpec(after.project, (record.spec,)) for record in (before, after))
     _, changes = service_changes(*specs).get(after.spec.name, (None, ()))
-    differences = tuple(map(format_difference, changes[:DIFFERENCES_MAX]))
+    # Only the client knew which values came from an encrypted file; this goes to chats and CI logs.
+    differences = tuple(
+        format_difference(item) if item.path.startswith(PUBLIC_PATHS) else item.path
+        for item in changes[:DIFFERENCES_MAX]
+    )
     omitted = len(changes) - len(differences)
     return RecentChange(after.revision, after.created_unix_s, after.by, differences, omitted)
 

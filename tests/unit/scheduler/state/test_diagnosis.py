@@ -202,7 +202,7 @@ def test_without_a_leader_the_verdict_is_unknown_or_the_lost_quorum():
 
 def test_a_crash_after_an_update_is_one_problem_with_the_change_and_a_revert():
     """Although its replicas are down and its update is paused as well."""
-    container = replace(WEB.task.container, environment=(EnvVar("DB_PASSWORD", "hunter22"),))
+    container = replace(WEB.task.container, environment=(EnvVar("LICENCE", "hunter22"),))
     spec = replace(WEB, task=replace(WEB.task, container=container))
     state = build_state(LOOPING, spec=spec, before=build_earlier(), rollout=RolloutState.PAUSED)
     diagnosis = run_diagnosis(state)
@@ -220,7 +220,8 @@ def test_a_crash_after_an_update_is_one_problem_with_the_change_and_a_revert():
     for text in (" ".join(" ".join(lines).split()), alert):
         assert "by anna" in text
         assert "web:1 → web:2" in text
-        assert "hunter22" not in text
+        assert "environment.LICENCE" in text
+        assert "hunter22" not in text  # it may come from an encrypted env file
     quiet = repr(build_message([omit_output(problem)], "n1"))
     assert "no such table" not in quiet
     assert "web:2" not in quiet
