@@ -86,7 +86,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if is_lost := is_quorum_lost(reply.etcd):  # nobody can record that the leader's lease expired
         reply = replace(reply, leader=None)
     now_s, listed = context.unix_s(), problems or ()
-    diagnosis = diagnosis or _derive_diagnosis(reply, problems)
+    diagnosis = _complete_diagnosis(diagnosis, reply, problems)
     view = StatusView(reply, now_s, listed, risks, diagnosis, args.verbose)
     if args.history or not context.is_table:
         context.print_result(ProblemsView(listed, now_s) if args.history else view)
@@ -116,10 +116,15 @@ async def _summarize_risks(client: Client, status: GetStatusResponse) -> str:
     return summarize_risks(None)
 
 
-def _derive_diagnosis(status: GetStatusResponse, problems: tuple[Problem, ...] | None) -> Diagnosis:
-    """Return the diagnosis of a scheduler that sends none."""
+def _complete_diagnosis(
+    diagnosis: Diagnosis | None, status: GetStatusResponse, problems: tuple[Problem, ...] | None
+) -> Diagnosis:
+    """Make up for a scheduler that sends none, or whose last poll had not seen the quorum go."""
     from dray.cli.views.diagnosis import derive_diagnosis
     from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
 
-    is_lost = is_quorum_lost(status.etcd)
-    return derive_diagnosis([describe_lost_quorum(status.etcd)] if is_lost else problems)
+    diagnosis = diagnosis or derive_diagnosis(problems)
+    if not is_quorum_lost(status.etcd):
+        return diagnosis
+    others = (problem for problem in diagnosis.problems if problem.kind != "quorum")
+    return derive_diagnosis([describe_lost_quorum(status.etcd), *others])

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cli.commands.status import _complete_diagnosis
 from dray.cli.views.diagnosis import derive_diagnosis
 from dray.cli.views.status_and_explain import ExplainView, StatusView
 from dray.model import (
@@ -198,6 +199,14 @@ def test_without_a_leader_the_verdict_is_unknown_or_the_lost_quorum():
     assert diagnose(state, (), ()).verdict is Verdict.UNKNOWN
     lost = run_diagnosis(state, etcd=[EtcdStatus("192.0.2.1:7404")]).problems[0]
     assert (lost.kind, lost.cause) == ("quorum", "no response from 192.0.2.1:7404")
+
+
+def test_status_reports_a_lost_quorum_that_the_leaders_last_poll_has_not_seen():
+    """A large cluster's diagnosis comes from that poll."""
+    status = GetStatusResponse(etcd=(EtcdStatus("192.0.2.1:7404"),))
+    diagnosis = _complete_diagnosis(run_diagnosis(build_state()), status, ())
+    assert diagnosis.verdict is Verdict.FAILING
+    assert "no quorum" in diagnosis.problems[0].headline
 
 
 def test_a_crash_after_an_update_is_one_problem_with_the_change_and_a_revert():
