@@ -28,6 +28,8 @@ from dray.views import Diagnosis, EtcdStatus, Problem
 
 POLL_INTERVAL_S: Final = 3.0
 PAUSE_TO_POLL_TIME_RATIO: Final = 10  # in a large cluster
+# Each open dashboard asks for a diagnosis every second, so a slower poll is not repeated for it.
+REPEATED_POLL_MAX_S: Final = 0.05
 ETCD_POLL_INTERVAL_S: Final = 10.0
 STORE_TIMEOUT_S: Final = 5.0
 
@@ -114,7 +116,7 @@ class ProblemLoop:
                     await self._poll(self._states.current(), group)
                 busy_s = min(clock.monotonic_s() - began_s, POLL_INTERVAL_S)
                 pause_s = max(POLL_INTERVAL_S, PAUSE_TO_POLL_TIME_RATIO * busy_s)
-                self._is_poll_slow = pause_s > POLL_INTERVAL_S
+                self._is_poll_slow = busy_s > REPEATED_POLL_MAX_S
                 await self._store_log()
 
     async def _poll(self, state: ClusterState, group: asyncio.TaskGroup) -> None:
