@@ -283,7 +283,13 @@ class NftTableState:
         self._pending_use_changes = Counter()
         for name in unused:
             del self._use_counts[name]
-        for name in self._network_sets_by_chain.keys() - self._use_counts.keys():
+        # An owner that has lost a conflict needs its chain when it inherits the entry.
+        waiting = {
+            value.removeprefix("goto ")
+            for entry in self._multi_owner_entries
+            for value in self._owner_values_by_entry[entry].values()
+        }
+        for name in self._network_sets_by_chain.keys() - self._use_counts.keys() - waiting:
             del self._network_sets_by_chain[name]
         self._applied_values |= self._pending_values
         for entry in [entry for entry, value in self._pending_values.items() if value is None]:

@@ -89,6 +89,18 @@ def test_a_conflicting_entry_goes_to_the_owner_that_sorts_first() -> None:
     assert tables.conflicting_entries() == {}
 
 
+def test_a_task_that_inherits_an_address_gets_the_chains_of_its_own_networks() -> None:
+    """They were in no written entry until then."""
+    tables, nft = started()
+    for name in ("a", "b"):
+        task = TaskFirewallInfo("10.192.2.2", "02:42:00:00:00:01", (name,), True)
+        tables.set_owner_entries(name, build_isolation_entries(task, tables))
+    written(tables, nft)
+    tables.set_owner_entries("a", {})
+    written(tables, nft)
+    assert network_group_chain_name("to", ("b",)) in nft.chains
+
+
 def test_a_chain_for_two_networks_has_a_rule_for_each_and_ends_in_refuse() -> None:
     """The chain of a container on two networks names both sets, also while these are empty."""
     tables, nft = started()
