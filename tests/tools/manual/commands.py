@@ -21,6 +21,8 @@ from tests.tools.manual.markdown import table
 _COMMON: Final = frozenset({"-h", "--host", "--context", "--insecure"})
 _SHARED_MIN: Final = 4  # commands with the same flag and meaning: it is listed once
 _REPEATED_WORDS_MAX: Final = 9  # a longer meaning is a link to the first command that has it
+# Meanings of positional arguments that add nothing to the usage line.
+_OBVIOUS: Final = ("", "the service", "the project", "the target's name")
 _COMPOSE_FLAGS: Final = ("-f", "-p", "--project-directory", "--profile", "--env-file")
 
 
@@ -92,7 +94,7 @@ def _details(
     # The comment of a sole example would repeat the description above it.
     script = f"{examples[0]}\n" if len(examples) == 1 else format_examples(command)
     parts.append(f"```sh\n{script}```\n")
-    lines = [line for line in _lines(parser) if line[1] or line[0].startswith("`-")]
+    lines = [line for line in _lines(parser) if line[1] not in _OBVIOUS or line[0].startswith("`-")]
     loads_files = all(line in lines for line in _list_compose_lines())
     if loads_files:
         lines = [line for line in lines if line not in _list_compose_lines()]

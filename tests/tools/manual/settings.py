@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
+from collections.abc import Collection
 from typing import Final
 
 from dray.cli.base.settings import CliSettings
@@ -19,6 +20,7 @@ _REQUIRED: Final = {
     " --advertise=192.0.2.1:7400",
     NodeSettings: "--scheduler=192.0.2.1:7400 --name=n1 --advertise=192.0.2.1",
 }
+_DAEMON_HEAD: Final = ("flag", "variable", "default", "meaning")
 _COMMAND_FLAGS: Final = {
     "context": "--context",
     "host": "--host",
@@ -30,12 +32,12 @@ _COMMAND_FIELDS: Final = {"host": "hosts", "format": "output_format"}
 
 def of_scheduler() -> str:
     """Return the settings of `dray scheduler run`."""
-    return _of_daemon(SchedulerSettings)
+    return table(_DAEMON_HEAD, _list_rows(SchedulerSettings))
 
 
 def of_node() -> str:
-    """Return the settings of `dray node run`."""
-    return _of_daemon(NodeSettings)
+    """Return the settings of `dray node run`, except those that the scheduler has too."""
+    return table(_DAEMON_HEAD, _list_rows(NodeSettings, omitted=DaemonSettings.model_fields))
 
 
 def of_command() -> str:
@@ -59,9 +61,13 @@ def of_command() -> str:
     return table(("flag", "variable", "in the file", "meaning"), lines)
 
 
-def _of_daemon(settings: type[DaemonSettings]) -> str:
+def _list_rows(
+    settings: type[DaemonSettings], omitted: Collection[str] = ()
+) -> list[tuple[str, ...]]:
     lines = []
     for each in settings.load(_REQUIRED[settings].split(), {}).describe():
+        if each.name in omitted:
+            continue
         is_secret = each.value == "<hidden>"
         value = f"`{each.value}`" if each.value and not is_secret else ""
         lines.append(
@@ -72,4 +78,4 @@ def _of_daemon(settings: type[DaemonSettings]) -> str:
                 each.doc,
             )
         )
-    return table(("flag", "variable", "default", "meaning"), lines)
+    return lines
