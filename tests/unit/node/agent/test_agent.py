@@ -310,7 +310,7 @@ async def test_a_failure_is_reported_with_its_log_tail(
             rig.engine.write_log(container, LogStream.STDERR, line)
         rig.engine.end(container, exit_code)
         report = await rig.reached(S.FAILED if exit_code else S.COMPLETED)
-        words = ": works works works works no such table: users\N{REPLACEMENT CHARACTER}"
+        words = ": no such table: users\N{REPLACEMENT CHARACTER}"
         assert report.reason.partition("exit code 3")[2].startswith(words if exit_code else "")
         assert bool(exit_code) is ("users" in report.reason)
 
