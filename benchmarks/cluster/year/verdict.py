@@ -50,8 +50,9 @@ CAPS: Final = (
     Cap("*/files/log_archive", LOGS_MAX, "LOGS_MAX"),
     Cap("*/disk_bytes/log_archive", LogRetention().bytes_max, "the setting log_archive_size"),
     Cap("*/disk_bytes/daemon_logs", 2 * LOG_BYTES_MAX, "LOG_BYTES_MAX, for a log and its copy"),
-    Cap("*/gossip_members", KNOWN_MEMBERS_MAX, "KNOWN_MEMBERS_MAX; they also expire in an hour"),
+    Cap("*/gossip_members", KNOWN_MEMBERS_MAX, "KNOWN_MEMBERS_MAX, with the removed ones"),
     Cap("*/quarantined_addresses", 509, "the node's subnet; they are free after QUARANTINE_S"),
+    Cap("*/files/etcd_data", 4 + 5, "etcd's max-snapshots, beside its database and directories"),
     Cap("*/disk_bytes/etcd_wal", 6 * 64_000_000, "etcd's max-wals, and a preallocated file"),
     Cap(
         "etcd/*/events", ClusterLimits().events_max // EVENTS_PER_SLOT, "events_max", "keys/events"
