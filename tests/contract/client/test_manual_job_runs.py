@@ -109,6 +109,7 @@ async def test_jobs_are_listed_with_their_runs() -> None:
         explained = (await client.explain_service("shop", "backup")).job
         assert explained is not None
         assert explained.runs == backup.runs
+        made.first.relays.opened.clear()  # the explanation has asked for the failed run's output
         made.first.relays.scripts[node_id(1)] = []
         async for _ in client.stream_logs(LogQuery("shop", ("backup-run-4",))):
             pass
