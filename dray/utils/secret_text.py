@@ -109,6 +109,13 @@ def hide_known_values(output: bytes, values: Iterable[str]) -> bytes:
     return output
 
 
+def hide_in_quotes(message: str, texts: Iterable[str]) -> str:
+    """Return a message without the secrets in the texts that it quotes; its own words stay."""
+    for text in texts:
+        message = message.replace(text, hide_secrets(text))
+    return message
+
+
 def hide_command(words: Sequence[str]) -> str:
     """Return a command as one line; unlike in a text, a password with spaces is one argument."""
     shown = []

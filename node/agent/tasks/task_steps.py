@@ -91,7 +91,7 @@ from dray.node.volumes.keeping import VolumeKeeping
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.templates.swarm import expand_file_content
 from dray.utils.polling import poll
-from dray.utils.secret_text import hide_command, hide_known_values, hide_secrets
+from dray.utils.secret_text import hide_command, hide_in_quotes, hide_known_values
 
 LAST_REQUESTS_TIMEOUT_S: Final = 2.0
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
@@ -589,7 +589,9 @@ class TaskStepExecutor:
             remark = self._platform_checker.describe_platform_mismatch(state.image_digest)
             if remark and result.kind is RefusalKind.COMMAND_NOT_EXECUTABLE:
                 result = replace(result, message=f"{remark}: {result.message}")
-            return StepRejected(replace(result, message=hide_secrets(result.message)))
+            spec = work.spec_entry.template.container
+            words = (*(spec.entrypoint or ()), *(spec.command or ()))
+            return StepRejected(replace(result, message=hide_in_quotes(result.message, words)))
         assert isinstance(result, StartResult)
         await self._connect_ipv6(work, state)
         for hook in work.spec_entry.template.container.post_start:

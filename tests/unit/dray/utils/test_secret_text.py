@@ -7,6 +7,7 @@ import pytest
 from dray.utils.secret_text import (
     hide_command,
     hide_in_document,
+    hide_in_quotes,
     hide_known_values,
     hide_secrets,
     hide_value,
@@ -110,3 +111,13 @@ def test_output_loses_known_passwords_but_not_words_that_equal_one() -> None:
     values = list_secret_values([*environment, ("PIN_PW", "42")], ["first line\nhunter22\n"])
     output = hide_known_values(b"postgres 42 hunter2 hunter22", values)
     assert output == b"postgres 42 (hidden) (hidden)"
+
+
+@pytest.mark.parametrize(
+    ("command", "shown"),
+    [("redis --requirepass x", "redis --requirepass (hidden)"), ("/etc/passwd", "/etc/passwd")],
+)
+def test_an_engines_error_loses_only_the_password_in_its_command(command: str, shown: str) -> None:
+    """The cause after it looks like the value of a name such as passwd."""
+    template = 'exec: "{}": permission denied'
+    assert hide_in_quotes(template.format(command), [command]) == template.format(shown)
