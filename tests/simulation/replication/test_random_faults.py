@@ -35,8 +35,9 @@ def test_random_faults_violate_no_replication_invariant(number: int) -> None:
     assert faults.run_seed(number).checker.violations == []
 
 
-def test_the_same_seed_produces_the_same_history() -> None:
+def test_the_same_seed_produces_the_same_history(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a failing seed could not be replayed."""
+    monkeypatch.setattr("dray.daemon.failures.REPEAT_INTERVAL_S", 0.0)  # it uses the real clock
     assert faults.run_seed(3).format_history() == faults.run_seed(3).format_history()
 
 
