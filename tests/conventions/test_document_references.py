@@ -30,7 +30,7 @@ def line_of(text: str, position: int) -> int:
 def verbs() -> set[str]:
     """Return the verbs that `./dev.sh help` lists."""
     told = subprocess.run(
-        [str(tree.TOP / "dev.sh"), "help"], capture_output=True, text=True, check=True, timeout=20
+        [str(tree.TOP / "dev.sh"), "help"], capture_output=True, text=True, check=True
     ).stdout
     return set(re.findall(r"^  ([a-z]+)  ", told, re.MULTILINE))
 

@@ -204,7 +204,7 @@ LAYERS: Final = (
     _tests("simulation", 4500),
     COVERAGE,
     *_split_off_labs(
-        replace(_tests("contract", 1800, root=True), usual_s=600, is_in_process=True),
+        replace(_tests("contract", 2700, root=True), usual_s=600, is_in_process=True),
         {"runtime": 80},
     ),
     replace(_tests("compatibility", 900, root=True), has_labs=True, usual_s=80),

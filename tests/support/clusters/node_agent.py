@@ -38,12 +38,12 @@ from dray.node.agent.singletons import NullGuard, SingletonGuard
 from dray.node.agent.tasks.contents import Content, ContentFileStore
 from dray.node.agent.tasks.write_leases import NullFence, VolumeFence
 from dray.node.runtime.interface import Runtime
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.ids import task_id
 
 CLUSTER = ClusterId(id_text(b"c" * 16))
 NODE = NodeId(id_text(b"n" * 16))
 EPOCH = Epoch(1, 5)
-WAIT_S = 10.0  # on the fake engine
 IMAGE = "web:1"
 
 
@@ -104,7 +104,7 @@ class Rig:
         self.network = network
         self.leader = Contents()
         self.restart_wait_s = restart_wait_s
-        self.wait_s = WAIT_S
+        self.wait_s = HANG_TIMEOUT_S
         self.emulated: frozenset[str] | None = frozenset()
         self.revision = 0
         self.discovery = NullDiscovery()

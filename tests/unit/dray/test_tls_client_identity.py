@@ -20,6 +20,7 @@ from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.errors import InvalidRequest
 from dray.tls import Tls, TlsFiles, client_channel, server
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 NOW_S = SystemClock().unix_s()
 EVE = Identity(IdentityKind.USER, "eve")
@@ -93,7 +94,7 @@ async def ask(address, tls):
     """Return the certificate that the server saw; None: it did not answer."""
     channel = client_channel(address, tls, has_own_connection=True)
     try:
-        reply: bytes = await channel.unary_unary("/Test/Who")(b"", timeout=5.0)  # type: ignore[arg-type]
+        reply: bytes = await channel.unary_unary("/Test/Who")(b"", timeout=HANG_TIMEOUT_S)  # type: ignore[arg-type]
     except grpc.aio.AioRpcError:
         return None
     finally:

@@ -15,6 +15,7 @@ from dray.node.features.identity.clones import (
     read_host_record,
     write_host_record,
 )
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 BEFORE = HostRecord("first boot", "192.0.2.2")
 HERE = HostRecord("second boot", "192.0.2.2")
@@ -52,7 +53,7 @@ class Rig:
     async def is_admitted(self, task, within_s=0.0):
         """Let time pass; return whether the daemon goes on."""
         end_s = self.clock.monotonic_s() + within_s
-        async with asyncio.timeout(50.0):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while not task.done():
                 if not self.clock.sleeper_count:
                     await asyncio.sleep(0)  # it reads and writes in threads

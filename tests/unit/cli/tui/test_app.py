@@ -17,9 +17,8 @@ from dray.cli.tui.core.input_handling import Session
 from dray.clock import ManualClock
 from dray.errors import PermissionDenied
 from dray.views import ListProblemsResponse, Problem
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.tui.fake_cluster import HEADER, NOW_S, FakeClient, shop
-
-DEADLINE_S = 20.0
 
 
 class Shown:
@@ -42,7 +41,7 @@ class Shown:
     async def wait(self, is_so: Callable[[], bool]) -> None:
         """Wait for a condition; a failure shows the screen."""
         try:
-            async with asyncio.timeout(DEADLINE_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 while not is_so():
                     await self.pilot.pause()
         except TimeoutError:

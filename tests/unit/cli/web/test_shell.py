@@ -13,6 +13,7 @@ from dray.cli.web.current_user import SCOPE_KEY, Caller
 from dray.cli.web.shell import QUEUED_INPUTS_MAX, UNACKNOWLEDGED_OUTPUTS_MAX, relay_shell
 from dray.errors import PermissionDenied
 from dray.views import ExecInput, ExecOutput, TaskTarget, TerminalSize
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 
 class Shell:
@@ -63,7 +64,7 @@ async def connect(query="project=shop&service=web&slot=2&size=100x30"):
     scope = {"type": "websocket", "query_string": query.encode(), SCOPE_KEY: caller}
     shell.from_browser.put_nowait({"type": "websocket.connect"})
     websocket = WebSocket(scope, shell.from_browser.get, shell.to_browser.put)
-    async with asyncio.timeout(30), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(HANG_TIMEOUT_S), asyncio.TaskGroup() as group:
         group.create_task(relay_shell(websocket))
         assert (await shell.to_browser.get())["type"] == "websocket.accept"
         yield shell

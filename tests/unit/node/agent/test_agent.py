@@ -63,6 +63,7 @@ from tests.support.clusters.node_agent import (
     an_entry,
     task_id,
 )
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.engine import Call
 from tests.support.fakes.runtime import FakeRuntime
 from tests.unit.node.agent.agent_harness import CRASHES, ENDS, FAILS_HOOK, SICK, FakeRig, running
@@ -741,7 +742,7 @@ async def test_an_old_container_started_by_hand_is_stopped_if_its_successor_runs
         rig.engine.start(container)
         rig.engine.go_away()
         rig.engine.come_back()
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while container.is_running:
                 await rig.engine.change()
         assert len(running(rig)) == 1
@@ -929,7 +930,7 @@ async def test_a_manual_restart_discards_the_precreated_container(rig: FakeRig) 
     async with rig.daemon():
         await rig.assign(a_task(1), entries=(an_entry(restart=AT_ONCE),))
         report = await rig.reached(S.RUNNING)
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while len(rig.engine.containers) < 2:
                 await rig.engine.change()
             rig.engine.emit(RuntimeEventKind.STARTED, rig.engine.containers[report.container_id])

@@ -22,6 +22,7 @@ from dray.node.runtime.interface import LogChunk, LogStream
 from dray.views import LogLine, LogLines, LogNotice, LogPosition, LogPositions, LogQuery
 from dray.views import LogStream as LineStream
 from tests.support.clusters.node_agent import IMAGE, Rig, a_task, an_entry, task_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.engine import FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
 
@@ -103,7 +104,7 @@ def rig(tmp_path: Path) -> Talking:
 async def taken(lines: asyncio.Queue[LogLine | None], count: int) -> list[tuple[int, int, bytes]]:
     """Return slot, attempt and text of the next lines."""
     found = []
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         for _ in range(count):
             line = await lines.get()
             assert line is not None
@@ -192,7 +193,7 @@ async def test_a_container_stays_until_its_last_line_was_read(rig: Talking) -> N
         container_id = (await rig.reached(S.RUNNING)).container_id
         rig.say(container_id, b"0")
         items = rig.reader(LogQuery("shop", follow=True)).stream_lines()
-        async with contextlib.aclosing(items), asyncio.timeout(120):
+        async with contextlib.aclosing(items), asyncio.timeout(HANG_TIMEOUT_S):
             found = [await anext(items)]
             rig.say(container_id, *(b"%d" % number for number in range(1, count)))
             found.append(await anext(items))
@@ -485,7 +486,7 @@ async def test_archiving_interrupted_by_a_daemon_restart_finishes_with_its_revis
 
     with monkeypatch.context() as patch:
         patch.setattr(archiver.LogArchiver, "save", never_save)
-        async with rig.daemon() as agent, asyncio.timeout(60):
+        async with rig.daemon() as agent, asyncio.timeout(HANG_TIMEOUT_S):
             await rig.deploy(1, b"old")
             await rig.assign()
             await is_saving.wait()
@@ -542,7 +543,7 @@ async def test_job_output_of_an_earlier_release_is_imported(rig: Talking) -> Non
     path = rig.folder / "outputs" / f"shop~backup-run-7~1~1~{task_id(1)}"
     await asyncio.to_thread(path.parent.mkdir)
     await asyncio.to_thread(path.write_bytes, to_bytes(LogLines((line,))))
-    async with rig.daemon(), asyncio.timeout(30):
+    async with rig.daemon(), asyncio.timeout(HANG_TIMEOUT_S):
         while await asyncio.to_thread(path.exists):
             await asyncio.sleep(0)
         expected = replace(line, slot=SlotKey("shop", "backup-run-7", 1), attempt=1)

@@ -16,6 +16,7 @@ from dray.node.agent.null_adapters import EmptyView
 from dray.node.system.faults import FaultRegistry
 from tests.support.clusters.checked_node import Machine
 from tests.support.clusters.node_agent import EPOCH, NODE, a_task, task_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 ORDER = replace(a_task(stop=True), needs_successor=True)
 ALIVE, SUSPECT, DEAD = MemberState.ALIVE, MemberState.SUSPECT, MemberState.DEAD
@@ -82,7 +83,7 @@ async def test_a_stop_with_a_possibly_lost_successor_waits_for_the_leader(tmp_pa
 async def test_a_task_first_seen_with_a_stop_order_is_reported_stopped_unstarted(tmp_path):
     """The leader keeps it assigned until then, and its service does not converge."""
     rig = await asyncio.to_thread(Machine, tmp_path / "node")
-    async with rig.daemon(), asyncio.timeout(10):
+    async with rig.daemon(), asyncio.timeout(HANG_TIMEOUT_S):
         for _ in ("while the daemon starts", "later"):
             await rig.assign(a_task(stop=True))
             await rig.reached(AttemptState.STOPPED)

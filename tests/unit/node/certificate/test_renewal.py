@@ -26,6 +26,7 @@ from dray.node.certificate.files import CertificateStore
 from dray.node.certificate.renewal import CertificateRenewer
 from dray.node.system.faults import FaultRegistry
 from dray.tls import Tls, TlsFiles
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 DAY_S = 86_400.0
 
@@ -107,7 +108,7 @@ class Node:
 
     async def waits(self):
         """Return when the loop sleeps: it reads and writes files in threads."""
-        async with asyncio.timeout(10.0):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while not self.clock.sleeper_count:
                 await asyncio.sleep(0.001)  # a busy loop would starve the threads of the GIL
 

@@ -25,6 +25,7 @@ from dray.node.runtime.interface import (
     RuntimeEventKind,
     StartResult,
 )
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.engine import Call, FakeEngine, FakeProgram
 from tests.support.fakes.runtime import FakeRuntime
 
@@ -202,7 +203,7 @@ async def test_a_fake_program_exits_after_its_scripted_duration() -> None:
     runtime = FakeRuntime(fake)
     container_id = await running(runtime)
     assert (await seen(runtime, container_id)).state is ContainerState.RUNNING
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         found = await runtime.wait(container_id)
     assert found is not None
     assert found.exit_code == 9

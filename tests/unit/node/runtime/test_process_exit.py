@@ -13,8 +13,7 @@ import pytest
 from dray.node.guard import process as guard
 from dray.node.runtime.processes import watch_process_exit
 from dray.utils.pidfd import open_process, signal_process
-
-LIMIT_S = 10.0
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 
 @pytest.fixture(autouse=True)
@@ -44,7 +43,7 @@ async def test_a_process_exit_is_noticed_only_if_it_is_in_the_containers_cgroup(
         process.kill()
         await process.wait()
         if is_its:
-            async with asyncio.timeout(LIMIT_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 await noticed.wait()
     assert noticed.is_set() is is_its
 

@@ -36,6 +36,7 @@ from dray.scheduler.store.interface import Put, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls, TlsFiles
 from tests.support.builders import CLUSTER_ID, an_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import MemoryData, MemoryStore
 
 ME = SchedulerId(an_id(1))
@@ -95,7 +96,7 @@ async def following(files: TlsFiles, shown: list[Tls], answering: list[bool]) ->
     async def follow(*authorities: CertificateAuthority) -> tuple[str, ...]:
         record = AuthorityRecord((), tuple(encrypt_ca(each, SEALER, NOW_S) for each in authorities))
         await store.commit(Txn((), (Put(CA_KEY, encode(record)),)))
-        async with asyncio.timeout(10.0):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while not mirror.revision or mirror.snapshot.authority != record:
                 await asyncio.sleep(0.001)
             while not mirror.snapshot.schedulers[ME].store_signer or managers_on_old_ca(

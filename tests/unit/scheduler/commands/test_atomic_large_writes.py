@@ -28,9 +28,9 @@ from dray.scheduler.store.interface import Committed, Conflict, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import ApplyProjectResponse
 from tests.support.builders import CLUSTER_ID, CountingIds, a_service, an_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import MemoryData, MemoryStore
 
-DEADLINE_S = 20.0
 SERVICES = 64  # with their older revisions more than one transaction has keys for
 DATA_BYTES = 9_000  # of each service: together more than a transaction is given of them
 Asked = Callable[[Snapshot, WriteContext], Draft]
@@ -77,7 +77,7 @@ class WatchedStore:
         )
         running = [asyncio.create_task(mirror.run()), asyncio.create_task(self._read(mirror))]
         try:
-            async with asyncio.timeout(DEADLINE_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 await mirror.wait_changed(StoreRevision(0))
                 yield mirror
         finally:

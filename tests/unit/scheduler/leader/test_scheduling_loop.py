@@ -74,10 +74,10 @@ from tests.support.builders import (
     node_id,
     reserving,
 )
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.present_images import PresentImages
 from tests.support.fakes.store import CommitFault, MemoryData, MemoryStore
 
-DEADLINE_S = 20.0
 NODES = 3
 
 
@@ -191,7 +191,7 @@ async def leading(executor: ThreadPoolExecutor, *stored: Operation) -> AsyncIter
     world.leading = rounds
     tasks = {asyncio.create_task(world.mirror.run())}
     try:
-        async with asyncio.timeout(DEADLINE_S):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             await world.mirror.wait_revision(created)
             for number in range(1, NODES + 1):
                 world.links.append(connect(streams, number))

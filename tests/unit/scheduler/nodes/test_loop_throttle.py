@@ -6,6 +6,7 @@ import asyncio
 import itertools
 
 from dray.scheduler.nodes.loop_throttle import LoopThrottle
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 PIECES = 20
 AT_ONCE = 3
@@ -40,5 +41,5 @@ async def test_a_failed_work_item_releases_the_throttle() -> None:
                 raise ValueError
         except ValueError:
             pass
-    async with asyncio.timeout(5), turns:
+    async with asyncio.timeout(HANG_TIMEOUT_S), turns:
         pass

@@ -13,6 +13,7 @@ import pytest
 from dray.errors import AmbiguousWrite, ResourceExhausted, Unavailable
 from dray.model import StoreRevision
 from dray.scheduler.store.interface import Committed, Compacted, LeaseId, Put, RevisionChanges, Txn
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import WATCH_CHANGES_MAX, CommitFault, MemoryData, MemoryStore
 
 START = StoreRevision(1)
@@ -36,7 +37,7 @@ def a_put(key: str = "/a", value: bytes = b"", lease: int = 0) -> Txn:
 
 async def revisions(watch: AsyncIterator[RevisionChanges], count: int) -> list[int]:
     """Return the revisions of the next changes."""
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         return [(await anext(watch)).revision for _ in range(count)]
 
 

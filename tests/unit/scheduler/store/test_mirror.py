@@ -36,10 +36,10 @@ from tests.support.builders import (
     an_id,
     node_id,
 )
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import MemoryData, MemoryStore
 
 CLUSTER = Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID)))
-DEADLINE_S = 10.0
 
 
 class StoreWriter:
@@ -70,7 +70,7 @@ class StoreWriter:
         await self.write(CLUSTER)
         running = asyncio.create_task(self.mirror.run())
         try:
-            async with asyncio.timeout(DEADLINE_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 await self.mirror.wait_changed(StoreRevision(0))
                 yield self.mirror
         finally:
@@ -154,7 +154,7 @@ async def test_schedulers_exit_when_their_cluster_migrates() -> None:
     world = StoreWriter()
     await world.write(CLUSTER)
     running = asyncio.create_task(world.mirror.run())
-    async with asyncio.timeout(DEADLINE_S):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         await world.mirror.wait_changed(StoreRevision(0))
         await world.write(Delete(keys.CLUSTER_KEY), Put(keys.MIGRATED_MARKER_KEY, CLUSTER.value))
         with pytest.raises(FailedPrecondition, match="uses certificates now"):

@@ -30,6 +30,7 @@ from dray.scheduler.store.interface import Put, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.utils import processes
 from tests.support.builders import CLUSTER_ID, an_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import MemoryData, MemoryStore
 
 ME = SchedulerId(an_id(1))
@@ -87,7 +88,7 @@ async def backups(plan: BackupConfig, store: MemoryStore, clock, argv):
     daily = DailyBackups(plan, ME, store, mirror, clock, LOG, argv)
     tasks = [asyncio.create_task(mirror.run())]
     try:
-        async with asyncio.timeout(10.0):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             await mirror.wait_changed(StoreRevision(0))  # before hours pass
             tasks.append(asyncio.create_task(daily.run()))
             yield

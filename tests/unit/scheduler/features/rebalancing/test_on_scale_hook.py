@@ -20,6 +20,7 @@ from dray.scheduler.store.core.keys import CLUSTER_KEY, event_key
 from dray.scheduler.store.core.records import EventBatch
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 from tests.support.builders import CLUSTER_ID, a_record, a_slot, a_snapshot
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import MemoryData, MemoryStore
 
 
@@ -71,7 +72,7 @@ async def test_the_scale_hook_gets_a_recommendation_and_its_result_is_an_event(
         log=get_logger("test"),
     )
     running = asyncio.create_task(hook.run())
-    async with asyncio.timeout(10.0):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         await clock.is_over.wait()
     running.cancel()
     await asyncio.wait({running})

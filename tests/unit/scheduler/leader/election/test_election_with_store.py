@@ -27,9 +27,9 @@ from dray.scheduler.store.interface import Committed, Conflict, LeaseLost, Put, 
 from dray.scheduler.store.mirror import StoreCache
 from tests.lab.wait import until
 from tests.support.builders import CLUSTER_ID, CountingIds, an_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import CommitFault, MemoryData, MemoryStore
 
-DEADLINE_S = 10.0
 CLOCK = SystemClock()
 LOG = get_logger(__name__)
 
@@ -74,7 +74,7 @@ class Member:
             asyncio.create_task(self.election.run(self.lead)),
         }
         try:
-            async with asyncio.timeout(DEADLINE_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 yield self
         finally:
             for task in tasks:
@@ -217,7 +217,7 @@ async def test_an_exception_in_the_leader_releases_the_leader_key(
         raise FailedPrecondition("no way to lead")
 
     mirroring = asyncio.create_task(member.mirror.run())
-    async with asyncio.timeout(DEADLINE_S):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         with pytest.raises(FailedPrecondition, match="no way"):
             await member.election.run(fail)
     assert (await MemoryStore(data).get(keys.LEADER_KEY)).item is None
@@ -243,7 +243,7 @@ async def test_a_refused_connection_proves_the_leader_dead(
             watch_leader(member.mirror, member.id, lambda *proof: proofs.put_nowait(proof), CLOCK)
         ),
     }
-    async with asyncio.timeout(DEADLINE_S):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         (await connections.get()).close()
         connection = await connections.get()  # it still listens, so that was no death
         assert proofs.empty()

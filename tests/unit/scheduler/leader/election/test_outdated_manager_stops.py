@@ -24,6 +24,7 @@ from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Delete, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
 from tests.support.builders import CLUSTER_ID, an_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import MemoryData, MemoryStore
 
 OWN, PEER = HostPort("192.0.2.1", 7400), HostPort("192.0.2.2", 7400)
@@ -82,7 +83,7 @@ class Manager:
     async def wait(self, duration_s):
         """Let time pass, unless the comparison has ended."""
         end_s = self.clock.monotonic_s() + duration_s
-        async with asyncio.timeout(20.0):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while not self.task.done():
                 waiting = self.task.get_coro().cr_await
                 if getattr(waiting, "__name__", "") != "sleep_in_step":
