@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 EXAMPLES = {
     "dray status": "see whether all is well, and what to do if not",
-    "dray status --check": "exit with 1 if a problem has lasted",
+    "dray status --check": "exit with 1 if a problem has lasted; a new one does not count yet",
 }
 
 _RISKS_TIMEOUT_S: Final = 1.0
@@ -33,6 +33,13 @@ _NO_QUORUM_MESSAGE: Final = (
     "etcd has no quorum, so nothing can change; containers keep running. Start the members that "
     "are down"
 )
+# For when the exit status of `--check` seems to contradict the verdict.
+_NEW_PROBLEM_NOTE: Final = (
+    "--check exits with 0 for now: no problem has lasted long enough for an alert"
+)
+_RECENT_PROBLEM_NOTE: Final = (
+    "--check exits with 1 for now: the alert of an earlier problem has not ended yet"
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -40,7 +47,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--check",
         action="store_true",
-        help="exit with 1 if a problem has lasted long enough for an alert, even a silenced one",
+        help="exit with 1 if a problem has lasted long enough for an alert, even a silenced one; "
+        "a newer problem is shown, but the exit status is 0",
     )
     parser.add_argument(
         "--history", action="store_true", help="list only problems, also those of the last 7 days"
@@ -99,7 +107,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         context.warn(UNKNOWN_PROBLEMS)
         return ExitCode.REFUSED
     has_failed = args.check and any(not problem.ended_unix_s for problem in listed)
-    return ExitCode.REFUSED if reply.leader is None or has_failed else ExitCode.CONVERGED
+    if reply.leader is None:
+        return ExitCode.REFUSED
+    if args.check and has_failed != bool(diagnosis.problems):
+        context.warn(_RECENT_PROBLEM_NOTE if has_failed else _NEW_PROBLEM_NOTE)
+    return ExitCode.REFUSED if has_failed else ExitCode.CONVERGED
 
 
 async def _summarize_risks(client: Client, status: GetStatusResponse) -> str:

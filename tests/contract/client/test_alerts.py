@@ -215,12 +215,13 @@ async def test_status_shows_a_failure_before_it_has_lasted_for_an_alert(monkeypa
         made.report(failed)
         made.lead()
         async with run_in_background(made.first.alerts.run(FENCE)):
-            status, out, _ = await run_command(made, "status", "--check")
+            status, out, err = await run_command(made, "status", "--check")
             listed = await root.list_problems(with_diagnosis=True)
             _, explained, _ = await run_command(made, "explain", "shop/web")
             other = await root.list_problems("other", with_diagnosis=True)
     assert (status, listed.problems, listed.diagnosis.verdict) == (0, (), Verdict.FAILING)
     assert out.startswith("Not healthy: 1 problem.\nshop/web has failed and is not restarted")
+    assert "--check exits with 0 for now" in err
     assert not any(word in out + explained for word in ("epoch", "slot", "round"))
     assert explained.count("exit code 1") == 1
     assert other.diagnosis.verdict is Verdict.HEALTHY
