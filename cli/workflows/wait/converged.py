@@ -80,10 +80,12 @@ async def wait_and_report_outcome(
                 context.warn(f"warning: {line}")
             return ExitCode.CONVERGED
         blocked = progress.unconverged_services()
-        if not can_redraw(context.err):  # a terminal's progress block shows them
-            for line in list_failure_reasons(progress, outcome):
-                context.warn(line)
         problems = await fetch_failures(client, project, blocked)
+        if not can_redraw(context.err):  # a terminal's progress block shows them
+            diagnosed = {f"{problem.service}: {problem.cause}" for problem in problems}
+            for line in list_failure_reasons(progress, outcome):
+                if line not in diagnosed:
+                    context.warn(line)
         lines = [] if problems else await fetch_log_tails(client, project, blocked)
         context.err.writelines(f"{line}\n" for line in lines)
     except asyncio.CancelledError:
