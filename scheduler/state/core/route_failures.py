@@ -85,23 +85,24 @@ def _find_tasks_if_closed(state: ClusterState, key: ServiceKey, port: int) -> li
         task = state.slot_view(slot, with_usage=True)
         if task.state is SlotState.UNKNOWN or (task.observed and task.observed.is_asleep):
             return None
-        if task.state in _STARTED_STATES and _may_listen(task, port):
+        if task.state in _STARTED_STATES and may_listen(task, port):
             return None
         tasks.append(task)
     return tasks
 
 
-def _may_listen(task: Task, port: int) -> bool:
+def may_listen(task: Task, port: int) -> bool:
     """Go by the node's port check; usage reports are older, but cover tasks without that check."""
     checked = task.observed.ports if task.observed else None
     if checked is not None and port in (*checked.listening, *checked.missing):
         return port not in checked.missing
-    ports = _get_ports(task)
+    ports = get_listening_ports(task)
     is_measured = task.usage is not None and task.usage.has_listening_ports
     return not is_measured or port in ports or len(ports) >= _REPORTED_PORTS_MAX
 
 
-def _get_ports(task: Task) -> tuple[int, ...]:
+def get_listening_ports(task: Task) -> tuple[int, ...]:
+    """Return the ports on which others can reach a started task."""
     return task.usage.listening_ports if task.usage and task.state in _STARTED_STATES else ()
 
 
@@ -116,30 +117,31 @@ def _build_dead_port_symptom(
         grace_s = TIMED_OUT_GRACE_S
     elif stats.failures:  # impatient clients must not shorten the wait of others
         grace_s = request_wait_s(state.snapshot.services[key].spec)
-    elif tasks and all(_has_settled(task, state.now_unix_s) for task in tasks):
+    elif tasks and all(has_settled(task, state.now_unix_s) for task in tasks):
         grace_s = WRONG_PORT_GRACE_S
     else:
         grace_s = math.inf  # it may be starting; but a lack of visitors ends no problem
-    message = f"requests to {route.url} fail: {_describe_closed_port(route.port, tasks)}"
+    message = f"requests to {route.url} fail: {describe_closed_port(route.port, tasks)}"
     topic, _ = build_dead_port_key(key, route.port)
     fix = suggest("dray up", "after correcting the port in the file")
     problem = _build_problem(key, message, "explain", fix)
     return Symptom(topic, grace_s, problem, may_follow_update=True)
 
 
-def _has_settled(task: Task, now_unix_s: float) -> bool:
+def has_settled(task: Task, now_unix_s: float) -> bool:
     """Return whether a task has finished starting, and listens on some port."""
     report = task.observed
     return (
         report is not None
         and report.health is not Health.STARTING
         and now_unix_s - report.started_unix_s >= WRONG_PORT_GRACE_S
-        and bool(_get_ports(task))
+        and bool(get_listening_ports(task))
     )
 
 
-def _describe_closed_port(port: int, tasks: Sequence[Task]) -> str:
-    if others := sorted({other for task in tasks for other in _get_ports(task)}):
+def describe_closed_port(port: int, tasks: Sequence[Task]) -> str:
+    """Return why no task listens on a port, or where they listen instead."""
+    if others := sorted({other for task in tasks for other in get_listening_ports(task)}):
         named = ", ".join(map(str, others[:_NAMED_PORTS_MAX]))
         return f"no container listens on port {port}; the service listens on {named}"
     if any(task.state in _STARTED_STATES for task in tasks):

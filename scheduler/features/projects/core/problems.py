@@ -8,6 +8,7 @@ from typing import Final
 
 from dray.model import JOB_KINDS, ONLY_BY_HAND, NodeCondition, ServiceKey, ServiceRecord
 from dray.scheduler.features.projects.core.causes import Cause, find_cause, find_update_obstacle
+from dray.scheduler.features.projects.core.closed_ports import describe_closed_published_ports
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.state.core.blockers import describe_stuck_runs
 from dray.scheduler.state.core.cluster import ClusterState
@@ -78,6 +79,10 @@ def _list_port_symptoms(
             headline = "cannot publish its port"
             problem = _describe("port", key, "", ports.blocked_reason, headline, action)
             yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
+    if closed := describe_closed_published_ports(state, key):
+        action = suggest("dray up", "after correcting the container's port in `ports`")
+        problem = _describe("port", key, "", closed, "does not listen on its port", action)
+        yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
 
 
 def _list_update_symptoms(

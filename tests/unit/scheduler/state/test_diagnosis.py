@@ -9,16 +9,22 @@ import pytest
 from dray.cli.commands.status import _complete_diagnosis
 from dray.cli.views.diagnosis import derive_diagnosis
 from dray.cli.views.status_and_explain import ExplainView, StatusView
+from dray.cluster.port_reports import PortRefusal, ServicePorts, digest_ports
 from dray.model import (
     AttemptReport,
     AttemptState,
+    Availability,
     EnvVar,
     Fault,
     FaultKind,
     Health,
     NodeCondition,
+    PortProtocol,
     RevisionOutcome,
+    Security,
+    ServiceExtensions,
     TaskPorts,
+    TaskUsage,
 )
 from dray.scheduler.features.alerts.core.messages import build_message, omit_output
 from dray.scheduler.features.alerts.core.tracking import ProblemTracker
@@ -37,13 +43,19 @@ from dray.views import (
     GetStatusResponse,
     LogLine,
     Problem,
+    Reboot,
+    RebootPhase,
     RestartExplanation,
     RolloutState,
+    Upgrade,
+    UpgradePhase,
     Verdict,
 )
 from dray.views.text import format_last_output
 from tests.support.builders import (
     a_key,
+    a_node,
+    a_port,
     a_record,
     a_service,
     a_slot,
@@ -255,6 +267,123 @@ def test_replicas_that_do_not_fit_after_scaling_suggest_the_earlier_number():
     )
     action = run_diagnosis(state).problems[0].actions[0]
     assert (action.kind, action.replicas, action.command) == ("scale", 1, "dray scale shop/web=1")
+
+
+def show_status(state):
+    """Return the lines above the facts."""
+    lines = StatusView(GetStatusResponse(), 0.0, diagnosis=run_diagnosis(state)).lines(80)
+    return lines[: lines.index("")]
+
+
+def test_a_taken_port_is_named_although_the_container_runs():
+    """Once the other program has gone, all is well."""
+    spec = a_service(replicas=1, ports=(a_port(8000, 8081),))
+    ports = ServicePorts(a_key(), digest_ports(spec.ports), ())
+    refused = replace(ports, refusals=(PortRefusal("8081/tcp", "it is in use"),))
+    busy = replace(READY, service_ports={a_key(): refused}, busy_ports=("8081/tcp",))
+    assert show_status(build_state(node=busy, spec=spec)) == [
+        "Not healthy: 1 problem.",
+        "shop/web cannot publish its port",
+        "  Cause:   port 8081/tcp is used by another program on node n1",
+        "  Next:    dray up  # after changing the port; or stop that program",
+    ]
+    free = replace(READY, service_ports={a_key(): ports})
+    assert show_status(build_state(node=free, spec=spec)) == ["All is well."]
+
+
+PUBLISHED = a_service(replicas=1, ports=(a_port(80, 8080),))
+
+
+def build_listener(spec=PUBLISHED, listening=(8000,), age_s=90.0):
+    """Return a service whose container has listened on some ports; None: not measured."""
+    usage = TaskUsage(task_id(1), listening_ports=listening or (), has_listening_ports=True)
+    report = replace(RUNNING, started_unix_s=NOW_S - age_s)
+    return build_state(report, spec=spec, usage={} if listening is None else {task_id(1): usage})
+
+
+def test_a_service_that_listens_on_none_of_its_published_ports_is_not_healthy():
+    """Its first start has not waited for them."""
+    assert show_status(build_listener())[1:] == [
+        "shop/web does not listen on its port",
+        "  Cause:   no container listens on port 80; the service listens on 8000",
+        "  Next:    dray up  # after correcting the container's port in `ports`",
+    ]
+
+
+ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",)))
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"listening": (80, 8000)},
+        {"listening": ()},
+        {"listening": (40_123,)},
+        {"listening": None},
+        {"age_s": 30.0},
+        {"spec": WEB},
+        {"spec": replace(PUBLISHED, ports=(a_port(80, 8080), a_port(8000, 8000)))},
+        {"spec": replace(PUBLISHED, ports=(replace(a_port(53, 53), protocol=PortProtocol.UDP),))},
+        {"spec": replace(PUBLISHED, dray=ServiceExtensions(skips_port_check=True))},
+        {"spec": replace(PUBLISHED, task=replace(PUBLISHED.task, container=ROUTER))},
+    ],
+)
+def test_a_published_port_that_may_work_is_no_problem(given):
+    """A slow start, one unused port of several, and forwarding by the kernel are no mistakes."""
+    assert show_status(build_listener(**given)) == ["All is well."]
+
+
+def with_stored(state, **changes):
+    """Return a state with other stored records."""
+    return replace(state, snapshot=replace(state.snapshot, **changes))
+
+
+def test_a_stopped_reboot_is_a_problem_while_its_host_is_drained():
+    """A running one is only under way."""
+    state = build_state(None, spec=a_service(replicas=0))
+    drained = {node_id(1): a_node(1, availability=Availability.DRAIN)}
+    running = Reboot("id", RebootPhase.REBOOTING, (node_id(1),), has_drained=True, waiting="n1")
+    stopped = replace(running, failure="n1 has not come back")
+    assert show_status(with_stored(state, reboot=stopped, nodes=drained)) == [
+        "Not healthy: 1 problem.",
+        "the rolling reboot has stopped, and its host is still drained",
+        "  Cause:   n1 has not come back",
+        "  Next:    dray cluster reboot --resume  # continue, once the cause is fixed",
+    ]
+    assert show_status(with_stored(state, reboot=running, nodes=drained)) == [
+        "No problems; changes are under way.",
+        "the hosts are being rebooted: n1",
+    ]
+    assert show_status(with_stored(state, reboot=stopped)) == ["All is well."]
+    drained_by_user = replace(stopped, has_drained=False)
+    assert show_status(with_stored(state, reboot=drained_by_user, nodes=drained)) == [
+        "All is well."
+    ]
+
+
+@pytest.mark.parametrize(
+    ("is_rollback", "title", "argument"),
+    [(False, "upgrade", "BUNDLE"), (True, "rollback", "--rollback")],
+)
+def test_a_failed_upgrade_is_a_problem_while_versions_differ(is_rollback, title, argument):
+    """One that has left every node as it was needs nobody."""
+    upgrade = Upgrade("id", "0.2.0", UpgradePhase.STOPPED, is_rollback=is_rollback, failure="why")
+    nodes = {node_id(number): a_node(number) for number in (1, 2)}
+    state = with_stored(build_state(), upgrade=upgrade, nodes=nodes)
+
+    def show_with(version):
+        second = replace(READY, info=replace(an_info(2), version=version))
+        observed = replace(
+            state.leader_state.observed, nodes={node_id(1): READY, node_id(2): second}
+        )
+        return show_status(replace(state, leader_state=LeaderState(observed)))
+
+    assert show_with("0.2.0")[1:] == [
+        f"the {title} to 0.2.0 has not reached every node",
+        "  Cause:   why",
+        f"  Next:    dray cluster upgrade {argument}  # continue, once the cause is fixed",
+    ]
+    assert show_with(READY.info.version) == ["All is well."]
 
 
 def test_a_lasting_problem_keeps_its_start_and_is_stored_without_its_diagnosis():

@@ -1,0 +1,56 @@
+"""Finds a service that publishes only ports on which it does not listen, as after a wrong `ports`.
+
+A first start does not wait for its published ports, since some may be unused. So it runs, and
+refuses every connection.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dray.model import NetworkMode, PortProtocol, ServiceKey, ServiceSpec
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.route_failures import (
+    describe_closed_port,
+    get_listening_ports,
+    has_settled,
+    may_listen,
+)
+from dray.views import SlotState
+
+_EPHEMERAL_PORT_MIN: Final = 32_768  # a port from here on is no sign of a server that has started
+_PORTS_MAX: Final = 16  # so many are hardly all wrong
+_FORWARDING_CAPABILITIES: Final = frozenset({"ALL", "NET_ADMIN"})
+
+
+def describe_closed_published_ports(state: ClusterState, key: ServiceKey) -> str:
+    """Return where a service listens instead; empty: a published port works, or may."""
+    record = state.snapshot.services[key]
+    if not _needs_listener(record.spec):
+        return ""
+    targets = [port.target + offset for port in record.spec.ports for offset in range(port.count)]
+    tasks = []
+    for slot in state.slots_of(key):
+        task = state.slot_view(slot, with_usage=True)
+        if (
+            task.state is not SlotState.RUNNING
+            or any(may_listen(task, target) for target in targets)
+            or not has_settled(task, state.now_unix_s)
+            or min(get_listening_ports(task)) >= _EPHEMERAL_PORT_MIN
+        ):
+            return ""
+        tasks.append(task)
+    return describe_closed_port(targets[0], tasks) if tasks else ""
+
+
+def _needs_listener(spec: ServiceSpec) -> bool:
+    """Return False if something may use the ports unseen, or routes have a check of their own."""
+    security = spec.task.container.security
+    capabilities = {name.upper().removeprefix("CAP_") for name in security.cap_add}
+    may_forward = security.privileged or bool(capabilities & _FORWARDING_CAPABILITIES)
+    return (
+        0 < sum(port.count for port in spec.ports) <= _PORTS_MAX
+        and all(port.protocol is PortProtocol.TCP for port in spec.ports)
+        and spec.task.network_mode is not NetworkMode.HOST
+        and not (may_forward or spec.dray.skips_port_check or spec.dray.ingress)
+    )
