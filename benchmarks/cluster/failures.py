@@ -13,14 +13,15 @@ import json
 import re
 import sys
 import time
+import traceback
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final, NamedTuple
 
 from benchmarks.support.provenance import about
-from tests.e2e.cluster import DRAY, Failed
+from tests.e2e.cluster import DRAY
 from tests.e2e.hosts import Machines, machines
-from tests.lab import Lab, LabError
+from tests.lab import Lab
 from tests.lab.images import Image, image_archive, program_files
 
 CADDY: Final = "dray-test/caddy:1"
@@ -29,7 +30,13 @@ IN_TERMINAL: Final = (sys.executable, "-I", "-c", "import pty, sys; pty.spawn(sy
 TERMINAL: Final = {"HOME": "/run", "COLUMNS": "80", "NO_COLOR": "1"}
 BUSYBOX: Final = {"image": "dray-test/busybox:1", "init": True, "restart": "unless-stopped"}
 SERVER: Final = {**BUSYBOX, "command": ["httpd", "-f", "-p", "8000"]}
+READING_COMMAND: Final = re.compile(r"Next: +dray ((?:logs|ps|system df)[^#\n]*)")
 CRASH: Final = r"echo starting; printf '\033[31mError: no such table: orders\033[0m\n'; exit 1"
+
+
+def report(*lines: str) -> None:
+    """Print progress; the standard output is for the result."""
+    print(*lines, sep="\n", file=sys.stderr, flush=True)
 
 
 class Operator:
@@ -50,6 +57,10 @@ class Operator:
         lines = done.stdout.splitlines()
         return [line[at : at + 80] for line in lines for at in range(0, len(line) or 1, 80)]
 
+    def show(self, *arguments: str) -> None:
+        """Report a command and what it shows."""
+        report(f"$ dray {' '.join(arguments)}", *self.look(*arguments))
+
     def write(self, project: str, service: dict[str, Any], **others: Any) -> str:
         """Write a file with the one service `web`; return its path."""
         path = f"/run/{project}.yaml"
@@ -61,9 +72,11 @@ class Operator:
     def deploy(self, project: str, service: dict[str, Any], **others: Any) -> Iterator[None]:
         """Keep a project deployed within a block, without waiting for it."""
         self.dray("up", "-d", "-f", self.write(project, service, **others))
-        yield
-        print(*self.look("explain", f"{project}/web"), sep="\n", file=sys.stderr)
-        self.dray("down", "-p", project)
+        try:
+            yield
+            self.show("explain", f"{project}/web")
+        finally:
+            self.dray("down", "-p", project)
 
     def wait_for_status(self, holds: Callable[[list[str]], bool]) -> tuple[bool, list[str]]:
         """Poll until the first five lines are as expected, or the deadline; return the last."""
@@ -83,7 +96,11 @@ def crash_after_update(user: Operator) -> Iterator[None]:
     broken = {**service, "command": ["sh", "-c", CRASH]}
     with user.deploy("shop", broken, volumes=volumes):
         yield
-        print(*user.look("up", "-f", "/run/shop.yaml")[-15:], sep="\n", file=sys.stderr)
+        report("$ dray up", *user.look("up", "-f", "/run/shop.yaml")[-15:])
+        user.show("explain", "shop/web")
+        user.show("logs", "shop/web")
+        user.dray("revert", "shop/web")  # it must help
+        user.show("status")
 
 
 @contextmanager
@@ -105,11 +122,13 @@ def take_port(user: Operator) -> Iterator[None]:
     for host in user.lab.hosts:
         host.exec(["mkdir", "-p", "/run/empty"])
     servers = [host.popen(command) for host in user.lab.hosts]
-    with user.deploy("busy", {**SERVER, "ports": ["8081:8000"]}):
-        yield
-    for server in servers:
-        server.terminate()
-        server.wait()
+    try:
+        with user.deploy("busy", {**SERVER, "ports": ["8081:8000"]}):
+            yield
+    finally:
+        for server in servers:
+            server.terminate()
+            server.wait()
 
 
 @contextmanager
@@ -121,8 +140,9 @@ def break_backup(user: Operator) -> Iterator[None]:
     volumes = {"data": {"x-dray": {"backup": {"to": "nas"}}}}
     user.dray("up", "-f", user.write("db", {**SERVER, "volumes": ["data:/data"]}, volumes=volumes))
     user.host.exec(["rm", "-r", "/run/repository"])
-    user.look("volume", "backup", "db/data")
+    user.show("volume", "backup", "db/data")
     yield
+    user.show("explain", "db/web")
     user.dray("down", "-p", "db")
 
 
@@ -174,7 +194,8 @@ class Failure(NamedTuple):
 
 FAILURES: Final = {
     "crash-after-update": Failure(crash_after_update, "no such table", "dray revert shop/web"),
-    "wrong-port": Failure(route_to_wrong_port, "port 80.*8000", "dray up .*port"),
+    "wrong-port": Failure(deploy("mixup", ports=["8082:80"]), "port 80.*8000", "dray up .*port"),
+    "wrong-route": Failure(route_to_wrong_port, "port 80.*8000", "dray up .*port"),
     "oom-kill": Failure(
         deploy("hungry", command=["tail", "/dev/zero"], mem_limit="16m", memswap_limit="16m"),
         "out of memory",
@@ -232,12 +253,19 @@ def measure(user: Operator, failure: Failure) -> dict[str, Any]:
         is_cause = text.startswith("Not healthy") and re.search(failure.cause, cause)
         return bool(is_cause and re.match(failure.command, command))
 
-    with failure.stage(user):
-        began_s = time.monotonic()
-        is_met, lines = user.wait_for_status(is_named)
-        after_s = round(time.monotonic() - began_s)
-        print("", *user.look("status"), sep="\n", file=sys.stderr, flush=True)
-    return {"is_named": is_met, "after_s": after_s, "lines": lines}
+    result: dict[str, Any] = {"is_named": False}
+    try:
+        with failure.stage(user):
+            began_s = time.monotonic()
+            is_met, lines = user.wait_for_status(is_named)
+            result.update(is_named=is_met, after_s=round(time.monotonic() - began_s), lines=lines)
+            user.show("status")
+            if suggested := READING_COMMAND.search("\n".join(lines)):
+                user.show(*suggested[1].split())
+    except Exception as error:  # noqa: BLE001 - the other failures are still worth the lab
+        report(traceback.format_exc())
+        result["error"] = str(error)[:500]
+    return result
 
 
 def main() -> int:
@@ -254,11 +282,11 @@ def main() -> int:
         try:
             user.wait_for_status(lambda lines: lines[0] == "All is well.")
             results["verdicts_in_good_times"] = verdicts = watch_good_deployments(user)
+            report("In good times:", *verdicts)
             for name in filter(names.__contains__, FAILURES):
-                try:
-                    measured[name] = measure(user, FAILURES[name])
-                except (Failed, LabError) as error:  # the others are still worth the lab
-                    measured[name] = {"is_named": False, "error": str(error)[:500]}
+                report(f"\n=== {name}, at {time.strftime('%T')}")
+                measured[name] = result = measure(user, FAILURES[name])
+                report(f"=== {name}: {'named' if result['is_named'] else 'NOT NAMED'}")
         finally:
             print(json.dumps(results, indent=2, ensure_ascii=False))
     has_false_alarm = any(verdict.startswith("Not healthy") for verdict in verdicts)
