@@ -97,7 +97,10 @@ def list_secret_values(environment: Iterable[tuple[str, str]], files: Iterable[s
     """
     values, harmless = {line.strip() for text in files for line in text.splitlines()}, set[str]()
     for name, value in environment:
-        (values if is_secret_name(name) else harmless).add(value)
+        if is_secret_name(name):
+            values.update(line.strip() for line in value.splitlines())
+        else:
+            harmless.add(value)
     known = (value for value in values - harmless if len(value) >= _KNOWN_LENGTH_MIN)
     return sorted(known, key=lambda value: (len(value), value))[:_KNOWN_VALUES_MAX]
 
@@ -107,6 +110,11 @@ def hide_known_values(output: bytes, values: Iterable[str]) -> bytes:
     for value in sorted(values, key=len, reverse=True):
         output = output.replace(value.encode(errors="replace"), HIDDEN.encode())
     return output
+
+
+def hide_known_text(text: str, values: Iterable[str]) -> str:
+    """Return a text without these values, like `hide_known_values`."""
+    return hide_known_values(text.encode(errors="replace"), values).decode(errors="replace")
 
 
 def hide_in_quotes(message: str, texts: Iterable[str]) -> str:

@@ -262,6 +262,7 @@ class Agent:
         if self.assigned is not None:
             self.cluster_id = self.assigned.assignment.cluster_id
             self.tasks.set_restart_rules(self.assigned)
+        await self.steps.secrets.load(self.assigned)
         self.tasks.load(stored.states, stored.orphans, boot_id)
         if self._has_host_rebooted:
             self._outage_monitor.record_reboot()
@@ -471,11 +472,11 @@ class Agent:
         known = task or self.tasks.states.get(task_id)
         return known.service_revision if known else 0
 
-    async def _archive_log(self, container: Container) -> None:
+    async def _archive_log(self, container: Container, hidden: tuple[str, ...]) -> None:
         assert container.identity is not None, container
         slot, task_id = container.identity.slot, container.identity.task_id
         is_job = self.tasks.get_restart_rules(task_id).is_job or bool(job_of_run(slot.service))
-        await self._log_archiver.save(container, self._get_revision(task_id), is_job=is_job)
+        await self._log_archiver.save(container, self._get_revision(task_id), hidden, is_job=is_job)
 
     def create_log_reader(self, query: LogQuery) -> LogReader:
         """Return the reader that serves a log query."""
@@ -649,7 +650,6 @@ class Agent:
         )
 
     def _make_scale_to_zero(self) -> ScaleToZeroController:
-        """Create the controller that scales idle containers to zero."""
         parts = self._parts
         return ScaleToZeroController(
             self.tasks,
@@ -694,12 +694,12 @@ class Agent:
         fenced_ids = await self._write_leases.filter_stopped(
             [container.container_id for container in newest.values()]
         )
-        now = self.tasks.now()
+        now, hide_in_check = self.tasks.now(), self.steps.secrets.hide_in_check
         for task_id in {*self.tasks.states, *newest}:
             known = self.tasks.states.get(task_id)
             container = newest.get(task_id)
             if container is not None:
-                container = self._excuse_failed_checks(container, known)
+                container = self._excuse_failed_checks(hide_in_check(container), known)
             state: TaskState | None
             is_same = (
                 known is not None and known.container_id in unchanged | self._ignored_container_ids
@@ -819,7 +819,7 @@ class Agent:
         if container.identity is None:
             return
         state = self.tasks.states.get(container.identity.task_id)
-        container = self._excuse_failed_checks(container, state)
+        container = self._excuse_failed_checks(self.steps.secrets.hide_in_check(container), state)
         if (
             state is not None
             and state.container_id == container.container_id

@@ -171,6 +171,7 @@ class Container:
         has_memory_limit: Whether its memory is limited.
         exposed_ports: Those of its image and its host ports, such as "80/tcp".
         is_ended_by_engine: It has EXITED because the engine was restarted.
+        failed_check: The exit code and the unfiltered output behind `check_failure`.
     """
 
     container_id: str
@@ -194,6 +195,7 @@ class Container:
     has_memory_limit: bool = False
     exposed_ports: tuple[str, ...] = ()
     is_ended_by_engine: bool = False
+    failed_check: tuple[int, str] | None = None
 
 
 @dataclass(frozen=True, slots=True)

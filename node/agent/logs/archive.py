@@ -246,7 +246,13 @@ class LogArchive:
         return LogTail(tuple(reversed(selected)), max(0, count - lines_max), min(count, lines_max))
 
     async def read(
-        self, log: ArchivedLog, query: LogQuery, pattern: LinePattern | None, tail: LogTail | None
+        self,
+        log: ArchivedLog,
+        query: LogQuery,
+        pattern: LinePattern | None,
+        tail: LogTail | None,
+        *,
+        hides_secrets: bool = False,
     ) -> AsyncGenerator[LogChunk, None]:
         """Yield the lines that are in a query's time range and match a pattern, or their tail.
 
@@ -256,7 +262,9 @@ class LogArchive:
         path, skipped = self._directory / log.file_name, tail.skipped if tail else 0
         blocks = deque(tail.blocks) if tail else await self.read_in_thread(list_blocks, path, query)
         while blocks:
-            _, chunks = await self.read_in_thread(read_next_lines, path, blocks, query, pattern)
+            _, chunks = await self.read_in_thread(
+                read_next_lines, path, blocks, query, pattern, hides_secrets=hides_secrets
+            )
             for chunk in chunks[skipped:]:
                 yield chunk
             skipped = 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -32,8 +32,9 @@ _NS_PER_S: Final = 1_000_000_000
 class _Draft:
     """The file of a log that is being copied, and the lines that await their block."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, secrets: Collection[str]) -> None:
         self.path = path
+        self._secrets = secrets
         self.size_bytes = self.line_count = self.first_unix_ns = self.last_unix_ns = 0
         self.damage_end_unix_ns = 0
         self._pending: list[LogChunk] = []
@@ -63,7 +64,9 @@ class _Draft:
         """Write the pending lines."""
         chunks, self._pending, self._pending_bytes = self._pending, [], 0
         if chunks:
-            self.size_bytes = await asyncio.to_thread(append_block, self.path, chunks)
+            self.size_bytes = await asyncio.to_thread(
+                append_block, self.path, chunks, self._secrets
+            )
 
 
 class LogArchiver:
@@ -76,8 +79,13 @@ class LogArchiver:
         self._log = log
         self._long_copy_lock = asyncio.Lock()  # logs of one block do not wait for it
 
-    async def save(self, container: Container, revision: int, *, is_job: bool) -> None:
+    async def save(
+        self, container: Container, revision: int, secrets: Collection[str] = (), *, is_job: bool
+    ) -> None:
         """Archive the log of a container that is about to be removed; a failure is recorded.
+
+        Args:
+            secrets: The values that quotes of the log must not show.
 
         Raises:
             DrayError: The engine is unreachable; call it again.
@@ -99,7 +107,7 @@ class LogArchiver:
         try:
             path = await asyncio.to_thread(self._archive.create_draft)
             try:
-                await self._copy(container.container_id, log, _Draft(path))
+                await self._copy(container.container_id, log, _Draft(path, secrets))
             finally:
                 await asyncio.to_thread(path.unlink, missing_ok=True)
         except (DrayError, OSError) as error:

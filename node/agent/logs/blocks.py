@@ -3,6 +3,9 @@
 A file is a sequence of blocks, each of two Zstandard frames (RFC 8878): a skippable one with a
 header and the lines' times and flags, then one with their text. So `zstd -dc` prints the plain log,
 and a search reads only the text of the blocks in its time range.
+
+The rows are followed by those of the task's secrets that the block's text contains, one per line,
+so that quotes can hide them after the task is gone. Older releases ignore them.
 """
 
 from __future__ import annotations
@@ -12,13 +15,14 @@ import struct
 import sys
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from dray.daemon.log_search import LinePattern
 from dray.node.runtime.interface import LogChunk, LogQuery, LogStream
+from dray.utils.secret_text import hide_known_values
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -50,12 +54,15 @@ def join_lines(chunks: Sequence[LogChunk]) -> bytes:
     return b"".join([chunk.data.replace(b"\n", b" ") + b"\n" for chunk in chunks])
 
 
-def append_block(path: Path, chunks: Sequence[LogChunk]) -> int:
-    """Append lines to a file, and return its size."""
+def append_block(path: Path, chunks: Sequence[LogChunk], secrets: Iterable[str] = ()) -> int:
+    """Append lines to a file, and return its size; note which of the secrets they contain."""
     options: dict[int, int] = {zstd.CompressionParameter.checksum_flag: 1}
     table = [_ROW.pack(c.unix_ns, c.stream is LogStream.STDERR, c.partial) for c in chunks]
+    plain = join_lines(chunks)
+    values = (secret.encode(errors="replace") for secret in secrets)
+    table += [value + b"\n" for value in values if value in plain]
     rows = zstd.compress(b"".join(table), options=options)
-    text = zstd.compress(join_lines(chunks), options=options)
+    text = zstd.compress(plain, options=options)
     times = [chunk.unix_ns for chunk in chunks]
     frame_bytes = _HEADER.size - _FRAME_HEADER_BYTES + len(rows)
     header = _HEADER.pack(_SKIPPABLE_MAGIC, frame_bytes, min(times), max(times), len(text))
@@ -88,7 +95,12 @@ def list_blocks(path: Path, query: LogQuery) -> deque[Block]:
 
 
 def read_next_lines(
-    path: Path, blocks: deque[Block], query: LogQuery, pattern: LinePattern | None
+    path: Path,
+    blocks: deque[Block],
+    query: LogQuery,
+    pattern: LinePattern | None,
+    *,
+    hides_secrets: bool = False,
 ) -> tuple[Block, list[LogChunk]]:
     """Take blocks until one has selected lines, or for a moment; return the last, with its lines.
 
@@ -101,7 +113,7 @@ def read_next_lines(
         while True:
             block = blocks.popleft()
             try:
-                chunks = _read_block(file.fileno(), block, query, pattern)
+                chunks = _read_block(file.fileno(), block, query, pattern, hides_secrets)
             except zstd.ZstdError as error:
                 raise ValueError("its file is damaged") from error
             if chunks or not blocks or time.monotonic() > until_s:
@@ -109,13 +121,16 @@ def read_next_lines(
 
 
 def _read_block(
-    descriptor: int, block: Block, query: LogQuery, pattern: LinePattern | None
+    descriptor: int, block: Block, query: LogQuery, pattern: LinePattern | None, hides_secrets: bool
 ) -> list[LogChunk]:
     text = zstd.decompress(os.pread(descriptor, block.text_bytes, block.offset + block.rows_bytes))
     indexes = range(text.count(b"\n")) if pattern is None else pattern.find_lines(text)
     if not indexes:
         return []
     rows = zstd.decompress(os.pread(descriptor, block.rows_bytes, block.offset))
+    if hides_secrets:
+        secrets = rows[text.count(b"\n") * _ROW.size :].decode(errors="replace")
+        text = hide_known_values(text, secrets.splitlines())
     lines, chunks = text.split(b"\n", indexes[-1] + 1), []
     for index in indexes:
         unix_ns, is_stderr, is_partial = _ROW.unpack_from(rows, index * _ROW.size)

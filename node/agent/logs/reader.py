@@ -301,9 +301,9 @@ class LogReader:
         self, source: LogSource, query: ContainerLogs
     ) -> contextlib.AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
         if source.archived is not None:
-            archive = self._node.archive
+            read, hides = self._node.archive.read, self._query.hides_secrets
             return contextlib.aclosing(
-                archive.read(source.archived, query, self._pattern, source.tail)
+                read(source.archived, query, self._pattern, source.tail, hides_secrets=hides)
             )
         if self._pattern is not None:
             return contextlib.aclosing(self._search_container(source, query, self._pattern))

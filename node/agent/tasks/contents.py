@@ -22,12 +22,11 @@ from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.images import registry_of
 from dray.model import ContentKind, ContentRef, ProjectParts
 from dray.names import TaskId
-from dray.node.agent.core.container_request import AttemptSpec, ContentFileRequest
+from dray.node.agent.core.container_request import ContentFileRequest
 from dray.node.runtime.core.images import parse_credentials
 from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredentials
 from dray.node.system.files import make_directory
 from dray.templates.swarm import TemplateProblem, called_file_functions
-from dray.utils.secret_text import list_secret_values
 
 __all__ = ["Content", "ContentFileStore", "ContentSource", "TemplateRenderer", "parse_credentials"]
 
@@ -190,12 +189,17 @@ class ContentFileStore:
                 )
         return None
 
-    async def list_secret_values(self, work: AttemptSpec) -> list[str]:
-        """Return the secrets and passwords of a task, for hiding them in its quoted output."""
-        directory = self._directory_by_kind[ContentKind.SECRET] / work.task.task_id
-        container = work.spec_entry.template.container
-        files = await asyncio.to_thread(_read_secret_files, directory) if container.secrets else []
-        return list_secret_values(((v.name, v.value or "") for v in container.environment), files)
+    async def read_secret_files(self, task_id: TaskId) -> list[str]:
+        """Return the contents of the secrets that were written for a task."""
+        directory = self._directory_by_kind[ContentKind.SECRET] / task_id
+        return await asyncio.to_thread(_read_secret_files, directory)
+
+    async def read_all_secret_files(self) -> dict[TaskId, list[str]]:
+        """Return the contents of the secrets of each task that has any."""
+        root = self._directory_by_kind[ContentKind.SECRET]
+        return await asyncio.to_thread(
+            lambda: {TaskId(path.name): _read_secret_files(path) for path in root.glob("*")}
+        )
 
     async def remove_task_files(self, task_id: TaskId) -> None:
         """Remove the files of a task."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import Final
 
 from dray.clock import Clock
@@ -10,9 +11,10 @@ from dray.cluster.hooks import PRE_STOP_REASON_PREFIX
 from dray.errors import DrayError, NotFound
 from dray.model import ContainerSpec, Hook
 from dray.node.agent.core.stop_gate import Stop, StopCause
-from dray.node.runtime.core.exits import format_output_tail
+from dray.node.agent.tasks.known_secrets import list_passwords
+from dray.node.runtime.core.exits import OUTPUT_BYTES_MAX, format_output_tail
 from dray.node.runtime.interface import ExecRequest, Runtime
-from dray.utils.secret_text import hide_command
+from dray.utils.secret_text import hide_command, hide_known_text, hide_known_values
 
 HOOK_COMMAND_LENGTH_MAX: Final = 100  # characters; leaves space in a reason for the output
 HOOK_OUTPUT_BYTES_MAX: Final = 300  # the end of a failed hook's output that its reason shows
@@ -20,19 +22,27 @@ PRE_STOP_TIMEOUT_MIN_S: Final = 10.0  # of an ordered stop, so that `-t 0` does 
 
 
 async def stop_container(
-    runtime: Runtime, clock: Clock, container_id: str, spec: ContainerSpec, decision: Stop
+    runtime: Runtime,
+    clock: Clock,
+    container_id: str,
+    spec: ContainerSpec,
+    decision: Stop,
+    hidden: Collection[str] = (),
 ) -> str:
     """Stop a container; return how a pre_stop hook failed, or an empty string.
 
     A graceful stop first runs the hooks. In an ordered one they have a grace period of their own;
     otherwise a shutdown or a client is waiting, and they share the container's.
+
+    Args:
+        hidden: The values that the result must not show.
     """
     grace_s = 0.0 if decision.cause.is_immediate else spec.stop_grace_s
     failure = ""
     if decision.cause.is_graceful and spec.pre_stop:
         is_ordered, started_at_s = decision.cause is StopCause.ORDERED, clock.monotonic_s()
         timeout_s = max(grace_s, PRE_STOP_TIMEOUT_MIN_S) if is_ordered else grace_s
-        failure = await _run_pre_stop_hooks(runtime, container_id, spec.pre_stop, timeout_s)
+        failure = await _run_pre_stop_hooks(runtime, container_id, spec.pre_stop, timeout_s, hidden)
         if not is_ordered:
             grace_s = max(0.0, grace_s - (clock.monotonic_s() - started_at_s))
     await runtime.stop(container_id, signal="", grace_s=grace_s)
@@ -40,14 +50,18 @@ async def stop_container(
 
 
 async def _run_pre_stop_hooks(
-    runtime: Runtime, container_id: str, hooks: tuple[Hook, ...], timeout_s: float
+    runtime: Runtime,
+    container_id: str,
+    hooks: tuple[Hook, ...],
+    timeout_s: float,
+    hidden: Collection[str],
 ) -> str:
     """Return the first failure. Later hooks still run, because the container stops anyway."""
     results = []
     try:
         async with asyncio.timeout(timeout_s):
             for hook in hooks:
-                result = await run_hook(runtime, container_id, hook)
+                result = await run_hook(runtime, container_id, hook, hidden)
                 results.append(result)
     except TimeoutError:
         results.append(f"did not finish within {timeout_s:g} s; raise stop_grace_period")
@@ -55,21 +69,32 @@ async def _run_pre_stop_hooks(
         results.append(f"could not run: {error}")
     for hook, result in zip(hooks, results, strict=False):
         if result:
-            command = hide_command(hook.command)[:HOOK_COMMAND_LENGTH_MAX]
+            command = describe_hook(hook, hidden)[:HOOK_COMMAND_LENGTH_MAX]
             return f"{PRE_STOP_REASON_PREFIX}`{command}` {result}"
     return ""
 
 
-async def run_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
+def describe_hook(hook: Hook, hidden: Collection[str]) -> str:
+    """Return a hook's command as one line, without secrets."""
+    values = (*hidden, *list_passwords(hook.environment))
+    return hide_command([hide_known_text(word, values) for word in hook.command])
+
+
+async def run_hook(runtime: Runtime, container_id: str, hook: Hook, hidden: Collection[str]) -> str:
     """Run a lifecycle hook; return how it failed, or an empty string."""
     try:
-        return await execute_hook(runtime, container_id, hook)
+        return await execute_hook(runtime, container_id, hook, hidden)
     except NotFound:
         return ""  # the container has exited, which the next step reports
 
 
-async def execute_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
+async def execute_hook(
+    runtime: Runtime, container_id: str, hook: Hook, hidden: Collection[str]
+) -> str:
     """Run a hook; return how it failed, or an empty string.
+
+    Args:
+        hidden: The values that the result must not show, besides the hook's own passwords.
 
     Raises:
         NotFound: The container does not run.
@@ -84,9 +109,10 @@ async def execute_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
     output = b""
     async with runtime.exec(container_id, request) as session:
         async for _, data in session.output():
-            output = (output + data)[-HOOK_OUTPUT_BYTES_MAX:]
+            output = (output + data)[-OUTPUT_BYTES_MAX:]
         status = await session.exit_code()
     if status == 0:
         return ""
-    tail = format_output_tail(output)
+    output = hide_known_values(output, (*hidden, *list_passwords(hook.environment)))
+    tail = format_output_tail(output[-HOOK_OUTPUT_BYTES_MAX:])
     return f"failed with exit code {status}" + (f": {tail}" if tail else "")

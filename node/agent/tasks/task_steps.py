@@ -65,7 +65,8 @@ from dray.node.agent.tasks.images import (
     TaskImageProvider,
     can_use_local_image,
 )
-from dray.node.agent.tasks.lifecycle import run_hook, stop_container
+from dray.node.agent.tasks.known_secrets import KnownSecrets
+from dray.node.agent.tasks.lifecycle import describe_hook, run_hook, stop_container
 from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
 from dray.node.core.running_requests import has_running_request
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
@@ -91,7 +92,7 @@ from dray.node.volumes.keeping import VolumeKeeping
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.templates.swarm import expand_file_content
 from dray.utils.polling import poll
-from dray.utils.secret_text import hide_command, hide_in_quotes, hide_known_values
+from dray.utils.secret_text import hide_in_quotes, hide_known_text, hide_known_values
 
 LAST_REQUESTS_TIMEOUT_S: Final = 2.0
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
@@ -225,7 +226,7 @@ class TaskStepExecutor:
         wait_for_log_readers: Callable[[str], Awaitable[None]],
         platforms: PlatformChecker,
         docker_sockets: DockerSockets | None = None,
-        archive_log: Callable[[Container], Awaitable[None]] | None = None,
+        archive_log: Callable[[Container, tuple[str, ...]], Awaitable[None]] | None = None,
         peer_image: PeerImageFetcher | None = None,
         write_leases: WriteLeaseGate | None = None,
         prepare_volumes: VolumePreparer | None = None,
@@ -241,7 +242,7 @@ class TaskStepExecutor:
             wait_for_log_readers: Waits until nobody reads the logs of a container any more.
             platforms: Checks images against the node's processor.
             docker_sockets: What containers get that mount Docker's socket; None: the engine's own.
-            archive_log: Called with each container before it is removed.
+            archive_log: Called with each container and its task's secrets before it is removed.
             peer_image: Fetches an image from another node; None: none is copied.
             write_leases: Those of replicated volumes; None: no volume is fenced.
             prepare_volumes: Creates replicated volumes; None: all are plain.
@@ -266,6 +267,7 @@ class TaskStepExecutor:
         self._runtime = runtime
         self._network = network
         self._contents = contents
+        self.secrets = KnownSecrets(contents)
         self._context = services
         self._clock = clock
         self._memory_kills = memory_kills or MemoryKills(clock)
@@ -361,6 +363,7 @@ class TaskStepExecutor:
         )
         if isinstance(files, Refused):
             return StepRejected(files)
+        await self.secrets.remember(work.task.task_id, work.spec_entry.template.container)
         anonymous = await self._anonymous_volumes.ensure_volumes(
             work, previous_id, (path for _, path in files)
         )
@@ -534,6 +537,7 @@ class TaskStepExecutor:
         )
         if isinstance(files, Refused):
             return files
+        await self.secrets.remember(copy_id, spec)
         sockets = self._docker_sockets
         api_paths = (sockets.engine_socket, sockets.api_socket_directory) if sockets else ()
         return CopySource(filled, volumes.mounts, files, image.image_digest, api_paths)
@@ -546,6 +550,7 @@ class TaskStepExecutor:
 
     async def remove_copy_files(self, copy_id: TaskId) -> None:
         """Remove the configs and secrets that `prepare_copy` wrote."""
+        self.secrets.forget(copy_id)
         await self._contents.remove_task_files(copy_id)
 
     # ---- start -----------------------------------------------------------------------------------
@@ -579,6 +584,7 @@ class TaskStepExecutor:
         return event
 
     async def _start_container(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
+        hidden = self.secrets.get_values(state.task_id)
         result = await self._runtime.start(state.container_id)
         if isinstance(result, Refused) and result.kind is RefusalKind.ADDRESS_TAKEN:
             await self._stop_previous_container(work)
@@ -591,18 +597,20 @@ class TaskStepExecutor:
                 result = replace(result, message=f"{remark}: {result.message}")
             spec = work.spec_entry.template.container
             words = (*(spec.entrypoint or ()), *(spec.command or ()))
-            return StepRejected(replace(result, message=hide_in_quotes(result.message, words)))
+            message = hide_known_text(hide_in_quotes(result.message, words), hidden)
+            return StepRejected(replace(result, message=message))
         assert isinstance(result, StartResult)
         await self._connect_ipv6(work, state)
         for hook in work.spec_entry.template.container.post_start:
-            failure = await run_hook(self._runtime, state.container_id, hook)
+            failure = await run_hook(self._runtime, state.container_id, hook, hidden)
             if failure:
-                return HookFailed(f"post_start `{hide_command(hook.command)}` {failure}")
+                return HookFailed(f"post_start `{describe_hook(hook, hidden)}` {failure}")
         container = await self._runtime.inspect(state.container_id)
         if container is None:
             return ContainerGone()
         started_unix_s = container.started_unix_s or self._clock.unix_s()
-        return ContainerStarted(started_unix_s, container.health, container.check_failure)
+        check_failure = self.secrets.hide_in_check(container).check_failure
+        return ContainerStarted(started_unix_s, container.health, check_failure)
 
     async def _stop_previous_container(self, work: AttemptSpec) -> None:
         """Free the task's address if `docker restart` revived the container that had exited."""
@@ -706,10 +714,6 @@ class TaskStepExecutor:
             ended = replace(ended, detail=await self._read_log_tail(state, timeout_s))
         return ended
 
-    async def list_secret_values(self, state: TaskState) -> list[str]:
-        """Return the values that quotes of a task's output must not show."""
-        return await self._contents.list_secret_values(self._context.get_attempt_spec(state))
-
     async def _read_log_tail(self, state: TaskState, timeout_s: float) -> str:
         """Return the end of a container's output; empty when it cannot be read in time."""
         output = b""
@@ -719,7 +723,7 @@ class TaskStepExecutor:
                 async with self._runtime.logs(state.container_id, query) as chunks:
                     async for chunk in chunks:
                         output = (output + chunk.data + b"\n")[-OUTPUT_BYTES_MAX:]
-        return format_output_tail(hide_known_values(output, await self.list_secret_values(state)))
+        return format_output_tail(hide_known_values(output, self.secrets.get_values(state.task_id)))
 
     # ---- stop ------------------------------------------------------------------------------------
 
@@ -752,7 +756,10 @@ class TaskStepExecutor:
 
     async def _stop_container(self, work: AttemptSpec, container_id: str, decision: Stop) -> str:
         spec = work.spec_entry.template.container
-        return await stop_container(self._runtime, self._clock, container_id, spec, decision)
+        hidden = self.secrets.get_values(work.task.task_id)
+        return await stop_container(
+            self._runtime, self._clock, container_id, spec, decision, hidden
+        )
 
     async def _drain(self, work: AttemptSpec, pid: int, *, has_others: bool) -> None:
         """Wait for a container's clients, for at most its grace period.
@@ -817,6 +824,7 @@ class TaskStepExecutor:
         self.attach_gate.forget_task(state.task_id)
         await self._network.release_addresses(state.task_id)
         await self._contents.remove_task_files(state.task_id)
+        self.secrets.forget(state.task_id)
 
     async def _wait_for_removals(self, task_id: TaskId) -> None:
         if removals := [t for key, t in self._removals.items() if key and key.task_id == task_id]:
@@ -824,8 +832,8 @@ class TaskStepExecutor:
 
     async def _remove_container(self, container: Container) -> None:
         """Remove a container once its log is archived and its log readers have finished."""
-        if self._archive_log is not None:
-            await self._archive_log(container)
+        if self._archive_log is not None and container.identity is not None:
+            await self._archive_log(container, self.secrets.get_values(container.identity.task_id))
         await self._wait_for_log_readers(container.container_id)
         await self._anonymous_volumes.retain_volumes(container)
         with contextlib.suppress(DrayError):  # on a full disk, the removal frees space

@@ -51,9 +51,9 @@ async def _serve_logs(node: Node, relay: Relay, query: LogQuery) -> None:
     """Send log lines until there are no more, or the user's side ends the call."""
     reader = node.agent.create_log_reader(query)
     hidden: set[str] = set()
-    for state in list(node.agent.tasks.states.values()) if query.hides_secrets else ():
+    for state in node.agent.tasks.states.values() if query.hides_secrets else ():
         if query_matches_slot(query, state.slot):
-            hidden.update(await node.agent.steps.list_secret_values(state))
+            hidden.update(node.agent.steps.secrets.get_values(state.task_id))
     await relay.run_until_closed(_send_log_lines(relay, reader, hidden))
 
 

@@ -106,6 +106,7 @@ async def test_a_crash_loop_alert_survives_a_failing_target_and_leader_changes()
 
     @asynccontextmanager
     async def open_relay(_, request):
+        assert request.logs is None or request.logs.hides_secrets
         yield FakeRelay([LogLines((LogLine(task_id(1), task.slot, line=b"no table\n"),))], request)
 
     async with receiving() as receiver, cluster(2) as made, made.client(made.schedulers[1]) as root:

@@ -284,6 +284,8 @@ async def test_a_restarting_task_is_explained_with_its_log_tail() -> None:
         (restarting,) = reply.restarting
         assert (restarting.node, restarting.attempts) == ("n1", (report, before))
         assert restarting.log_lines == (line,)
+        queries = [request.logs for _, request in made.first.relays.opened if request.logs]
+        assert {query.hides_secrets for query in queries} == {True}
         del made.first.relays.scripts[node_id(1)]
         (quiet,) = (await explained(client)).restarting
         assert quiet.log_lines == ()

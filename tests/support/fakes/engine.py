@@ -135,6 +135,7 @@ class FakeContainer:
     )
     timers: list[asyncio.TimerHandle] = field(default_factory=list)
     check_failure: str = ""
+    failed_check: tuple[int, str] | None = None
     volumes: tuple[MountedVolume, ...] = ()
 
     @property
@@ -159,6 +160,7 @@ class FakeContainer:
             image_digest=image_digest(self.request.spec.image.reference),
             ipv4_address=self.request.network.ipv4_address if self.is_running else "",
             check_failure=self.check_failure,
+            failed_check=self.failed_check,
             volumes=self.volumes,
             has_task_scoped_volumes=self.request.has_task_scoped_volumes,
         )
@@ -266,8 +268,13 @@ class FakeEngine:
     def set_health(self, container_id: str, health: Health, reason: str = "") -> None:
         """Change the health of a container, with the failure of its check."""
         container = self.containers[container_id]
-        container.health, container.check_failure = health, reason
+        container.health, container.check_failure, container.failed_check = health, reason, None
         self.emit(RuntimeEventKind.HEALTH, container)
+
+    def fail_check(self, container_id: str, exit_code: int, output: str) -> None:
+        """Make a container unhealthy, with what its check has printed."""
+        self.set_health(container_id, Health.UNHEALTHY, describe_check_failure(exit_code, output))
+        self.containers[container_id].failed_check = exit_code, output
 
     def set_paused(self, container_id: str, *, is_paused: bool) -> None:
         """Pause or unpause a container, as `docker pause` does."""
@@ -520,8 +527,7 @@ class FakeEngine:
 
         def found() -> None:
             if exit_code:
-                reason = describe_check_failure(exit_code, output)
-                self.set_health(container.container_id, Health.UNHEALTHY, reason)
+                self.fail_check(container.container_id, exit_code, output)
             else:
                 self.set_health(container.container_id, Health.HEALTHY)
 

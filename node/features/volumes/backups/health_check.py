@@ -9,7 +9,7 @@ import secrets
 import socket
 import stat
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
 from itertools import islice
 from pathlib import Path
 from typing import Final, TypeVar
@@ -21,6 +21,7 @@ from dray.model import Health, Mount, MountKind
 from dray.names import ClusterId, TaskId, id_text
 from dray.node.agent.agent import Agent
 from dray.node.agent.core.anonymous_volumes import substitute_anonymous_volumes
+from dray.node.agent.tasks.known_secrets import describe_check
 from dray.node.agent.tasks.task_steps import CopySource
 from dray.node.features.volumes.backups.core.trial_container import (
     RestoredMount,
@@ -36,6 +37,7 @@ from dray.node.runtime.core.exits import OUTPUT_BYTES_MAX, format_output_tail
 from dray.node.runtime.interface import Container, ContainerState, LogQuery, Refused, Runtime
 from dray.node.volumes.inventory.files import read_contents
 from dray.units import format_duration
+from dray.utils.secret_text import hide_known_values
 
 POLL_INTERVAL_S: Final = 0.2
 # Checks start much earlier than the service's own, and may pass before the program reads its data.
@@ -111,8 +113,9 @@ async def check_restored_data(
         created = await _run_to_completion(steps.create_copy(source, request))
         container_id = _raise_if_refused(created, service).container_id
         _raise_if_refused(await runtime.start(container_id), service)
+        hidden = steps.secrets.get_values(trial_id)
         after_s = await _wait_until_healthy(
-            runtime, clock, container_id, service, check.healthy_timeout_s
+            runtime, clock, container_id, service, check.healthy_timeout_s, hidden
         )
     _refuse_new_databases(service, before, await asyncio.to_thread(_find_databases, directories))
     return f"{service} became healthy on it after {after_s:.1f} s"
@@ -171,7 +174,12 @@ async def _run_to_completion(step: Coroutine[None, None, _T]) -> _T:
 
 
 async def _wait_until_healthy(
-    runtime: Runtime, clock: Clock, container_id: str, service: str, timeout_s: float
+    runtime: Runtime,
+    clock: Clock,
+    container_id: str,
+    service: str,
+    timeout_s: float,
+    hidden: Collection[str],
 ) -> float:
     """Return after how many seconds a container became healthy, once it has stayed so."""
     started_s = clock.monotonic_s()
@@ -193,7 +201,10 @@ async def _wait_until_healthy(
             if elapsed_s - healthy_after_s >= STAY_HEALTHY_S:
                 return healthy_after_s
         else:
-            healthy_after_s, check_failure = None, container.check_failure or check_failure
+            healthy_after_s, check_failure = (
+                None,
+                describe_check(container, hidden) or check_failure,
+            )
             if elapsed_s >= timeout_s:
                 within = format_duration(timeout_s)
                 problem = f"{service} did not become healthy on the restored data within {within}"
@@ -201,7 +212,7 @@ async def _wait_until_healthy(
                     problem += f"; its health check failed: {check_failure}"
                 break
         await clock.sleep(POLL_INTERVAL_S)
-    log_tail = await _read_log_tail(runtime, container_id)
+    log_tail = await _read_log_tail(runtime, container_id, hidden)
     raise FailedPrecondition(f"{problem}; its log ends with:\n{log_tail}" if log_tail else problem)
 
 
@@ -211,7 +222,7 @@ def _describe_exit(container: Container) -> str:
     return f"exited with code {container.exit_code}"
 
 
-async def _read_log_tail(runtime: Runtime, container_id: str) -> str:
+async def _read_log_tail(runtime: Runtime, container_id: str, hidden: Collection[str]) -> str:
     """Return the last lines of a container's log, indented; empty if they cannot be read."""
     lines: deque[str] = deque(maxlen=LOG_TAIL_LINES)
     with contextlib.suppress(DrayError, TimeoutError):  # the log tail is optional
@@ -220,7 +231,8 @@ async def _read_log_tail(runtime: Runtime, container_id: str) -> str:
             runtime.logs(container_id, LogQuery(tail_lines=LOG_TAIL_LINES)) as chunks,
         ):
             async for chunk in chunks:
-                lines.append(format_output_tail(chunk.data[-OUTPUT_BYTES_MAX:]))
+                line = hide_known_values(chunk.data, hidden)
+                lines.append(format_output_tail(line[-OUTPUT_BYTES_MAX:]))
     return "\n".join(f"  {line}" for line in lines if line)
 
 

@@ -170,11 +170,12 @@ async def _run_hooks(context: JobContext, name: str, hooks: Sequence[BackupHook]
     for hook in hooks:
         context.begin_step(f"running the {name} hook")
         container_id = context.agent.container_ids.get(hook.task_id)
+        hidden = context.agent.steps.secrets.get_values(hook.task_id)
         try:
             if container_id is None:
                 raise NotFound("no container")
             async with asyncio.timeout(hook.timeout_s):
-                failure = await execute_hook(context.runtime, container_id, hook.hook)
+                failure = await execute_hook(context.runtime, container_id, hook.hook, hidden)
         except NotFound:
             failure = "could not run: its container is not running"
         except TimeoutError:

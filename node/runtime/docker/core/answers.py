@@ -80,7 +80,7 @@ def container_from_inspect(data: EngineJson) -> Container:
         # It is being removed and has never run: its exit code of 0 means nothing.
         container_state = ContainerState.CREATED
     is_alive = container_state in (ContainerState.RUNNING, ContainerState.PAUSED)
-    health, reason = _parse_health(state.get("Health") or {})
+    health, failed_check = _parse_health(state.get("Health") or {})
     labels = data["Config"].get("Labels") or {}
     return Container(
         container_id=data["Id"],
@@ -96,7 +96,8 @@ def container_from_inspect(data: EngineJson) -> Container:
         finished_unix_s=_parse_unix_s(state.get("FinishedAt", "")),
         image_digest=data.get("Image", ""),
         ipv4_address=_parse_address(data),
-        check_failure=reason,
+        check_failure=describe_check_failure(*failed_check) if failed_check else "",
+        failed_check=failed_check,
         has_memory_limit=bool((data.get("HostConfig") or {}).get("Memory")),
         exposed_ports=tuple(data["Config"].get("ExposedPorts") or ()),
         volumes=_parse_volumes(data),
@@ -136,15 +137,15 @@ def _parse_volumes(data: EngineJson) -> tuple[MountedVolume, ...]:
     )
 
 
-def _parse_health(health_state: EngineJson) -> tuple[Health, str]:
-    """Return a container's health, and how its check failed if it is unhealthy.
+def _parse_health(health_state: EngineJson) -> tuple[Health, tuple[int, str] | None]:
+    """Return a container's health, and its check's exit code and output if it is unhealthy.
 
     While containerd is unreachable or slow the engine cannot run checks, counts them as failed and
     reports all containers as unhealthy. The last check that could run counts then.
     """
     health = _HEALTH_BY_STATUS.get(health_state.get("Status", ""), Health.NONE)
     if health is not Health.UNHEALTHY:
-        return health, ""
+        return health, None
     results = health_state.get("Log") or [{}]
     ran = [
         result
@@ -152,11 +153,11 @@ def _parse_health(health_state: EngineJson) -> tuple[Health, str]:
         if not _CHECK_NOT_RUN_PATTERN.search(str(result.get("Output", "")))
     ]
     if not ran:
-        return Health.STARTING, ""  # no check has run yet
+        return Health.STARTING, None  # no check has run yet
     exit_code, output = ran[-1].get("ExitCode", -1), str(ran[-1].get("Output") or "")
     if exit_code == 0:  # also after `docker pause`, which marks it unhealthy until the next check
-        return Health.HEALTHY, ""
-    return Health.UNHEALTHY, describe_check_failure(exit_code, output)
+        return Health.HEALTHY, None
+    return Health.UNHEALTHY, (exit_code, output)
 
 
 def health_from_list_entry(entry: EngineJson) -> Health:

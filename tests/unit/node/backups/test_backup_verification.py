@@ -229,6 +229,20 @@ async def test_an_unhealthy_trial_container_fails_verification_only_at_the_timeo
             await node.check(recover_after(601.0))
 
 
+async def test_a_failed_verification_quotes_no_secret(node: Node) -> None:
+    """Its error is stored, and goes into events and alerts."""
+
+    async def fail(_: float) -> None:
+        trial = node.trials[0]
+        if not trial.log:
+            node.engine.write_log(trial.container_id, LogStream.STDERR, b"tried hunter2")
+            node.engine.fail_check(trial.container_id, 1, "rejected hunter2")
+
+    async with node.run_service():
+        with pytest.raises(FailedPrecondition, match=r"(?s)rejected \(hidden.*tried \(hidden"):
+            await node.check(fail)
+
+
 async def test_verification_fails_if_the_container_exits_just_after_becoming_healthy(
     node: Node,
 ) -> None:
