@@ -80,7 +80,7 @@ def _build_url(problem: Problem, web_host: str) -> str:
     elif problem.node:
         page = f"node?{urlencode({'node': problem.node})}"
     else:
-        page = ""  # the list of problems
+        page = "problems"
     return f"https://{web_host}/{page}" if web_host else ""
 
 

@@ -16,7 +16,7 @@ PROBLEMS = (
 URLS = [
     "https://dray.test/service?project=shop&service=web",
     "https://dray.test/node?node=a%26b",
-    "https://dray.test/",
+    "https://dray.test/problems",
 ]
 
 
@@ -32,7 +32,7 @@ def test_each_problem_links_to_its_page():
 def test_chat_escaping_defuses_every_url_except_dashboard_links():
     """A log line cannot extend one."""
     problems = [
-        replace(PROBLEMS[0], log_lines=("Open: https://dray.test/@other.test",)),
+        replace(PROBLEMS[0], log_lines=("Open: https://dray.test/problems@other.test",)),
         *PROBLEMS[1:],
     ]
     text = defuse_markup(build_message(problems, "host1", "dray.test").text, URLS)
