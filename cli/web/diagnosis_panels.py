@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from dray.cli.dashboard.core.cluster_state import OUTAGE_GRACE_S
@@ -58,8 +59,12 @@ async def load_status(sources: PageDataSources, _: Selection) -> Values:
 async def load_verdict(sources: PageDataSources, _: Selection) -> Values:
     """Say whether all is well in the cluster, with its first problems."""
     if sources.cluster.is_disconnected_for(OUTAGE_GRACE_S, sources.clock.unix_s()):
-        facts = "The cluster does not respond. The lists below show its last known state."
-        return {**_present(Diagnosis(Verdict.UNKNOWN), 0), "facts": facts}
+        title = "Unknown: the cluster does not respond"
+        facts = (
+            "Containers keep running without it. Check your connection, and start the managers"
+            " that are down. The lists below show the last known state."
+        )
+        return {**_present(Diagnosis(Verdict.UNKNOWN), 0), "title": title, "facts": facts}
     reply = await sources.client.list_problems(with_diagnosis=True)
     if reply.header.is_observed:
         objects = get_objects(sources)
@@ -79,6 +84,14 @@ async def load_problems(sources: PageDataSources, _: Selection) -> Values:
         raise Unavailable("the problems are unknown: there is no leader", hint="see `dray status`")
     ended = [problem for problem in reply.problems if problem.ended_unix_s]
     return {**_present(diagnosis, ROWS_MAX), "ended": ended[:ROWS_MAX]}
+
+
+async def load_own_problems(sources: PageDataSources, selection: Selection) -> Values:
+    """List the problems of a node or a project, for the top of its page."""
+    reply = await sources.client.list_problems(selection.project, with_diagnosis=True)
+    diagnosis = _read_diagnosis(reply)
+    problems = tuple(item for item in diagnosis.problems if selection.node in ("", item.node))
+    return _present(replace(diagnosis, problems=problems), OVERVIEW_PROBLEMS_MAX)
 
 
 async def load_service_diagnosis(sources: PageDataSources, selection: Selection) -> Values:

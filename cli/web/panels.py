@@ -23,7 +23,7 @@ from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.dashboard.core.usage import current_usage, node_key, service_key
 from dray.cli.dashboard.page_loaders import PageDataSources, load_graphs, load_table
-from dray.cli.views.backups import BackupsView, list_protection_warnings
+from dray.cli.views.backups import list_protection_warnings
 from dray.cli.views.ingress import IngressView
 from dray.cli.views.jobs import JobsView
 from dray.cli.views.lists import EventsView
@@ -32,7 +32,7 @@ from dray.cli.views.problems import format_scope
 from dray.cli.views.risks import RisksView
 from dray.cli.views.storage import VolumesView
 from dray.cli.views.volume_replicas import UNKNOWN_AGES_WARNING
-from dray.cli.web import diagnosis_panels, overview
+from dray.cli.web import backup_panels, diagnosis_panels, overview
 from dray.cli.web.panel_values import ACTION_PROJECTS, Loader, Values, get_objects
 from dray.cli.web.parameters import Selection
 from dray.cli.web.rendering import draw_chart
@@ -341,17 +341,6 @@ async def _load_volume(sources: PageDataSources, selection: Selection) -> Values
     }
 
 
-async def _load_nothing(_sources: PageDataSources, _selection: Selection) -> Values:
-    return {}
-
-
-async def _load_backups(sources: PageDataSources, selection: Selection) -> Values:
-    reply = await sources.client.list_backups(selection.project, selection.volume)
-    backups = reply.backups[::-1]
-    table = BackupsView(selection.project, backups, sources.clock.unix_s()).table()
-    return {"listing": list_table(table, backups, selection.search)}
-
-
 LOADER_BY_PANEL: Final[Mapping[str, Loader]] = {
     "status": diagnosis_panels.load_status,
     "verdict": diagnosis_panels.load_verdict,
@@ -360,6 +349,7 @@ LOADER_BY_PANEL: Final[Mapping[str, Loader]] = {
     "overview-data": overview.load_data,
     "overview-deployments": overview.load_deployments,
     "problems": diagnosis_panels.load_problems,
+    "own-problems": diagnosis_panels.load_own_problems,
     "projects": _with_addresses(_make_list_loader(PageKind.PROJECTS)),
     "services": _with_addresses(_make_list_loader(PageKind.SERVICES)),
     "summary": _load_summary,
@@ -377,8 +367,8 @@ LOADER_BY_PANEL: Final[Mapping[str, Loader]] = {
     "images": _load_images,
     "volumes": _load_volumes,
     "volume": _load_volume,
-    "backup-now": _load_nothing,  # only a button, which depends on the user
-    "backups": _load_backups,
+    "backup-now": backup_panels.load_backup_button,
+    "backups": backup_panels.load_backups,
     "silences": _load_silences,
     "hosts": _load_hosts,
     "events": _load_events,

@@ -47,6 +47,17 @@ class Permissions:
         return RPC_BY_ACTION[action] in self.rpcs_by_project.get(project, ())
 
 
+async def is_denied(sources: PageDataSources, rpc: str, project: str) -> bool:
+    """Return whether a call would be refused, without the audit log entry of a refusal."""
+    try:
+        reply = await sources.client.check_permissions([rpc], [project])
+    except DrayError as error:
+        if error.code is ErrorCode.UNIMPLEMENTED:  # an older scheduler refuses the call itself
+            return False
+        raise
+    return not any(rpc in item.methods for item in reply.permissions)
+
+
 class _Entry(NamedTuple):
     rpcs: frozenset[str]
     expires_s: float

@@ -14,7 +14,11 @@ from dray.cli.web.parameters import parse_change
 from dray.cli.web.permissions import RPC_BY_ACTION
 from dray.model import VolumeSpec
 from dray.scheduler.application.rpc import Rpc
-from dray.views import Role
+from dray.scheduler.store.core import keys
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
+from dray.scheduler.store.interface import Put
+from dray.views import BackupTargetSpec, Role
 from tests.contract.client.in_process_dashboard import HOST, add_user, serve_dashboard
 from tests.contract.client.raw_calls import RPCS
 from tests.contract.client.rig import project_of, with_nodes
@@ -115,6 +119,8 @@ async def test_a_user_gets_the_overview_and_only_buttons_that_are_allowed(role, 
     """The scheduler decides, for the project of each button."""
     async with serve_dashboard() as (root, server):
         await deploy(root, server.made)
+        target = BackupTargetRecord("s3", BackupTargetSpec("s3://bucket"), b"")
+        await server.made.write(Put(keys.backup_target_key("s3"), encode(target)))
         async with await add_user(server.made, root, "eve", role, project) as eve:
             token = await server.log_in(eve)
         overview = re.findall(

@@ -36,6 +36,8 @@ from dray.model import (
 )
 from dray.views import (
     Backup,
+    BackupTarget,
+    BackupTargetSpec,
     ChangeKind,
     CheckPermissionsResponse,
     DiffRevisionsResponse,
@@ -48,6 +50,7 @@ from dray.views import (
     Job,
     ListAlertTargetsResponse,
     ListBackupsResponse,
+    ListBackupTargetsResponse,
     ListEventsResponse,
     ListJobsResponse,
     ListNodesResponse,
@@ -488,6 +491,11 @@ class FakeClient:
         """Return one outage."""
         risk = Risk("n2", "outage", "volume", "shop/db stays down", "add x-dray.copies")
         return ListRisksResponse(HEADER, (risk,))
+
+    async def list_backup_targets(self) -> ListBackupTargetsResponse:
+        """Return one."""
+        target = BackupTarget("nas", BackupTargetSpec("s3://bucket"))
+        return ListBackupTargetsResponse(HEADER, (target,))
 
     async def list_backups(self, project: str, volume: str) -> ListBackupsResponse:
         """Return two, the oldest first."""

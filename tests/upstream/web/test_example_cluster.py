@@ -102,7 +102,7 @@ def build_healthy_cluster():
 
 
 def test_a_failing_panel_leaves_the_rest_of_a_healthy_overview(tmp_path):
-    """The picture before that failure is the manual's."""
+    """The picture before that failure is the manual's. Without a server, no verdict stays."""
     dashboard = build_healthy_cluster()
     with open_example(dashboard) as page:
         page.set_viewport_size({"width": 1280, "height": 600})
@@ -114,6 +114,10 @@ def test_a_failing_panel_leaves_the_rest_of_a_healthy_overview(tmp_path):
         user_actions.visit(page, "/")
         assert page.locator(".error:visible").all_inner_texts() == ["no response"]
         expect(page.get_by_role("link", name="https://shop.example.com")).to_be_visible()
+        page.route("**/api/**", lambda route: route.abort())
+        expect(page.locator("#failure")).to_be_visible()
+        for text in ("All is well", "no problems"):
+            expect(page.get_by_text(text)).to_be_hidden()
 
 
 def test_an_admin_reverts_a_crash_from_the_overview_and_a_viewer_has_no_buttons(tmp_path):

@@ -94,7 +94,7 @@ def check_viewer(team):
         page.locator("#summary").get_by_role("link", name="Logs").click()
         expect(page.locator(".log")).to_contain_text(CRASH_LINE)
         assert not user_actions.list_actions(page)
-        assert user_actions.list_failed_panels(page) == {"backups"}
+        assert not user_actions.list_failed_panels(page)
         user_actions.press(page, page.get_by_role("button", name="Connect"))
         expect(page.locator("#shell-state")).to_contain_text("Refused: vera is a viewer")
 

@@ -231,7 +231,7 @@ async def test_a_missing_leader_or_connection_is_not_shown_as_healthy():
     """Neither without a leader nor without a connection."""
     dashboard = Dashboard()
 
-    async def list_problems(**_):
+    async def list_problems(*_, **__):
         return ListProblemsResponse(replace(HEADER, is_observed=False))
 
     dashboard.client.list_problems = list_problems

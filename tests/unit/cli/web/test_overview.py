@@ -15,8 +15,10 @@ from dray.errors import Unavailable, Unimplemented
 from dray.model import IngressRoute, PortProtocol, PublishedPort
 from dray.views import (
     CheckPermissionsResponse,
+    ListBackupTargetsResponse,
     ListProtectedVolumesResponse,
     ObjectChange,
+    Problem,
     Project,
     ProtectedVolume,
     RevertServiceResponse,
@@ -124,6 +126,28 @@ async def test_a_viewer_has_no_button_on_any_page():
     panels = await dashboard.load_all()
     assert not [name for name, html in panels.items() if re.search("data-action|/shell", html)]
     assert not any("ACTION" in panels[name] for name in ("nodes", "replicas"))
+
+
+async def test_backups_that_cannot_be_listed_are_explained_and_not_requested():
+    """A viewer may not list them, and a new cluster has no target."""
+    page = "/volume?project=shop&volume=data"
+    viewer, admin = Dashboard(), Dashboard()
+    viewer.client.list_backups = admin.client.list_backups = respond_with(AssertionError())
+    viewer.client.check_permissions = respond_with(CheckPermissionsResponse(HEADER))
+    assert "Your role" in (await viewer.load(page))["backups"]
+    admin.client.list_backup_targets = respond_with(ListBackupTargetsResponse(HEADER))
+    panels = await admin.load(page)
+    assert "dray backup-target add" in panels["backups"]
+    assert not panels["backup-now"].strip()
+
+
+async def test_the_page_of_a_node_opens_with_its_problems():
+    """An alert about a node links to it."""
+    down = Problem("node-down", "node n2", node="n2", headline="node n2 is down")
+    dashboard = diagnose(Dashboard(), CRASH, down)
+    html = (await dashboard.load("/node?node=n2"))["own-problems"]
+    assert (down.headline in html, CRASH.headline in html) == (True, False)
+    assert not (await dashboard.load("/node?node=n1"))["own-problems"].strip()
 
 
 async def test_buttons_follow_a_changed_role_and_survive_a_failed_or_unknown_query():
