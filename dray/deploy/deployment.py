@@ -8,7 +8,7 @@ import dataclasses
 import os.path
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from dray.access.registry_logins import read_registry_credentials
 from dray.access.secret_sources import SecretSources
@@ -75,6 +75,8 @@ if TYPE_CHECKING:
     from dray.deploy.images.docker_client import LocalImage
     from dray.deploy.options import DeployOutput
     from dray.model import ProjectSpec
+
+_STORED_KEY_WIRE_MINOR: Final = 17  # older schedulers refuse a project with `stored_key`
 
 
 class Deployment:
@@ -167,7 +169,7 @@ class Deployment:
             if response.project is not None and not response.project.is_removing:
                 old_source, lasting = response.project.source, response.spec
         self.notices.recall(old_source)
-        self._use_stored_secrets(lasting)
+        await self._use_stored_secrets(client, lasting)
         loaded, self._directories = await resolve_local_mounts(
             client,
             self._output,
@@ -201,12 +203,19 @@ class Deployment:
         self.notices.add(list_open_databases(self._deployed, self.loaded.project))
         return describe_source_change(name, old_source, self._source)
 
-    def _use_stored_secrets(self, deployed: ProjectSpec | None) -> None:
-        services = self.select_services().project.services
-        self.loaded, notes = use_stored_secrets(self.loaded, deployed, services)
-        if self.loaded.refusals:
-            raise _build_compose_error(self.loaded.refusals)
-        self.notices.add(Notice(NoticeKind.STORED_SECRET, note.path, str(note)) for note in notes)
+    async def _use_stored_secrets(self, client: Client, deployed: ProjectSpec | None) -> None:
+        services, kind = self.select_services().project.services, NoticeKind.STORED_SECRET
+        loaded, notes = use_stored_secrets(self.loaded, deployed, services)
+        if (
+            any(secret.stored_key for secret in loaded.project.secrets)
+            and (await client.get_cluster_info()).wire_minor < _STORED_KEY_WIRE_MINOR
+        ):
+            loaded, notes = use_stored_secrets(self.loaded, deployed, services, is_supported=False)
+            kind = NoticeKind.EMPTIED_SECRET
+        if loaded.refusals:
+            raise _build_compose_error(loaded.refusals)
+        self.loaded = loaded
+        self.notices.add(Notice(kind, note.path, str(note)) for note in notes)
 
     def select_services(self) -> Loaded:
         """Return the project with the selected services and their builds; needs no cluster."""
