@@ -295,6 +295,7 @@ class Deployment:
         ):
             output.warn(note)
         self._risks = await self._find_unprotected_databases(client)
+        self.report_risks()  # before any wait: the cluster has stored them as reported
         before = None if self._options.dry_run else self._deployed
         replicated = await fetch_changed_replication(client, before, self.loaded.project)
         for note in list_replication_notes(
@@ -312,7 +313,7 @@ class Deployment:
         return dataclasses.replace(response, services=tuple(changes))
 
     def report_risks(self) -> None:
-        """Report the databases without a backup; call it last, whatever became of `apply`."""
+        """Report the databases without a backup that an interrupted or failed `apply` has not."""
         self.notices.add(self._risks)
         self._risks = []
         self.notices.report()

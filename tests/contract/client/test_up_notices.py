@@ -88,6 +88,22 @@ async def test_a_missing_backup_is_reported_although_the_response_is_lost(tmp_pa
     assert any("has no backup" in line for line in lines)
 
 
+async def test_a_missing_backup_is_reported_before_up_waits(tmp_path, monkeypatch):
+    """A pipeline's timeout may kill it there, and no later deployment would report it."""
+    printed = []
+
+    async def wait(_client, context, *_):
+        printed.append(context.err.getvalue())
+        return ExitCode.CONVERGED
+
+    monkeypatch.setattr("dray.cli.workflows.wait.converged.report_changes_and_wait", wait)
+    async with cluster() as made:
+        await add_nodes(made)
+        lines = await up(made, tmp_path)
+    assert "has no backup" in printed[0]
+    assert sum("has no backup" in line for line in lines) == 1
+
+
 async def test_a_database_that_has_lost_its_backup_in_the_cluster_is_new(tmp_path, monkeypatch):
     """The file is unchanged."""
     protected = ["pg"]
