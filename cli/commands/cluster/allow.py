@@ -28,6 +28,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--remove", action="store_true", help="remove their rules instead")
     parser.add_argument(
+        "-y", "--yes", action="store_true", help="do not ask before this computer is shut out"
+    )
+    parser.add_argument(
         "--on",
         dest="destinations",
         action="append",

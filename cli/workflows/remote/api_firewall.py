@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import sys
+from collections.abc import Sequence
 
 from dray.cli.base.connection import open_client
 from dray.cli.base.context import Context
-from dray.cli.workflows.remote.core.firewall import list_client_rules
+from dray.cli.terminal.confirm import ask_yes_no
+from dray.cli.workflows.remote.core.firewall import is_admitted, list_client_rules
 from dray.cli.workflows.remote.setup_steps import (
     Host,
     KnownNodes,
@@ -36,6 +39,8 @@ async def allow_clients(args: argparse.Namespace, context: Context) -> None:
             if not host.problems and cluster_id not in ("", host.facts.cluster_id):
                 host.problems.append("it is not a node of this cluster")
         hosts = [host for host in hosts if host.problems or host.facts.is_manager]
+        if args.remove:
+            _confirm_lockout(args, context, hosts)
         await run_on_each(hosts, lambda host: _change_rules(setup, host, args))
     raise_problems(hosts, "not all managers were changed")
     changed = {host.facts.node_id for host in hosts}
@@ -59,6 +64,32 @@ async def _fetch_managers(context: Context) -> tuple[str, dict[str, str] | None]
         return (saved and saved.cluster_id) or "", None
     records = (node.record for node in response.nodes if node.record.is_manager)
     return response.header.cluster_id or "", {record.node_id: record.name for record in records}
+
+
+def _confirm_lockout(args: argparse.Namespace, context: Context, hosts: Sequence[Host]) -> None:
+    """Warn if the removal shuts this computer out; only a terminal is asked.
+
+    Raises:
+        FailedPrecondition: The user declined.
+    """
+    closing = [host for host in hosts if not host.problems and _locks_out(host, args.sources)]
+    if not closing:
+        return
+    context.warn(
+        f"warning: this removes dray's last rule that admits this computer "
+        f"({closing[0].session.client_address}) on "
+        f"{', '.join(host.session.destination for host in closing)}; "
+        "`dray cluster allow` admits it again, over ssh"
+    )
+    is_terminal = sys.stdin is not None and sys.stdin.isatty() and context.err.isatty()
+    if is_terminal and not args.yes and not ask_yes_no(context, "Remove it?"):
+        raise FailedPrecondition("nothing was changed")
+
+
+def _locks_out(host: Host, sources: Sequence[str]) -> bool:
+    own, before = host.session.client_address, set(host.facts.api_clients)
+    after = before - {rule.source for rule in list_client_rules(sources or [own])}
+    return bool(host.facts.firewalls) and is_admitted(own, before) and not is_admitted(own, after)
 
 
 async def _change_rules(setup: RemoteSetup, host: Host, args: argparse.Namespace) -> None:

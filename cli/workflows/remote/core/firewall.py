@@ -68,6 +68,17 @@ def list_client_rules(sources: Iterable[str]) -> tuple[Rule, ...]:
     )
 
 
+def is_admitted(address: str, sources: Iterable[str]) -> bool:
+    """Return whether one of the sources of rules covers an IP address."""
+    if not _is_remote_address(address):
+        return False
+    client = ipaddress.ip_address(address)
+    return any(
+        source == ANYONE or (parse_source(source) and client in ipaddress.ip_network(source, False))
+        for source in sources
+    )
+
+
 def parse_source(text: str) -> str:
     """Return an IP address or a network as a firewall prints it; empty if it is neither."""
     try:
