@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.compose.changes.diff import RESTART_PATH
+from dray.compose.changes.diff import CONTENT_PATH_PATTERN, RESTART_PATH
 from dray.deploy.notes import hide_values
 from dray.errors import DrayError, NotFound
 from dray.views import ChangeKind, ServiceChange
@@ -121,6 +121,11 @@ async def _fetch_diff_lines(
         reply = await client.diff_revisions(project, service, before or after - 1, after)
     except NotFound:  # its first one, or the one before is no longer kept
         return []
-    changes = tuple(change for change in reply.changes if change.path != RESTART_PATH)
+    changes = tuple(
+        change
+        for change in reply.changes
+        # A deployment keeps a value that `dray secrets set` has stored.
+        if change.path != RESTART_PATH and not CONTENT_PATH_PATTERN.fullmatch(change.path)
+    )
     update = ServiceChange(service, ChangeKind.UPDATED, changes=changes)
     return change_lines(project, [hide_values(update) if is_confidential else update])[1:]

@@ -173,6 +173,7 @@ class ServiceRecord:
         confinement: None: its project was not a tenant's when it was made.
         stopped_replicas: The replicas that it had before `dray stop`; 0: not stopped that way.
         stays_stopped: `dray scale` or its file set it to 0, so `dray start` starts it only by name.
+        changed_contents: The paths of the secrets and configs whose new content it brought.
     """
 
     project: str
@@ -190,6 +191,7 @@ class ServiceRecord:
     confinement: Confinement | None = None
     stopped_replicas: int = 0
     stays_stopped: bool = False
+    changed_contents: tuple[str, ...] = ()
 
     @property
     def has_project_image(self) -> bool:

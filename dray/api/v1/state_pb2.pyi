@@ -2357,6 +2357,7 @@ class ServiceRecord(_message.Message):
     CONFINEMENT_FIELD_NUMBER: _builtins.int
     STOPPED_REPLICAS_FIELD_NUMBER: _builtins.int
     STAYS_STOPPED_FIELD_NUMBER: _builtins.int
+    CHANGED_CONTENTS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -2393,6 +2394,10 @@ class ServiceRecord(_message.Message):
     def confinement(self) -> Global___Confinement:
         """Absent: its project was not a tenant's when it was made."""
 
+    @_builtins.property
+    def changed_contents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The secrets and configs whose new content it brought, such as "secrets.db.content"; at most 20."""
+
     def __init__(
         self,
         *,
@@ -2411,10 +2416,11 @@ class ServiceRecord(_message.Message):
         confinement: Global___Confinement | None = ...,
         stopped_replicas: _builtins.int = ...,
         stays_stopped: _builtins.bool = ...,
+        changed_contents: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,6 +10,7 @@ import dataclasses
 import enum
 import hashlib
 import itertools
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
@@ -37,6 +38,7 @@ from dray.units import format_bytes, format_cpus, format_duration
 from dray.utils.secret_text import HIDDEN, hide_command, hide_secrets, hide_value
 
 RESTART_PATH: Final = "x-dray restart"  # the same file, with new tasks
+CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
 _DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change
 _SECRETS_PER_VALUE_MAX: Final = 32  # a value with more is hidden as a whole
 _DIFF_CONTEXT_CHARACTERS: Final = 20  # characters before the first difference of long values
@@ -385,6 +387,11 @@ def _diff_section(
                 below = _COMPOSE_PATHS_BY_REPLICATION_FIELD.get(field, change.path)
                 located = dataclasses.replace(change, path=f"{path}.{below}")
                 yield key, field, _hide_content(located) if change.path == "content" else located
+
+
+def build_content_change(path: str) -> Change:
+    """Return the change of a secret's or config's content, which shows neither value."""
+    return _hide_content(Change(path, "", ""))
 
 
 def _hide_content(change: Change) -> Change:

@@ -6,13 +6,12 @@ A draft that conflicts with another write is made again from a newer snapshot.
 from __future__ import annotations
 
 import dataclasses
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
-from dray.compose.changes.diff import RESTART_PATH
+from dray.compose.changes.diff import CONTENT_PATH_PATTERN, RESTART_PATH
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
     JOB_KINDS,
@@ -81,7 +80,6 @@ _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 # Marks a secret that was set before a file declared it. Applies keep it, since it cannot be read.
 UNDECLARED_SECRET_LABEL: Final = ("dray.undeclared", "true")
 _PROJECT_SECTIONS: Final = frozenset({"services", "networks", "volumes", "configs", "secrets"})
-_CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
 _ABANDONED_ROLLOUT_STATES: Final = frozenset(
     {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
 )
@@ -447,7 +445,7 @@ def _service_edit(
         return ServiceEdit(ChangeKind.UNCHANGED)
     kind, changes = effect or (ChangeKind.REPLACED, ())
     # An older revision that still runs, or may be restored, could have an identical task spec.
-    has_other_content = any(_CONTENT_PATH_PATTERN.fullmatch(change.path) for change in changes)
+    has_other_content = any(CONTENT_PATH_PATTERN.fullmatch(change.path) for change in changes)
     needs_force = has_other_content or _has_same_task_spec(service, old.spec)
     if is_forced or (kind is ChangeKind.REPLACED and needs_force):
         kind = ChangeKind.REPLACED

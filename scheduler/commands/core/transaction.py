@@ -39,6 +39,7 @@ from dray.scheduler.commands.core.rules.addresses import (
 )
 from dray.scheduler.commands.core.rules.quotas import check_quota, check_tenant_shares
 from dray.scheduler.commands.core.rules.writers import check_database_servers
+from dray.scheduler.state.core.changes import list_changed_contents
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
 from dray.scheduler.store.core.codec import encode
@@ -209,6 +210,7 @@ class _ProjectWrite:
             ),
             stopped_replicas=stop.stopped_replicas,
             stays_stopped=old is not None and spec.is_stopped and stop.stays_stopped,
+            changed_contents=list_changed_contents(edit.changes),
         )
         record = assign_socket_users(
             self._snapshot, record, (old, restored), self._write_context.task_id

@@ -14,7 +14,6 @@ from dray.convert import to_bytes
 from dray.errors import DrayError, InvalidRequest, NotFound
 from dray.model import (
     ContentKind,
-    ProjectSpec,
     ServiceKey,
     ServiceRecord,
     SlotKey,
@@ -27,7 +26,7 @@ from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.features.images.lost_builds import find_lost_builds
 from dray.scheduler.planning.reconcile import AssignedTask
-from dray.scheduler.state.core.changes import service_changes
+from dray.scheduler.state.core.changes import list_revision_changes
 from dray.scheduler.state.core.cluster import ClusterState, estimate_ports_bytes
 from dray.scheduler.state.core.lookup import (
     find_node,
@@ -146,11 +145,8 @@ class ProjectReadHandlers(Handlers):
         to = newest
         if request.HasField("to_revision"):
             to = find_revision(state.snapshot, newest, request.to_revision)
-        older = [
-            revision
-            for revision in revisions_of(state.snapshot, newest)
-            if revision.revision < to.revision
-        ]
+        history = revisions_of(state.snapshot, newest)
+        older = [revision for revision in history if revision.revision < to.revision]
         if request.HasField("from_revision"):
             before = find_revision(state.snapshot, newest, request.from_revision)
         elif older:
@@ -161,11 +157,7 @@ class ProjectReadHandlers(Handlers):
                 f"{to.revision}",
                 hint="see `dray history`",
             )
-        project, service = request.project, request.service
-        by_service = service_changes(
-            ProjectSpec(project, (before.spec,)), ProjectSpec(project, (to.spec,))
-        )
-        _, changes = by_service.get(service, (None, ()))
+        changes = list_revision_changes(before, to, history)
         reply = DiffRevisionsResponse(
             from_revision=before.revision, to_revision=to.revision, changes=changes
         )

@@ -6,11 +6,19 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from dray.compose.changes.diff import Change, ServiceEffect, diff_projects
-from dray.model import ProjectSpec
+from dray.compose.changes.diff import (
+    CONTENT_PATH_PATTERN,
+    RESTART_PATH,
+    Change,
+    ServiceEffect,
+    build_content_change,
+    diff_projects,
+)
+from dray.model import ProjectSpec, ServiceRecord
 from dray.views import ChangeKind, SpecChange
 
 _CHANGES_PER_SERVICE_MAX: Final = 100  # differences reported per service
+_CHANGED_CONTENTS_MAX: Final = 20  # stored with a revision
 _CHANGE_KIND_BY_EFFECT: Final = {
     ServiceEffect.CREATED: ChangeKind.CREATED,
     ServiceEffect.REPLACED: ChangeKind.REPLACED,
@@ -30,6 +38,27 @@ def service_changes(
         for diff in diff_projects(before, after).services
         if diff.effect in _CHANGE_KIND_BY_EFFECT
     }
+
+
+def list_changed_contents(changes: Iterable[SpecChange]) -> tuple[str, ...]:
+    """Return the paths of new secrets and configs, which a revision's spec does not show."""
+    paths = (change.path for change in changes if CONTENT_PATH_PATTERN.fullmatch(change.path))
+    return tuple(islice(paths, _CHANGED_CONTENTS_MAX))
+
+
+def list_revision_changes(
+    before: ServiceRecord, after: ServiceRecord, history: Iterable[ServiceRecord]
+) -> tuple[SpecChange, ...]:
+    """Return what differs between two of a service's revisions; `history` has those between."""
+    specs = (ProjectSpec(after.project, (record.spec,)) for record in (before, after))
+    _, changes = service_changes(*specs).get(after.spec.name, (None, ()))
+    first, last = sorted((before.revision, after.revision))
+    steps = [record for record in history if first < record.revision <= last]
+    paths = sorted({path for record in steps for path in record.changed_contents})
+    if paths and not any(record.is_restart for record in steps):  # the contents raised the counter
+        changes = tuple(change for change in changes if change.path != RESTART_PATH)
+    contents = _spec_changes(map(build_content_change, paths), ServiceEffect.REPLACED)
+    return (*contents, *changes)[:_CHANGES_PER_SERVICE_MAX]
 
 
 def _spec_changes(changes: Iterable[Change], effect: ServiceEffect) -> tuple[SpecChange, ...]:

@@ -134,6 +134,28 @@ async def test_set_replaces_only_the_services_that_use_the_secret(checkout, monk
         assert [item.kind for item in reply.services] == [ChangeKind.UNCHANGED]
 
 
+async def test_diff_names_the_secret_that_was_set():
+    """A restart is shown only where there was one, and no value ever."""
+
+    async def list_paths(*revisions):
+        return [c.path for c in (await client.diff_revisions("shop", "web", *revisions)).changes]
+
+    async with cluster() as made, made.client() as client:
+        await client.set_secret("shop", "password", b"hunter2")
+        await client.apply_compose({"compose.yaml": COMPOSE})
+        await client.set_secret("shop", "password", b"hunter3")
+        _, out, _ = await run_command(made, "diff", "shop/web", "--show-values")
+        assert ("secrets.password" in out, "restart" in out, "hunter" in out) == (
+            True,
+            False,
+            False,
+        )
+        await client.restart_services("shop", ["web"])
+        assert await list_paths() == ["x-dray restart"]
+        assert await list_paths(1, 3) == ["secrets.password.content", "x-dray restart"]
+        assert await list_paths(2, 1) == ["secrets.password.content"]
+
+
 async def test_a_secret_that_no_file_declares_yet_survives_a_deployment(checkout):
     """It stays until it is removed by name, which is refused while a service uses it."""
     async with cluster() as made, made.client() as client:
