@@ -38,7 +38,7 @@ import psutil
 
 from benchmarks.support.provenance import about
 from dray.node.runtime.docker.core.answers import parse_rfc3339_ns
-from tests.e2e.cluster import Cluster, cluster_on
+from tests.e2e.cluster import DRAY, Cluster, cluster_on
 from tests.lab import BUSYBOX, Host, Lab
 from tests.lab.etcd import EtcdCluster
 from tests.lab.swarm import docker
@@ -152,8 +152,17 @@ def by_swarm(hosts: Sequence[Host], replicas: int, *options: str) -> dict[str, f
     label = "com.docker.swarm.service.name=bench"
     started_s = last_start_s(hosts, replicas, {"label": label}) - began_s
     docker(manager, "service", "rm", "bench")
-    _wait_gone(hosts, label)
+    wait_gone(hosts, label)
     return {"started_s": started_s, "told_s": told_s}
+
+
+def run_dray_up(cluster: Cluster, compose: str, *flags: str) -> None:
+    """Run `dray up` in a new process, as a user does; `Cluster.up` saves the start of Python."""
+    path = cluster.lab.directory / "compose.yaml"
+    path.write_text(compose)
+    command = [*DRAY, "up", "-f", str(path), "--timeout", f"{LIMIT_S:.0f}s", *flags]
+    host = next(host for host in cluster.lab.hosts if host.is_on())
+    host.exec(command, environment=cluster.access, timeout_s=LIMIT_S)
 
 
 def by_dray(cluster: Cluster, replicas: int) -> dict[str, float]:
@@ -163,16 +172,18 @@ def by_dray(cluster: Cluster, replicas: int) -> dict[str, float]:
         image=BUSYBOX.reference, command=json.dumps(COMMAND), replicas=replicas
     )
     began_s = time.time()
-    cluster.up(compose, "--timeout", f"{LIMIT_S:.0f}s", limit_s=LIMIT_S)
+    run_dray_up(cluster, compose)
     told_s = time.time() - began_s
     label = "dray.project=bench"
     started_s = last_start_s(hosts, replicas, {"label": label}) - began_s
     cluster.dray("down", "-p", "bench", limit_s=LIMIT_S)
-    _wait_gone(hosts, label)
+    wait_gone(hosts, label)
     return {"started_s": started_s, "told_s": told_s}
 
 
-def _wait_gone(hosts: Sequence[Host], label: str) -> None:
+def wait_gone(hosts: Sequence[Host], label: str) -> None:
+    """Wait until no host has a container with a label."""
+
     def is_gone() -> bool:
         return not any(
             host.docker.api.containers(all=True, filters={"label": label}, quiet=True)

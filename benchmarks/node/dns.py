@@ -74,7 +74,7 @@ OUTSTANDING: Final = 64
 LATENCY_QUERIES_PER_S: Final = 1_000
 REST_S: Final = REALTIME_COOLDOWN_S + 2.0  # after a flood; the same for all
 URGENT: Final = ("chrt", "--rr", "1")
-START_S: Final = 30.0
+START_S: Final = 120.0
 BATCHES: Final = (1, 8, 64)
 BATCH_QUERIES: Final = 3_200
 BATCH_REPEATS: Final = 7  # of which the best counts
@@ -146,7 +146,7 @@ class Source:
 
 
 async def serve() -> None:
-    """Run our name server until a signal comes; say when it listens."""
+    """Run our name server until a signal comes."""
     source = Source()
     config = ServerConfig(
         ZoneConfig(node_id(HOME), RANGES), (HostPort(SERVER, 53),), ("10.201.1.0/24",)
@@ -159,9 +159,6 @@ async def serve() -> None:
         tasks = [group.create_task(service.run()), group.create_task(source.change())]
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, lambda: [each.cancel() for each in tasks])
-        while not service.addresses():
-            await asyncio.sleep(0.01)
-        print("ready", flush=True)
 
 
 # ---- who asks

@@ -114,7 +114,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--repeats", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.0)
-    parser.add_argument("--requests", type=int, default=100_000)
+    parser.add_argument("--requests", type=int, default=100_000, help="0: only the speed")
     args = parser.parse_args()
     result = about("encryption")
     with (
@@ -126,9 +126,10 @@ def main() -> int:
         deploy(cluster)
         cluster.wait(lambda: reaches(*lab.hosts[:2]), "the containers reach each other")
         result["speed"] = measure_speed(cluster, args.repeats, args.seconds)
-        changes = result["changes"] = measure_changes(cluster, args.requests)
+        changes = measure_changes(cluster, args.requests) if args.requests else {}
+        result["changes"] = changes
     print(json.dumps(result, indent=2))
-    return int(bool(changes["plain"]) or any(name.endswith("_failed") for name in changes))
+    return int(bool(changes.get("plain")) or any(name.endswith("_failed") for name in changes))
 
 
 if __name__ == "__main__":

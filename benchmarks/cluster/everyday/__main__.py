@@ -3,21 +3,25 @@
 `python -m benchmarks.cluster.everyday [--only ROW…] [--ways WAY…] [--turns N] [--into FILE]` (as
 root) has five hosts of the lab, three of them managers, and runs only one way at a time on them;
 with `--release sid` they have that Debian release's engine, etcd and Python. dray's cluster is made
-by `dray init` and `dray join`; the way `encrypted` is that cluster with WireGuard. The Swarm is not
-encrypted, since that needs ESP in the kernel. 20 replicas and a single one run meanwhile. Rows:
+by `dray init` and `dray join`; the way `encrypted` is that cluster with WireGuard, which is dray's
+default. The Swarm is not encrypted, which is its default. Both get the same plain Compose file with
+10 replicas and a single one. The Swarm's copy adds `endpoint_mode: dnsrr`, since VIPs need IP_VS.
 
 - *deploy*: from the command to the start of the last of 1, 20 and 100 replicas, by the engines'
-  records; see `benchmarks.cluster.replica_start_time`. The engines alone: `docker run`, eight at a
-  time.
+  records. The engines alone: `docker run`, eight at a time.
 - *idle*: memory and processor time of the daemons of a manager and of a worker, means. dray's are
   the scheduler and the node daemon, with etcd and the engine apart; the Swarm is the engine.
 - *crash*: the only container of a service is killed, until calls by its name are answered again.
   The engines alone: `docker run --restart always`.
-- *update*: 20 replicas are replaced, two at a time, start-first, while 100 requests a second look
-  the name up and connect anew. Until the start of the last new one; *told_s*: until the command
-  has ended. The engines alone: two are started, and their predecessors ended meanwhile.
+- *update*: a changed variable replaces the 10 replicas with each orchestrator's defaults, while 100
+  requests a second look the name up and connect anew. Until the start of the last new one;
+  *told_s*: until the update is reported done. The engines alone: one is started at a time.
 - *worker*, *leader*: a worker, or the leader's host, loses power, until its replicas run elsewhere,
   and until no other host's DNS names their addresses. See `benchmarks.cluster.node_failover`.
+
+Memory counts each file that a host's processes use once, as on a machine of its own; PSS divides
+those files among the hosts. The client has a higher priority than the hosts, so that it does not
+count its own wait for a core; `client_wait_s` is the rest of that wait.
 
 Prints JSON, and a table of the medians on standard error. `--into` adds to the turns that a file
 has from the same commit, so that they may be measured in several sittings. `--plain` is for a
@@ -36,7 +40,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.cluster import replica_start_time
-from benchmarks.cluster.everyday.measurements import Run, deployed, rows
+from benchmarks.cluster.everyday.measurements import DEPLOYED, Run, deployed, rows
 from benchmarks.cluster.everyday.orchestrators import MANAGERS, Dray, Engines, Swarm, Way
 from benchmarks.cluster.everyday.results import Turn, merged, summarised, table
 from benchmarks.support.provenance import about
@@ -75,19 +79,19 @@ def made(
             found["encrypted"] = Dray(
                 cluster, lab.hosts, is_encrypted=True, has_health_check=has_health_check
             )
-        found["swarm"] = Swarm(lab.hosts, has_health_check=has_health_check)
+        found["swarm"] = Swarm(lab.hosts, lab.directory, has_health_check=has_health_check)
         found["docker"] = Engines(lab.hosts)
         yield {name: way for name, way in found.items() if name in names}
 
 
-def measured(way: Way, only: Collection[str]) -> Iterator[tuple[str, Run]]:
+def measured(way: Way, only: Collection[str], counts: Sequence[int]) -> Iterator[tuple[str, Run]]:
     """Run one way, and yield its rows."""
     wanted = {name: row for name, row in rows(way).items() if name in only}
     if not wanted and "deploy" not in only:
         return
     with way.alone():
         if "deploy" in only:
-            yield "deploy", deployed(way)
+            yield "deploy", deployed(way, counts)
         if wanted:
             way.serve()
             for name, row in wanted.items():
@@ -95,14 +99,16 @@ def measured(way: Way, only: Collection[str]) -> Iterator[tuple[str, Run]]:
             way.clear()
 
 
-def measure(ways: dict[str, Way], only: Collection[str], turns: int, commit: str) -> Iterator[Turn]:
+def measure(
+    ways: dict[str, Way], only: Collection[str], counts: Sequence[int], turns: int, commit: str
+) -> Iterator[Turn]:
     """Yield what each turn gives; the order of the ways changes."""
     names = list(ways)
     for number in range(turns):
         first = number % len(names)
         for name in [*names[first:], *names[:first]]:
             load = round(os.getloadavg()[0], 1)
-            for row, figures in measured(ways[name], only):
+            for row, figures in measured(ways[name], only, counts):
                 yield Turn(row, name, commit, load, figures)
 
 
@@ -131,11 +137,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--only", nargs="+", choices=ROWS, default=ROWS, metavar="ROW")
     parser.add_argument("--ways", nargs="+", choices=WAYS, default=WAYS, metavar="WAY")
+    parser.add_argument("--deploy", type=int, nargs="+", default=DEPLOYED, metavar="REPLICAS")
     parser.add_argument("--turns", type=int, default=5)
     parser.add_argument("--into", type=Path, metavar="FILE", help="results that turns are added to")
     parser.add_argument("--plain", action="store_true", help="dray without certificates")
     parser.add_argument("--release", choices=SUITES, default="", help="of Debian, for all hosts")
-    parser.add_argument("--health-check", action="store_true", help="for the 20 replicas")
+    parser.add_argument("--health-check", action="store_true", help="for the 10 replicas")
     given = parser.parse_args()
     told = about("everyday")
     keep = keeper(given.into, told)
@@ -151,7 +158,7 @@ def main() -> None:
         ) as ways,
     ):
         told["engine"] = next(iter(ways.values())).hosts[0].docker.version()["Version"]
-        for turn in measure(ways, given.only, given.turns, str(told["commit"])):
+        for turn in measure(ways, given.only, given.deploy, given.turns, str(told["commit"])):
             found.append(turn)
             print(json.dumps(turn.as_json()), file=sys.stderr, flush=True)
             if given.into is not None:

@@ -6,7 +6,7 @@ import os
 import statistics
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -35,7 +35,7 @@ from tests.lab import WEB, Host
 from tests.lab.process import Process
 from tests.lab.wait import wait_for
 
-__all__ = ["Run", "deployed", "rows"]
+__all__ = ["DEPLOYED", "Run", "deployed", "rows"]
 
 Run = dict[str, float]
 DEPLOYED: Final = (1, 20, 100)
@@ -85,11 +85,11 @@ while time.monotonic() < end:
 )
 
 
-def deployed(way: Way) -> Run:
-    """Start 1, 20 and 100 containers."""
+def deployed(way: Way, counts: Sequence[int]) -> Run:
+    """Start each number of containers."""
     way.deploy(len(way.hosts))  # what every first deployment does once: images, interfaces
     found = {}
-    for count in DEPLOYED:
+    for count in counts:
         replica_start_time.rest()
         found[f"{count}_s"] = way.deploy(count)["started_s"]
     return found
@@ -226,12 +226,12 @@ def update_by_hand(way: Way) -> Run:
         container.stop(timeout=1)
         container.remove()
 
-    with ThreadPoolExecutor(REPLICAS) as beside, ThreadPoolExecutor(2) as two:
+    with ThreadPoolExecutor(REPLICAS) as beside, ThreadPoolExecutor(1) as in_turn:
         old = list(beside.map(run, range(REPLICAS)))
         replica_start_time.rest()
         began_s, machine_s = time.perf_counter(), _machine_cpu_s()
         new, ended = [], []
-        for former, container in zip(old, two.map(run, range(REPLICAS)), strict=True):
+        for former, container in zip(old, in_turn.map(run, range(REPLICAS)), strict=True):
             new.append(container)
             ended.append(beside.submit(end, former))
         replaced_s = time.perf_counter() - began_s

@@ -1,13 +1,15 @@
 """What runs containers on the hosts: dray, a Docker Swarm, or the engines alone.
 
 Only one of them is there at a time. Each runs the same two services: `web` with many replicas, and
-`one` with one, which says who it is: a new start is somebody else.
+`one` with one, which says who it is: a new start is somebody else. dray and the Swarm get the
+same Compose file, which has no health check, no `update_config` and no placement rule.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
+import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -32,7 +34,7 @@ __all__ = [
 ]
 
 MANAGERS: Final = 3
-REPLICAS: Final = 20
+REPLICAS: Final = 10
 LIMIT_S: Final = 120.0
 ENGINE: Final = frozenset({"dockerd", "containerd"})
 ONE: Final = (
@@ -41,23 +43,8 @@ ONE: Final = (
     "trap 'exit 0' TERM; sleep 100000 & wait",
 )
 # It passes at once. At one check a second, the checks alone would saturate two cores.
-HEALTH_CHECK: Final = "    healthcheck: {test: 'true', interval: 3s}\n"
-HEALTH_CHECK_FLAGS: Final = ("--health-cmd", "true", "--health-interval", "3s")
-COMPOSE: Final = f"""
-name: shop
-services:
-  web:
-    image: {WEB.reference}
-    stop_grace_period: 1s
-    deploy:
-      replicas: {REPLICAS}
-      update_config: {{parallelism: 2, order: start-first}}
-      placement: {{preferences: [{{spread: node.hostname}}]}}
-  one:
-    image: {BUSYBOX.reference}
-    command: {json.dumps(ONE)}
-    stop_grace_period: 1s
-"""
+HEALTH_CHECK: Final = {"test": "true", "interval": "3s"}
+PROJECT: Final = "shop"
 
 Place = tuple[Host, str]
 """A container: its host, and its id."""
@@ -91,7 +78,7 @@ class Way(Protocol):
         ...
 
     def deploy(self, replicas: int) -> dict[str, float]:
-        """Start so many replicas of another service, and take them away; see `deploy`."""
+        """Start so many replicas, and take them away; `started_s` is the time of the last start."""
         ...
 
 
@@ -107,7 +94,7 @@ class Cluster(Way, Protocol):
     tasks: str
 
     def replace(self) -> None:
-        """Replace all replicas of `web`, two at a time; returns when the command does."""
+        """Replace all replicas of `web`; return when the update is reported done."""
         ...
 
     def leader(self) -> Host:
@@ -130,6 +117,28 @@ def containers(way: Way, service: str, hosts: Sequence[Host] = ()) -> list[Place
         for host in hosts or way.hosts
         for each in host.docker.api.containers(filters={"label": way.label(service)}, quiet=True)
     ]
+
+
+def build_compose(replicas: int, release: int = 0, *, has_health_check: bool = False) -> str:
+    """Return the Compose file; another `release` replaces the containers of `web`."""
+    web = {
+        "image": WEB.reference,
+        "restart": "unless-stopped",
+        "environment": {"RELEASE": str(release)},
+        "deploy": {"replicas": replicas},
+        **({"healthcheck": HEALTH_CHECK} if has_health_check else {}),
+    }
+    one = {"image": BUSYBOX.reference, "restart": "unless-stopped", "command": ONE}
+    return json.dumps({"version": "3.8", "services": {"web": web, "one": one}})
+
+
+def time_deployment(way: Dray | Swarm, replicas: int) -> dict[str, float]:
+    """Deploy the file and remove it; return the time until the last replica of `web` started."""
+    began_s = time.time()
+    way.apply(build_compose(replicas))
+    last_s = replica_start_time.last_start_s(way.hosts, replicas, {"label": way.label("web")})
+    way.clear()
+    return {"started_s": last_s - began_s}
 
 
 def engine(host: Host) -> set[int]:
@@ -199,14 +208,18 @@ class Dray:
                 self.cluster.dray("network", "encrypt", *flags, limit_s=LIMIT_S)
             yield
 
+    def apply(self, compose: str) -> None:
+        """Run `dray up`, which waits."""
+        replica_start_time.run_dray_up(self.cluster, compose, "-p", PROJECT)
+
     def serve(self) -> None:
         """Bring the project up."""
-        text = COMPOSE.replace("  web:\n", "  web:\n" + HEALTH_CHECK * self.has_health_check)
-        self.cluster.up(text, "--timeout", f"{LIMIT_S:g}s", limit_s=LIMIT_S)
+        self.apply(build_compose(REPLICAS, has_health_check=self.has_health_check))
 
     def clear(self) -> None:
         """Take the project down."""
-        self.cluster.dray("down", "-p", "shop", limit_s=LIMIT_S)
+        self.cluster.dray("down", "-p", PROJECT, limit_s=LIMIT_S)
+        replica_start_time.wait_gone(self.hosts, f"dray.project={PROJECT}")
 
     def label(self, service: str) -> str:
         """Return the label that the node sets."""
@@ -214,13 +227,11 @@ class Dray:
 
     def deploy(self, replicas: int) -> dict[str, float]:
         """Start replicas by `dray up`."""
-        return replica_start_time.by_dray(self.cluster, replicas)
+        return time_deployment(self, replicas)
 
     def replace(self) -> None:
-        """Restart the service."""
-        self.cluster.dray(
-            *("restart", "-p", "shop", "web", "--timeout", f"{LIMIT_S:g}s"), limit_s=LIMIT_S
-        )
+        """Deploy the next release."""
+        self.apply(build_compose(REPLICAS, 1, has_health_check=self.has_health_check))
 
     def leader(self) -> Host:
         """Return the host with the leading scheduler, after etcd's leader has moved there, too."""
@@ -247,6 +258,7 @@ class Swarm:
     """A Docker Swarm. Its services answer with their containers' addresses: VIPs need IP_VS."""
 
     hosts: Sequence[Host]
+    directory: Path
     web: str = "web"
     tasks: str = "web"
     one: str = "one"
@@ -264,28 +276,21 @@ class Swarm:
                 # `docker.swarm` would ask for the Swarm first, which has lost its majority.
                 host.docker.api.leave_swarm(force=True)
 
+    def apply(self, compose: str) -> None:
+        """Run `docker stack deploy`, which does not wait, with DNS round robin for all services."""
+        stack = json.loads(compose)
+        for service in stack["services"].values():
+            service.setdefault("deploy", {})["endpoint_mode"] = "dnsrr"
+        path = self.directory / "stack.yaml"
+        path.write_text(json.dumps(stack))
+        replica_start_time.docker(
+            self._manager, "stack", "deploy", "--resolve-image=never", "-c", str(path), PROJECT
+        )
+
     def serve(self) -> None:
         """Create both services."""
-        flags = HEALTH_CHECK_FLAGS if self.has_health_check else ()
-        self._create("web", *flags, WEB.reference, replicas=REPLICAS)
-        self._create("one", BUSYBOX.reference, *ONE, replicas=1)
+        self.apply(build_compose(REPLICAS, has_health_check=self.has_health_check))
         wait_whole(self)
-
-    def _create(self, name: str, *command: str, replicas: int) -> None:
-        replica_start_time.docker(
-            self._manager,
-            *("service", "create", "--detach", "--no-resolve-image", "--name", name),
-            *(
-                "--replicas",
-                str(replicas),
-                "--endpoint-mode",
-                "dnsrr",
-                "--network",
-                replica_start_time.OVERLAY,
-            ),
-            *("--update-parallelism", "2", "--update-order", "start-first"),
-            *("--stop-grace-period", "1s", *command),
-        )
 
     @property
     def _manager(self) -> Host:
@@ -293,27 +298,34 @@ class Swarm:
         return next(host for host in self.hosts if host.is_on())
 
     def clear(self) -> None:
-        """Remove both services."""
-        replica_start_time.docker(self._manager, "service", "rm", "web", "one")
+        """Remove the stack, and wait for its network, which the next deployment creates again."""
+        replica_start_time.docker(self._manager, "stack", "rm", PROJECT)
+        label = f"com.docker.stack.namespace={PROJECT}"
+        replica_start_time.wait_gone(self.hosts, label)
         wait_for(
-            lambda: not containers(self, "web") and not containers(self, "one"),
-            "the services have gone",
+            lambda: not any(h.docker.api.networks(filters={"label": label}) for h in self.hosts),
+            "the network has gone",
             deadline_s=LIMIT_S,
+            poll_s=0.2,
         )
 
     def label(self, service: str) -> str:
         """Return the label that the Swarm sets."""
-        return f"com.docker.swarm.service.name={service}"
+        return f"com.docker.swarm.service.name={PROJECT}_{service}"
 
     def deploy(self, replicas: int) -> dict[str, float]:
-        """Start replicas on an overlay network."""
-        return replica_start_time.by_swarm(
-            self.hosts, replicas, "--network", replica_start_time.OVERLAY
-        )
+        """Start replicas by `docker stack deploy`."""
+        return time_deployment(self, replicas)
 
     def replace(self) -> None:
-        """Update the service without a change."""
-        replica_start_time.docker(self._manager, "service", "update", "--force", "--quiet", "web")
+        """Deploy the next release."""
+
+        def is_completed() -> bool:
+            service = self._manager.docker.api.inspect_service(f"{PROJECT}_web")
+            return service.get("UpdateStatus", {}).get("State") == "completed"
+
+        self.apply(build_compose(REPLICAS, 1, has_health_check=self.has_health_check))
+        wait_for(is_completed, "the update is completed", deadline_s=LIMIT_S, poll_s=0.2)
 
     def leader(self) -> Host:
         """Return the host of the leading manager."""

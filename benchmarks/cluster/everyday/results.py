@@ -22,7 +22,7 @@ SHOWN: Final[tuple[tuple[str, str, str], ...]] = (
     ("worker", "named_again", "… answers that name them again"),
     ("leader", "moved_s", "the leader's host loses power: its replicas run elsewhere"),
     ("crash", "reachable_s", "a container is killed: reachable again by name"),
-    ("update", "replaced_s", "20 replicas updated, two at a time, start-first"),
+    ("update", "replaced_s", "10 replicas updated"),
     ("update", "told_s", "… until the command reports it done"),
     ("update", "p99_ms", "… p99 of requests meanwhile"),
     ("update", "steady_p99_ms", "… p99 of requests before"),

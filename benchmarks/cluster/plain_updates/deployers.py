@@ -80,7 +80,7 @@ def _write_file(lab: Lab, services: dict[str, Any]) -> str:
 
 @contextlib.contextmanager
 def run_dray(lab: Lab, nodes: Sequence[Host], images: Path) -> Iterator[Way]:
-    """Run a cluster with one manager, and a proxy on every node."""
+    """Run a cluster with one manager, encryption as by default, and a proxy on every node."""
     for node in nodes:
         node.load_images(images)
         node.load_images(image_archive([Image(CADDY, program_files("caddy"))]))
@@ -93,6 +93,7 @@ def run_dray(lab: Lab, nodes: Sequence[Host], images: Path) -> Iterator[Way]:
             path = _write_file(lab, build_services(SITES, release))
             cluster.dray("up", "-p", "shop", "-f", path, limit_s=TIMEOUT_S)
 
+        cluster.dray("cluster", "network", "encrypt", limit_s=TIMEOUT_S)
         unused_ca = f"https://{nodes[0].address}:14000/dir"
         cluster.dray("ingress", "enable", "-d", "--image", CADDY, "--acme-url", unused_ca)
         yield Way(nodes, SITES, apply)
