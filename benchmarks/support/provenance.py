@@ -8,7 +8,16 @@ import platform
 import subprocess
 import sys
 
-__all__ = ["about", "etcd_version"]
+__all__ = ["about", "etcd_version", "has_code_changed"]
+
+# Results and documents change no measurement.
+_CODE = (":/", ":(top,exclude)benchmarks/results", ":(top,exclude)*.md")
+
+
+def has_code_changed(commit: str) -> bool:
+    """Return whether the checkout's code differs from a commit, or git does not know the commit."""
+    command = ["git", "diff", "--quiet", commit, "--", *_CODE]
+    return subprocess.run(command, capture_output=True, check=False).returncode != 0
 
 
 def about(name: str) -> dict[str, object]:
@@ -17,17 +26,18 @@ def about(name: str) -> dict[str, object]:
     Ask before anything is measured: the load is what else the machine does.
     """
     described = subprocess.run(
-        ["git", "describe", "--always", "--dirty", "--abbrev=12"],
+        ["git", "describe", "--always", "--abbrev=12"],
         capture_output=True,
         text=True,
         check=False,
     )
+    commit = described.stdout.strip()
     spec = sys.modules["__main__"].__spec__
     module = spec.name.removesuffix(".__main__") if spec else name
     return {
         "benchmark": name,
         "command": " ".join(["python", "-m", module, *sys.argv[1:]]),
-        "commit": described.stdout.strip(),
+        "commit": f"{commit}-dirty" if commit and has_code_changed("HEAD") else commit,
         "date": datetime.datetime.now(datetime.UTC).date().isoformat(),
         "machine": f"{platform.machine()}, {os.cpu_count()} cores",
         "kernel": platform.release(),

@@ -1,0 +1,390 @@
+"""Declares every published figure: its text, its benchmark, and how to read it from the result."""
+
+from __future__ import annotations
+
+import functools
+import operator
+from typing import Any, Final
+
+from benchmarks.figures.model import Benchmark, Figure, Reader, Result
+
+
+def pick(*keys: str) -> Reader:
+    """Return a reader of the number under nested keys."""
+    return lambda result: functools.reduce(operator.getitem, keys, result)
+
+
+def get_median(summary: Result) -> float:
+    """Return the median of some turns, unless it leaves out a turn that never finished."""
+    if "missing" in summary:
+        raise ValueError(f"{summary['missing']} turns did not finish")
+    return summary["median"]
+
+
+def compare_with_swarm(text: str, unit: str, row: str, *keys: str, **options: Any) -> Figure:
+    """Return a figure of `cluster.everyday`: the sum of some medians in one of its rows."""
+
+    def read(way: str, result: Result) -> float:
+        medians = result["rows"][row][way]
+        parts = keys if way == "encrypted" else keys[:1]  # Swarm's daemon is the engine
+        return sum(get_median(medians[key]) for key in parts)
+
+    readers = (functools.partial(read, way) for way in ("encrypted", "swarm"))
+    return Figure(text, unit, *readers, **options)
+
+
+def count_failed_in_updates(way: str, result: Result) -> float:
+    """Return the failed requests of all turns of `cluster.everyday`; a median would hide some."""
+    turns = (turn for turn in result["each"] if (turn["row"], turn["way"]) == ("update", way))
+    return sum(turn["figures"]["failed"] for turn in turns)
+
+
+def compute_failed_percent(way: str, result: Result) -> float:
+    """Return the share of requests that failed in `cluster.plain_updates`."""
+    return 100 * result["figures"][way]["failed"] / result["figures"][way]["requests"]
+
+
+def compare_fleets(text: str, unit: str, read: Reader) -> Figure:
+    """Return a figure of `scheduler.fleet`; `read` gets the scenarios of one size."""
+
+    def read_size(nodes: int, result: Result) -> float:
+        return read(result["runs"][f"{nodes} nodes, 5 of them real, all in gossip"]["scenarios"])
+
+    return Figure(text, unit, *(functools.partial(read_size, nodes) for nodes in (500, 50)))
+
+
+def pick_highest(key: str) -> Reader:
+    """Return a reader of the highest value among a fleet's scenarios."""
+    return lambda scenarios: max(figures[key] for figures in scenarios.values())
+
+
+EVERYDAY: Final = Benchmark(
+    "everyday",
+    "Docker Swarm",
+    "cluster.everyday --release sid --ways encrypted swarm --deploy 20 --turns 3",
+    17,
+    "dray and Docker Swarm take three turns on the same five hosts, of which three are managers. "
+    "Both get one plain Compose file with 10 replicas, and keep their defaults: dray encrypts "
+    "traffic and starts a new replica before it stops the old one, and Swarm does neither. "
+    "The kernel lacks WireGuard and IP_VS, so dray uses the slower wireguard-go, and Swarm uses "
+    "DNS round robin. Swarm restarts a container after its default delay of 5 s.",
+    (
+        *(
+            compare_with_swarm(*row, is_in_readme=True)
+            for row in (
+                (
+                    "a worker loses power, until its replicas run elsewhere",
+                    "s",
+                    "worker",
+                    "moved_s",
+                ),
+                ("the same for the leader's host", "s", "leader", "moved_s"),
+                (
+                    "a container is killed, until it is reachable by name",
+                    "s",
+                    "crash",
+                    "reachable_s",
+                ),
+                (
+                    "a rolling update of 10 replicas, until it is reported done",
+                    "s",
+                    "update",
+                    "told_s",
+                ),
+                ("p99 latency of requests during that update", "ms", "update", "p99_ms"),
+                (
+                    *("memory of an idle manager, with its Docker Engine", "MiB", "idle"),
+                    *("manager_mib", "manager_etcd_mib", "manager_engine_mib"),
+                ),
+            )
+        ),
+        Figure(
+            "failed requests in all three updates, at 100 a second",
+            "",
+            functools.partial(count_failed_in_updates, "encrypted"),
+            functools.partial(count_failed_in_updates, "swarm"),
+        ),
+        compare_with_swarm("a deployment, until 20 replicas run", "s", "deploy", "20_s"),
+        compare_with_swarm(
+            "memory of an idle worker, with its Docker Engine",
+            *("MiB", "idle", "worker_mib", "worker_engine_mib"),
+        ),
+        compare_with_swarm(
+            "CPU use of an idle manager", "% of a core", "idle", "manager_total_cpu_percent"
+        ),
+    ),
+    baseline="Docker Swarm",
+)
+PLAIN_UPDATES: Final = Benchmark(
+    "plain_updates",
+    "Updates without a health check",
+    "cluster.plain_updates --ways dray compose --rounds 2 --peer-rounds 2",
+    4,
+    "Django, Node.js, a slowly starting JVM and PHP-FPM behind nginx each run with one replica and "
+    "with three, and are updated twice. Clients call each service name, published port and route "
+    "twice a second, with a timeout of 30 s. dray has two nodes. Compose has one host, no routes, "
+    "and no published port for three replicas, so it gets fewer requests. On starved hosts "
+    "dray's requests can time out too, since gunicorn listens before it loads its application.",
+    (
+        Figure(
+            "failed requests in 16 updates of Django, Node.js, Java and PHP",
+            "",
+            pick("figures", "dray", "failed"),
+            pick("figures", "compose", "failed"),
+            is_in_readme=True,
+        ),
+        Figure(
+            "the share of all requests that failed",
+            "%",
+            functools.partial(compute_failed_percent, "dray"),
+            functools.partial(compute_failed_percent, "compose"),
+        ),
+        Figure(
+            "the slowest successful request",
+            "s",
+            pick("figures", "dray", "slowest_s"),
+            pick("figures", "compose", "slowest_s"),
+        ),
+    ),
+    baseline="Docker Compose",
+)
+COMMIT_RATE: Final = Benchmark(
+    "pool_commit_rate",
+    "Commits on a replicated volume",
+    "storage.pool_commit_rate --runs 3 --seconds 5 --wait-s 30",
+    1.5,
+    "pgbench runs three turns in a storage pool with a snapshot every 15 s, and three on the file "
+    "system that holds the pool, without containers. btrfs flushes the disk twice for each commit. "
+    "`--profile` separates the costs of the loop file, of copy-on-write and of the snapshots.",
+    tuple(
+        Figure(
+            text,
+            "/s",
+            pick(f"{clients}_clients", "pool", "commits_per_s"),
+            pick(f"{clients}_clients", "plain", "commits_per_s"),
+            is_higher_better=True,
+            is_in_readme=clients == 1,
+        )
+        for clients, text in (
+            (1, "PostgreSQL's commits on a replicated volume, with one client"),
+            (8, "PostgreSQL's commits with eight clients"),
+        )
+    ),
+    baseline="a plain volume",
+)
+REPLICATION: Final = Benchmark(
+    "replication",
+    "Failover of a database",
+    "storage.replication --power-cuts 3 --move-gb 0 --etcd-away 0 --faults 0",
+    5,
+    "PostgreSQL's volume is replicated among three managers with `every: 15s`, and its node loses "
+    "power three times. The lab's power cut keeps the page cache, so it does not test `fsync`.",
+    (
+        Figure(
+            "a power cut, until PostgreSQL commits again",
+            "s",
+            lambda result: get_median(result["power_cuts"]["away_s"]),
+        ),
+        Figure("writes lost, at worst", "s", pick("power_cuts", "lost_s", "worst")),
+    ),
+)
+ENCRYPTION: Final = Benchmark(
+    "encryption",
+    "Encryption",
+    "node.encryption --repeats 3 --requests 0",
+    2,
+    "Two containers on different nodes talk through wireguard-go, the fallback for kernels without "
+    "WireGuard. Kernel WireGuard has not been measured on real processors.",
+    tuple(
+        Figure(
+            text,
+            unit,
+            pick("speed", "beside_plain", key, "encrypted"),
+            pick("speed", "beside_plain", key, "plain"),
+            is_higher_better=key == "gbit_per_s",
+        )
+        for text, unit, key in (
+            ("throughput", "Gbit/s", "gbit_per_s"),
+            ("round trip", "µs", "round_trip_us"),
+        )
+    ),
+    baseline="unencrypted",
+)
+DNS: Final = Benchmark(
+    "dns",
+    "DNS",
+    "node.dns --seconds 3 --repeats 3 --without-docker",
+    2,
+    "Both servers hold 1,000 services of 10 endpoints, and dray's change 50 times a second. "
+    "The rates differ severalfold between machines and runs, so rely on the ratio.",
+    tuple(
+        Figure(
+            text,
+            unit,
+            pick("figures", "dray", key),
+            pick("figures", "dnsmasq", key),
+            is_higher_better=key == "queries_per_s",
+        )
+        for text, unit, key in (
+            ("queries answered", "/s", "queries_per_s"),
+            ("p99 latency at 1,000 queries a second", "µs", "p99_us"),
+        )
+    ),
+    baseline="dnsmasq",
+)
+FLEET: Final = Benchmark(
+    "fleet",
+    "Fleet",
+    "scheduler.fleet --nodes 50,500 --real 5 --gossip --only rest,leader",
+    5,
+    "Each size runs once, with 40 tasks per node, through a deployment and a leader change. Three "
+    "managers and five nodes are real; the other nodes and all containers are "
+    "[simulated](../../docs/reference/sizing.md#what-was-real-and-what-was-simulated). "
+    "CPU times vary by a factor of two between runs.",
+    (
+        compare_fleets("the leader's memory, at most", "MiB", pick_highest("leader_mib")),
+        compare_fleets("etcd's memory, at most", "MiB", pick_highest("etcd_mib")),
+        compare_fleets(
+            "a node's memory without Docker, at most", "MiB", pick_highest("real_node_mib")
+        ),
+        compare_fleets(
+            "the leader's CPU use at rest",
+            "% of a core",
+            lambda run: 100 * run["rest"]["leader_cpu_s"] / run["rest"]["wall_s"],
+        ),
+        compare_fleets(
+            "the leader's CPU time to deploy all tasks", "s", pick("deploy", "leader_cpu_s")
+        ),
+    ),
+    baseline="50 nodes",
+    subject="500 nodes",
+)
+LEADER_CHANGE: Final = Benchmark(
+    "leader_change_cost",
+    "Leader change",
+    "scheduler.fleet.leader_change_cost",
+    1.5,
+    "The real scheduler takes over simulated nodes with 40 tasks each, in one process and without "
+    "etcd, gRPC or TLS, which add to the time in a real cluster.",
+    (
+        Figure(
+            "a new leader's CPU time until it has planned with all nodes' reports",
+            "s",
+            pick("by_nodes", "500", "leader_cpu_s"),
+            pick("by_nodes", "50", "leader_cpu_s"),
+        ),
+    ),
+    baseline="50 nodes",
+    subject="500 nodes",
+    is_routine=False,
+)
+ENDPOINT_LEARNING: Final = Benchmark(
+    "endpoint_learning_cost",
+    "Learning endpoints",
+    "node.endpoint_learning_cost",
+    3,
+    "One node with real gossip, DNS and nftables joins simulated peers.",
+    (
+        Figure(
+            "its CPU time to learn all endpoints",
+            "s",
+            pick("join", "cpu_by_endpoints", "20000", "total_s"),
+            pick("join", "cpu_by_endpoints", "2000", "total_s"),
+        ),
+    ),
+    baseline="2,000 endpoints",
+    subject="20,000 endpoints",
+    is_routine=False,
+)
+FAILURES: Final = Benchmark(
+    "failures",
+    "Diagnosis",
+    "cluster.failures",
+    10,
+    "Common failures are staged on three managers, with plain Compose files.",
+    (
+        Figure("failures staged", "", lambda result: len(result["failures"])),
+        Figure(
+            "those whose cause and next command are in the first five lines of `dray status`",
+            "",
+            lambda result: sum(failure["is_named"] for failure in result["failures"].values()),
+        ),
+    ),
+    is_routine=False,
+)
+PROJECTS: Final = Benchmark(
+    "projects",
+    "Public Compose projects",
+    "compatibility.projects DIRECTORY --into FILE",
+    60,
+    "Whole projects are deployed from a laptop to three nodes. None of their programs run: an "
+    "added file [replaces images, builds, entry points and health checks, and drops `ulimits` and "
+    "`privileged`](../compatibility/projects/stand_ins.py). They were prepared as their READMEs "
+    "say, with placeholders for certificates and downloads. Dify and Supabase are third parties' "
+    "copies, MediaCMS lacks five large files, and Sentry's external volumes were created on one "
+    "node. Unlike with Compose, small read-only copies have no write bits, and their directories "
+    "belong to root.",
+    (
+        Figure("projects tried", "", pick("summary", "projects")),
+        Figure(
+            "those that deploy unchanged, and can read and write the same files as with Compose",
+            "",
+            pick("summary", "passed"),
+        ),
+    ),
+    is_routine=False,
+)
+UP_NOTICES: Final = Benchmark(
+    "up_notices",
+    "Notes and warnings",
+    "compatibility.up_notices DIRECTORY",
+    3,
+    "Public applications are deployed to three simulated nodes. Those that dray refuses are named "
+    "in the result, and not counted.",
+    (
+        Figure("notes and warnings of the first `dray up`, median", "", pick("first", "median")),
+        Figure("those of an unchanged second one, at most", "", pick("second", "max")),
+    ),
+    is_routine=False,
+)
+YEAR: Final = Benchmark(
+    "year",
+    "A year of use",
+    "cluster.year",
+    100,
+    "A manager and two workers with small disks run 300 builds, 2,000 job runs, 100 short-lived "
+    "projects and 6 node replacements. The end is compared with the first third. Most "
+    "[caps](../../docs/reference/limits.md#what-accumulates) were named after the run had begun, "
+    "and its checkpoints were judged again. The run cannot confirm the caps of etcd's memory and "
+    "of old versions of local directories.",
+    (
+        Figure("failed operations", "", lambda result: len(result["failures"])),
+        Figure("quantities watched", "", lambda result: len(result["quantities"])),
+        Figure(
+            "those that grew by over a fifth without a cap", "", lambda result: len(result["grows"])
+        ),
+    ),
+    is_routine=False,
+)
+YEAR_PROJECTS: Final = Benchmark(
+    "year_projects",
+    "Short-lived projects",
+    "cluster.year --only projects --scale 0.12",
+    3,
+    "What grew in that year were the sets, chains and rules of nftables. This run of 12 projects "
+    "has the fix; the whole year has not run with it. It is too brief for the other verdicts, and "
+    "reports etcd's size and wireguard-go's heap as growing.",
+    (
+        Figure(
+            "quantities of nftables that grew",
+            "",
+            lambda result: sum("nftables" in name for name in result["grows"]),
+        ),
+    ),
+    is_routine=False,
+)
+BENCHMARKS: Final = (
+    *(EVERYDAY, PLAIN_UPDATES, COMMIT_RATE, REPLICATION, ENCRYPTION, DNS),
+    *(FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
+    *(FAILURES, PROJECTS, UP_NOTICES, YEAR, YEAR_PROJECTS),
+)
