@@ -217,7 +217,9 @@ async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
 
     project = args.project_name or ""
     async with open_client(context) as client:
-        inventory = await fetch_inventory(client, args.nodes, with_sizes=args.size)
+        inventory = await fetch_inventory(
+            client, args.nodes, with_sizes=args.size, with_records=True
+        )
         protected = await fetch_protected_volumes(client, project)
         replicated, is_observed = await fetch_replicated_volumes(client, project)
     storage = inventory.storage_by_node

@@ -376,15 +376,19 @@ class StreamCalls(ClientCore):
         async for reply in self._stream_and_decode(request, views.InspectImagesResponse):
             yield reply.image
 
-    async def list_storage(self, node: str, *, with_sizes: bool = False) -> views.StorageAnswer:
+    async def list_storage(
+        self, node: str, *, with_sizes: bool = False, from_records: bool = False
+    ) -> views.StorageAnswer:
         """Return the images and volumes that a node's engine stores.
 
         Args:
             node: Its name or id.
             with_sizes: Also measure volumes and the build cache, which takes longer.
+            from_records: List only the volumes that the cluster has recorded, which also works
+                while the node is down.
         """
         request = cluster_pb2.ListStorageRequest(
-            node=node, query=node_pb2.StorageQuery(with_sizes=with_sizes)
+            node=node, query=node_pb2.StorageQuery(with_sizes=with_sizes), from_records=from_records
         )
         images: list[views.StoredImage] = []
         volumes: list[views.StoredVolume] = []

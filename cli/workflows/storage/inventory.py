@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 CONCURRENT_REQUESTS_MAX: Final = 16
+_RECORDS_TIMEOUT_S: Final = 5.0
 _REACHABLE_CONDITIONS: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
 
 
@@ -31,12 +32,17 @@ class StorageInventory:
 
 
 async def fetch_inventory(
-    client: Client, names: Collection[str] = (), *, with_sizes: bool = False
+    client: Client,
+    names: Collection[str] = (),
+    *,
+    with_sizes: bool = False,
+    with_records: bool = False,
 ) -> StorageInventory:
     """Ask nodes what they store.
 
     Args:
         names: The nodes; empty: all.
+        with_records: For a skipped node, return the volumes that the cluster has recorded.
 
     Raises:
         UsageError: There is no such node.
@@ -50,23 +56,45 @@ async def fetch_inventory(
 
     async def fetch_node_storage(name: str) -> None:
         async with semaphore:
-            try:
-                storage[name] = await client.list_storage(name, with_sizes=with_sizes)
-            except DrayError as error:
-                missing.append(f"{name} is skipped: {error.message}")
+            if not (reason := _describe_unreachable(known[name].condition)):
+                try:
+                    storage[name] = await client.list_storage(name, with_sizes=with_sizes)
+                except DrayError as error:
+                    reason = error.message
+                else:
+                    return
+            # Without a leader every condition is unknown, and the call would only wait.
+            can_read_records = with_records and known[name].condition is not NodeCondition.UNKNOWN
+            if can_read_records and (recorded := await _fetch_recorded_storage(client, name)):
+                storage[name] = recorded
+                reason += "; its volumes are listed from the cluster's records"
+            missing.append(f"{name} is skipped: {reason}")
 
     async with asyncio.TaskGroup() as group:
         for name in sorted(names or known):
-            if known[name].condition in _REACHABLE_CONDITIONS:
-                group.create_task(fetch_node_storage(name))
-            elif known[name].condition is NodeCondition.AGENT_DOWN:
-                missing.append(f"{name} is skipped: its dray daemon is not running")
-            elif known[name].condition is NodeCondition.UNKNOWN:
-                missing.append(f"{name} is skipped: no leader is connected to it")
-            else:
-                state = known[name].condition.name.lower()
-                missing.append(f"{name} is skipped: it is {state}")
+            group.create_task(fetch_node_storage(name))
     return StorageInventory(dict(sorted(storage.items())), tuple(sorted(missing)))
+
+
+def _describe_unreachable(condition: NodeCondition) -> str:
+    """Return why a node cannot be asked; empty if it can."""
+    if condition in _REACHABLE_CONDITIONS:
+        return ""
+    if condition is NodeCondition.AGENT_DOWN:
+        return "its dray daemon is not running"
+    if condition is NodeCondition.UNKNOWN:
+        return "no leader is connected to it"
+    return f"it is {condition.name.lower()}"
+
+
+async def _fetch_recorded_storage(client: Client, node: str) -> StorageAnswer | None:
+    """Return the data that the cluster has recorded for a node; None if it names none."""
+    try:
+        async with asyncio.timeout(_RECORDS_TIMEOUT_S):
+            recorded = await client.list_storage(node, from_records=True)
+    except (DrayError, TimeoutError):  # no leader, or an earlier release that asks the node
+        return None
+    return recorded if recorded.volumes or recorded.directories else None
 
 
 def report_skipped_nodes(

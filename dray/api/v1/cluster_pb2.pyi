@@ -7093,8 +7093,11 @@ class ListStorageRequest(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     QUERY_FIELD_NUMBER: _builtins.int
+    FROM_RECORDS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """The node, by name or id."""
+    from_records: _builtins.bool
+    """Do not ask the node: list the volumes and directories that the cluster has recorded for it."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -7109,10 +7112,11 @@ class ListStorageRequest(_message.Message):
         header: _types_pb2.RequestHeader | None = ...,
         node: _builtins.str = ...,
         query: _node_pb2.StorageQuery | None = ...,
+        from_records: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "query", b"query"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node", "query", b"query"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_records", b"from_records", "header", b"header", "node", b"node", "query", b"query"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -19,7 +19,7 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import StoredVolume
 
 _SERVICES_PER_VOLUME_MAX: Final = 10
-_DIRECTORIES_MAX: Final = 1_000  # of one node, as they share a message
+_RECORDED_MAX: Final = 1_000  # directories or volumes of one node, as they share a message
 
 
 def with_running_operation(
@@ -70,7 +70,22 @@ def list_host_directories(snapshot: Snapshot, node_id: NodeId) -> tuple[StoredVo
             directories[key.project, path] = StoredVolume(
                 path, "bind", key.project, path, mounted_by=names
             )
-    return tuple(directories[key] for key in sorted(directories)[:_DIRECTORIES_MAX])
+    return tuple(directories[key] for key in sorted(directories)[:_RECORDED_MAX])
+
+
+def list_recorded_volumes(snapshot: Snapshot, node_id: NodeId) -> tuple[StoredVolume, ...]:
+    """Return the volumes whose current copy a node has reported, without asking the node."""
+    keys = {
+        (project, volume.name): volume.key
+        for project, record in snapshot.projects.items()
+        for volume in record.spec.volumes
+    }
+    volumes = (
+        StoredVolume(pin.volume, "", pin.project, keys.get((pin.project, pin.volume), pin.volume))
+        for pin in snapshot.volume_pins.values()
+        if pin.node_id == node_id and pin.is_made and not pin.is_removed and pin.volume[0] != "/"
+    )
+    return tuple(sorted(volumes, key=lambda volume: volume.name)[:_RECORDED_MAX])
 
 
 def _find_stopped_owner(snapshot: Snapshot, volume: StoredVolume) -> set[str]:

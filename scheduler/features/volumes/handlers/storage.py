@@ -14,6 +14,7 @@ from dray.scheduler.application.relayed import RelayHandlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.features.volumes.core.mounts import (
     list_host_directories,
+    list_recorded_volumes,
     with_mounting_services,
     with_running_operation,
 )
@@ -30,6 +31,7 @@ from dray.scheduler.store.interface import Committed, Compare, CompareField, Del
 from dray.views import (
     ListStorageResponse,
     RemoveStorageResponse,
+    ResponseHeader,
     StorageAnswer,
     StorageQuery,
     StorageRemoval,
@@ -44,8 +46,13 @@ class StorageHandlers(RelayHandlers):
     async def list_storage(self, request: Any) -> AsyncIterator[Any]:
         """Stream what a node's engine stores."""
         relay_request = OpenRelay(storage=from_proto(request.query, StorageQuery, name="query"))
+        listings = (
+            self._read_recorded_storage(request.node)
+            if request.from_records
+            else self._query_node(request.node, relay_request, StorageAnswer)
+        )
         is_first = True
-        async for header, listing in self._query_node(request.node, relay_request, StorageAnswer):
+        async for header, listing in listings:
             state = self._states.current()
             snapshot, node_id = state.snapshot, find_node(state.snapshot, request.node).node_id
             node = state.leader_state.observed.nodes.get(node_id) if state.leader_state else None
@@ -64,6 +71,13 @@ class StorageHandlers(RelayHandlers):
             )
             is_first = False
             yield to_proto(ListStorageResponse(header, storage), cluster_pb2.ListStorageResponse)
+
+    async def _read_recorded_storage(
+        self, node: str
+    ) -> AsyncIterator[tuple[ResponseHeader | None, StorageAnswer]]:
+        snapshot = self._states.current().snapshot
+        volumes = list_recorded_volumes(snapshot, find_node(snapshot, node).node_id)
+        yield self._build_header(), StorageAnswer(volumes=volumes)
 
     @Rpc("RemoveStorage", Right.OPERATE, Routing.LEADER)
     async def remove_storage(self, request: Any) -> AsyncIterator[Any]:
