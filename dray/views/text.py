@@ -212,14 +212,17 @@ def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
 
 def mask_change(change: SpecChange) -> tuple[str, str]:
     """Return the values before and after a change, with what looks like a secret hidden."""
-    from dray.utils.secret_text import hide_value  # compiling its patterns would slow every start
+    from dray.utils.secret_text import HIDDEN, hide_value  # its patterns would slow every start
 
-    if change.masked_before or change.masked_after:
-        return change.masked_before, change.masked_after
-    # A scheduler of an earlier release masks nothing.
-    named = _NAMED_VALUE_PATH.search(change.path)
-    name = named[1] if named else ""
-    return hide_value(name, change.before), hide_value(name, change.after)
+    before, after = change.masked_before, change.masked_after
+    if not (before or after):  # a scheduler of an earlier release masks nothing
+        named = _NAMED_VALUE_PATH.search(change.path)
+        name = named[1] if named else ""
+        before, after = hide_value(name, change.before), hide_value(name, change.after)
+    if before != after or HIDDEN not in after:
+        return before, after
+    is_single = after.count(HIDDEN) == 1
+    return before, after.replace(HIDDEN, "(changed)") if is_single else "(a hidden part changed)"
 
 
 def truncate_value(text: str) -> str:

@@ -15,7 +15,7 @@ from dray.deploy.open_ports import list_open_databases
 from dray.errors import FailedPrecondition
 from dray.scheduler.state.core.changes import service_changes
 from dray.views import ChangeKind, ServiceChange, SpecChange
-from dray.views.text import change_lines
+from dray.views.text import change_lines, format_difference
 from tests.unit.dray.compose.loading import load_project
 
 
@@ -58,6 +58,20 @@ def test_a_password_in_an_unmasked_diff_from_an_older_scheduler_is_hidden() -> N
     changes = SpecChange("environment.DB_PASS", "", "b"), SpecChange("environment.MODE", "a", "b")
     lines = change_lines("a", [ServiceChange("web", ChangeKind.REPLACED, changes=changes)])
     assert lines[1:] == ["    environment.DB_PASS: (hidden)", "    environment.MODE: a → b"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [
+        ("pg://u:old@db", "pg://u:new@db", "pg://u:(hidden)@db → pg://u:(changed)@db"),
+        ("pg://u:old@db1", "pg://u:old@db2", "pg://u:(hidden)@db1 → pg://u:(hidden)@db2"),
+        ("token=a pw=b", "token=a pw=c", "token=(hidden) pw=(hidden) → (a hidden part changed)"),
+    ],
+)
+def test_a_difference_that_is_all_hidden_says_that_the_password_changed(before, after, expected):
+    """Two identical sides would read as no change."""
+    line = format_difference(SpecChange("environment.URL", before, after))
+    assert line == f"environment.URL: {expected}"
 
 
 def test_build_output_hides_secret_arguments(monkeypatch: pytest.MonkeyPatch) -> None:
