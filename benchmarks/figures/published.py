@@ -122,9 +122,10 @@ PLAIN_UPDATES: Final = Benchmark(
     4,
     "Django, Node.js, a slowly starting JVM and PHP-FPM behind nginx each run with one replica and "
     "with three, and are updated twice. Clients call each service name, published port and route "
-    "twice a second, with a timeout of 30 s. dray has two nodes. Compose has one host, no routes, "
-    "and no published port for three replicas, so it gets fewer requests. On starved hosts "
-    "dray's requests can time out too, since gunicorn listens before it loads its application.",
+    "twice a second, with a timeout of 30 s. dray has two nodes, and routes from `x-ports`. "
+    "Compose has one host, no routes, and no published port for three replicas, so it gets fewer "
+    "requests. On starved hosts dray's requests can time out too, since gunicorn listens before it "
+    "loads its application.",
     (
         Figure(
             "failed requests in 16 updates of Django, Node.js, Java and PHP",

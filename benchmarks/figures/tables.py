@@ -43,13 +43,13 @@ def format_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 def render_readme(benchmarks: Sequence[Benchmark], results: Mapping[str, Result]) -> str:
     """Return the README's table, without the rows that have no result."""
-    rows = [
-        [figure.text, *format_cells(benchmark, figure, results[benchmark.name]), benchmark.baseline]
-        for benchmark in benchmarks
-        for figure in benchmark.figures
-        if figure.is_in_readme and benchmark.name in results
-    ]
-    return format_table(["", "dray", "baseline", "ratio", "the baseline is"], rows)
+    rows = []
+    for benchmark in benchmarks:
+        for figure in benchmark.figures:
+            if figure.is_in_readme and benchmark.name in results:
+                own, other, ratio = format_cells(benchmark, figure, results[benchmark.name])
+                rows.append([figure.text, own, benchmark.baseline, other, ratio])
+    return format_table(["", "dray", "compared with", "its figure", "ratio"], rows)
 
 
 def render_sections(benchmarks: Sequence[Benchmark], results: Mapping[str, Result]) -> str:
