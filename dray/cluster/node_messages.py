@@ -52,6 +52,7 @@ __all__ = [
     "REBOOTED_REASON",
     "AssignmentPush",
     "AssignmentResult",
+    "AssignmentUnchanged",
     "AttemptReports",
     "BundleArchive",
     "DaemonLogsQuery",
@@ -136,6 +137,8 @@ class Hello:
         last_leader_epoch: Epoch of that leader.
         is_new: It starts for the first time and asks to be registered; else an id that is not
             registered is refused.
+        assignment_digest: SHA-256 of the assignment that it holds, with its revisions and projects.
+            Empty: it holds none, or does not know `AssignmentUnchanged`.
     """
 
     node: NodeInfo
@@ -148,6 +151,7 @@ class Hello:
     last_leader: WitnessEvidence | None = None
     last_leader_epoch: Epoch | None = None
     is_new: bool = False
+    assignment_digest: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -992,6 +996,19 @@ class ReleaseVolumes:
     names: tuple[str, ...] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class AssignmentUnchanged:
+    """Replaces a stream's first assignment, if the node holds exactly that one.
+
+    The node acts as if it had been sent again, with all its revisions.
+
+    Attributes:
+        digest: The `assignment_digest` of the node's Hello.
+    """
+
+    digest: bytes
+
+
 Down: TypeAlias = (
     Welcome
     | NotLeader
@@ -1009,6 +1026,7 @@ Down: TypeAlias = (
     | IngressConfig
     | UpgradeOrder
     | ReleaseVolumes
+    | AssignmentUnchanged
 )
 
 GRANT_S: Final = 10.0  # lease duration of a singleton, from the node's request

@@ -6,16 +6,21 @@ node messages, so the re-exported `to_bytes` and `from_bytes` accept them too.
 
 from __future__ import annotations
 
+import hashlib
+from collections.abc import Callable
+from dataclasses import replace
 from typing import Final, get_args
 
 from dray.api.v1 import backup_pb2, node_pb2
-from dray.cluster.node_messages import Down, Up
+from dray.cluster.node_messages import AssignmentPush, Down, Up
 from dray.convert.codec import OneofConverter, from_bytes, from_proto, parse, register, to_bytes
+from dray.model import TaskSpecEntry
 from dray.views import LogLine
 
 __all__ = [
     "LEADER_TO_NODE_CONVERTER",
     "NODE_TO_LEADER_CONVERTER",
+    "digest_assignment",
     "from_bytes",
     "log_lines_from_bytes",
     "to_bytes",
@@ -30,6 +35,23 @@ NODE_TO_LEADER_CONVERTER: Final = OneofConverter[Up, node_pb2.SessionRequest](
 LEADER_TO_NODE_CONVERTER: Final = OneofConverter[Down, node_pb2.SessionResponse](
     node_pb2.SessionResponse, get_args(Down)
 )
+
+
+def digest_assignment(
+    push: AssignmentPush, encode_spec: Callable[[TaskSpecEntry], bytes] = to_bytes
+) -> bytes:
+    """Return the SHA-256 of an assignment with all its revisions and projects.
+
+    It covers the encoded fields, so two releases agree unless one lacks a field that is in use.
+
+    Args:
+        encode_spec: Returns the same as `to_bytes`, possibly from a cache.
+    """
+    bare = replace(push, assignment=replace(push.assignment, specs=()))
+    digest = hashlib.sha256()
+    for data in (to_bytes(bare), *map(encode_spec, push.assignment.specs)):
+        digest.update(len(data).to_bytes(4) + data)
+    return digest.digest()
 
 
 def log_lines_from_bytes(data: bytes) -> list[LogLine]:

@@ -26,6 +26,7 @@ from dray.cluster.mesh import is_mesh_address
 from dray.cluster.node_messages import (
     AssignmentPush,
     AssignmentResult,
+    AssignmentUnchanged,
     Down,
     Goodbye,
     GoodbyeKind,
@@ -70,6 +71,7 @@ from dray.node.certificate.files import CertificateStore
 from dray.node.interfaces import Discovery
 from dray.node.resources.core.clock_skew import ClockSkewEstimator
 from dray.node.session.channels import open_stub
+from dray.node.session.held_assignment import HeldAssignment
 from dray.node.session.inbox import Inbox
 from dray.node.session.leader_failover import is_host_unresponsive, wait_for_next_leader
 from dray.node.session.reports import StatusReporter
@@ -210,6 +212,7 @@ class Session:
         self._goodbye_kind = GoodbyeKind.RESTART
         self._missing_spec_version: tuple[Epoch, StoreRevision] | None = None
         self._unsaved_assignment: AssignmentPush | None = None
+        self._held_assignment = HeldAssignment()
         self._last_leader: tuple[NodeId | None, HostPort, Epoch] | None = None
 
     # ---- finding the leader ----------------------------------------------------------------------
@@ -350,6 +353,7 @@ class Session:
             probe_result,
             None if probe_result is None else epoch,
             is_new=self.identity.cluster_id is None,
+            assignment_digest=self._held_assignment.compute_digest(self._agent.assigned),
         )
 
     def _find_leader_probe_result(
@@ -537,6 +541,9 @@ class Session:
                 await self._send(Pong(sequence))
             case AssignmentPush():
                 await self._on_assignment(message)
+            case AssignmentUnchanged():
+                push = self._held_assignment.expand(message, self._agent.assigned)
+                await self._on_assignment(push)
             case SpecPush(specs):
                 self._agent.cache_specs(specs)
             case node_messages.NodeConfig():

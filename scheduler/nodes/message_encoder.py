@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from dray.api.v1 import node_pb2
 from dray.cluster.node_messages import AssignmentPush, Down, SpecPush
-from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, to_bytes
+from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, digest_assignment, to_bytes
 from dray.model import ServiceKey, TaskSpecEntry
 
 CACHED_BYTES_MAX: Final = 4 * 1024**2  # some 10,000 usual revisions; beyond it, the cache restarts
@@ -38,6 +38,10 @@ class MessageEncoder:
         for spec in specs:
             field.add().MergeFromString(self._encode_spec(spec))
         return response
+
+    def digest_assignment(self, push: AssignmentPush) -> bytes:
+        """Return the digest that a node with this assignment has in its Hello."""
+        return digest_assignment(push, self._encode_spec)
 
     def forget_removed(self, services: Collection[ServiceKey]) -> None:
         """Drop the other services once they are most of the cache; each run of a job is one."""

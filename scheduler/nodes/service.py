@@ -365,7 +365,9 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                 async with self._admission_throttle:
                     push = self._build_push_if_needed(hello.node.node_id, streams)
                     welcome = self._build_welcome(admitted, hello, streams)
-                    return streams.open(hello, welcome, push)
+                    link = streams.open(hello, welcome, push)
+                    link.confirm_if_held(hello.assignment_digest, self._encoder.digest_assignment)
+                    return link
         except Unavailable:  # the term has ended, or the mirror is resyncing
             admitted = self._not_leader_message()
         self._log.info(

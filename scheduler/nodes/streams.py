@@ -104,6 +104,12 @@ class NodeConnection:
         self._outbox.put_assignment(push)
         self._has_output.set()
 
+    def confirm_if_held(
+        self, held_digest: bytes, compute_digest: Callable[[AssignmentPush], bytes]
+    ) -> None:
+        """Only confirm a new stream's assignment, if it has the digest from the node's Hello."""
+        self._outbox.confirm_if_held(held_digest, compute_digest)
+
     def end(self, message: Down | None = None) -> None:
         """Send what is unsent, then this, then nothing more."""
         if not self._is_ending:

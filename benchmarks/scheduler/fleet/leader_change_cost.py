@@ -43,6 +43,7 @@ from dray.model import (
 )
 from dray.names import id_bytes
 from dray.node.agent.core.assignment import AssignedTasks, AssignmentContext, validate_assignment
+from dray.node.session.held_assignment import HeldAssignment
 from dray.node.session.reports import USAGE_REPORT_INTERVAL_S
 from dray.scheduler import server
 from dray.scheduler.features.projects.writes import ProjectWriteHandlers
@@ -97,6 +98,7 @@ class ModelledNode:
         self._loop, self._clock, self._rng = loop, clock, random.Random(number)
         self._info = an_info(number, cpus=2)
         self._assigned: AssignedTasks | None = None
+        self._held = HeldAssignment()
         self._specs = ()
         self._unread: asyncio.Queue[bytes] = asyncio.Queue()
 
@@ -128,7 +130,8 @@ class ModelledNode:
         await asyncio.sleep(0)
 
     def _build_hello(self) -> m.Hello:
-        return m.Hello(self._info, 1, WIRE_MINOR, is_new=self._assigned is None)
+        digest = self._held.compute_digest(self._assigned)
+        return m.Hello(self._info, 1, WIRE_MINOR, is_new=not digest, assignment_digest=digest)
 
     def _handle(self, message: m.Down) -> None:
         match message:
@@ -144,6 +147,8 @@ class ModelledNode:
                 self._specs += specs
             case m.AssignmentPush():
                 self._apply(message)
+            case m.AssignmentUnchanged():
+                self._apply(self._held.expand(message, self._assigned))
             case m.Ping(sequence):
                 self._send(m.Pong(sequence))
             case m.Refused() | m.NotLeader():
@@ -230,12 +235,14 @@ class Cluster:
         ]
         async with self._start_follower() as (scheduler, start):
             await self._take_over(scheduler, start)
+            WatchedRounds.is_paused = True  # or each project rewrites most assignments
             for first in range(0, len(services), fleet.SERVICES_PER_PROJECT):
                 own = services[first : first + fleet.SERVICES_PER_PROJECT]
                 project = to_proto(fleet.define_project(f"p{first}", own), spec_pb2.ProjectSpec)
                 write = {"request_id": os.urandom(16)}
                 request = cluster_pb2.ApplyProjectRequest(project=project, write=write)
                 await scheduler.app.get(ProjectWriteHandlers).apply_project(request)
+            WatchedRounds.is_paused = False
             await wait_until(lambda: self._count_tasks() == self._task_count)
             await asyncio.sleep(1.0)
 
@@ -288,6 +295,11 @@ class WatchedRounds(SchedulingLoop):
     """Counts the nodes whose complete reports the leader has planned with."""
 
     planned_node_count = 0
+    is_paused = False
+
+    async def _run_round(self, reason):
+        await wait_until(lambda: not self.is_paused)
+        return await super()._run_round(reason)
 
     async def _plan_round(self, snapshot):
         planned = await super()._plan_round(snapshot)

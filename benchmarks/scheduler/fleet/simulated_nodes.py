@@ -44,6 +44,7 @@ from dray.model import (
     TaskUsage,
     WitnessEvidence,
 )
+from dray.node.agent.core.assignment import AssignmentContext, validate_assignment
 from dray.node.agent.core.peers import SUBNET_FACT_NAME, encode_subnet_fact
 from dray.node.agent.core.published_endpoints import build_endpoint
 from dray.node.agent.disk.data_directory import DataDirectory
@@ -185,6 +186,9 @@ class SimulatedNode:
     async def apply_assignment(self, assignment, projects) -> None:
         """Accept an assignment."""
         self.cache_specs(assignment.specs)
+        specs = tuple(self._specs.values())
+        context = AssignmentContext(assignment.cluster_id, self.node_id, specs=specs)
+        self.assigned = validate_assignment(context, assignment, projects)
         self._tasks = {task.task_id: task for task in assignment.tasks}
         self._parts |= {parts.project: parts for parts in projects}
         self._has_assignment.set()

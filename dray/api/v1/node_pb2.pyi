@@ -453,6 +453,7 @@ class Hello(_message.Message):
     LAST_LEADER_FIELD_NUMBER: _builtins.int
     LAST_LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     IS_NEW_FIELD_NUMBER: _builtins.int
+    ASSIGNMENT_DIGEST_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     """Generation of the cluster that it last knew; 0: none."""
     wire_minor: _builtins.int
@@ -466,6 +467,10 @@ class Hello(_message.Message):
     is_new: _builtins.bool
     """It starts for the first time and asks to be registered; else an id that is not registered is
     refused.
+    """
+    assignment_digest: _builtins.bytes
+    """SHA-256 of the assignment that it holds, with its revisions and projects. Empty: it holds none,
+    or does not know `AssignmentUnchanged`.
     """
     @_builtins.property
     def node(self) -> _state_pb2.NodeInfo:
@@ -504,10 +509,11 @@ class Hello(_message.Message):
         last_leader: _state_pb2.WitnessEvidence | None = ...,
         last_leader_epoch: _state_pb2.Epoch | None = ...,
         is_new: _builtins.bool = ...,
+        assignment_digest: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_assignment_mod_revision", b"_assignment_mod_revision", "assignment_epoch", b"assignment_epoch", "assignment_mod_revision", b"assignment_mod_revision", "epoch", b"epoch", "last_leader", b"last_leader", "last_leader_epoch", b"last_leader_epoch", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_assignment_mod_revision", b"_assignment_mod_revision", "assignment_epoch", b"assignment_epoch", "assignment_mod_revision", b"assignment_mod_revision", "epoch", b"epoch", "generation", b"generation", "is_new", b"is_new", "last_leader", b"last_leader", "last_leader_epoch", b"last_leader_epoch", "min_version", b"min_version", "node", b"node", "wire_minor", b"wire_minor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_assignment_mod_revision", b"_assignment_mod_revision", "assignment_digest", b"assignment_digest", "assignment_epoch", b"assignment_epoch", "assignment_mod_revision", b"assignment_mod_revision", "epoch", b"epoch", "generation", b"generation", "is_new", b"is_new", "last_leader", b"last_leader", "last_leader_epoch", b"last_leader_epoch", "min_version", b"min_version", "node", b"node", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__assignment_mod_revision: _TypeAlias = _typing.Literal["assignment_mod_revision"]  # noqa: Y015
     _WhichOneofArgType__assignment_mod_revision: _TypeAlias = _typing.Literal["_assignment_mod_revision", b"_assignment_mod_revision"]  # noqa: Y015
@@ -1416,6 +1422,7 @@ class SessionResponse(_message.Message):
     INGRESS_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
     RELEASE_VOLUMES_FIELD_NUMBER: _builtins.int
+    ASSIGNMENT_UNCHANGED_FIELD_NUMBER: _builtins.int
     SENT_UNIX_S_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the scheduler serves. A node of another one ends the stream."""
@@ -1493,6 +1500,10 @@ class SessionResponse(_message.Message):
     def release_volumes(self) -> Global___SessionResponse.ReleaseVolumes:
         """Which volumes need no protection; only sent to a node that sends `KeptVolumeReport`."""
 
+    @_builtins.property
+    def assignment_unchanged(self) -> Global___AssignmentUnchanged:
+        """The node should run what it holds; only sent if its Hello has an `assignment_digest`."""
+
     def __init__(
         self,
         *,
@@ -1514,13 +1525,14 @@ class SessionResponse(_message.Message):
         ingress: Global___IngressConfig | None = ...,
         upgrade: Global___UpgradeOrder | None = ...,
         release_volumes: Global___SessionResponse.ReleaseVolumes | None = ...,
+        assignment_unchanged: Global___AssignmentUnchanged | None = ...,
         sent_unix_s: _builtins.float = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "release_volumes", b"release_volumes", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "assignment_unchanged", b"assignment_unchanged", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "release_volumes", b"release_volumes", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "cluster_id", b"cluster_id", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "release_volumes", b"release_volumes", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "sent_unix_s", b"sent_unix_s", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "assignment_unchanged", b"assignment_unchanged", "cluster_id", b"cluster_id", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "release_volumes", b"release_volumes", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "sent_unix_s", b"sent_unix_s", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "not_leader", "refused", "assignment", "specs", "ping", "config", "open_relay", "resync", "remove_orphans", "remove_volumes", "rejoin", "grants", "ingress", "upgrade", "release_volumes"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "not_leader", "refused", "assignment", "specs", "ping", "config", "open_relay", "resync", "remove_orphans", "remove_volumes", "rejoin", "grants", "ingress", "upgrade", "release_volumes", "assignment_unchanged"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -2164,6 +2176,32 @@ class AssignmentPush(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AssignmentPush: _TypeAlias = AssignmentPush  # noqa: Y015
+
+@_typing.final
+class AssignmentUnchanged(_message.Message):
+    """Replaces a stream's first assignment, if the node holds exactly that one.
+
+    The node acts as if it had been sent again, with all its revisions.
+    python: required=digest
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIGEST_FIELD_NUMBER: _builtins.int
+    digest: _builtins.bytes
+    """The `assignment_digest` of the node's Hello."""
+    def __init__(
+        self,
+        *,
+        digest: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AssignmentUnchanged: _TypeAlias = AssignmentUnchanged  # noqa: Y015
 
 @_typing.final
 class SpecPush(_message.Message):

@@ -2,19 +2,22 @@
 
 The latest assignment wins: it replaces an unsent one. Service revisions are sent once per stream,
 and again when one was changed in place; those that do not fit into a message together with the
-assignment go ahead of it. A configuration (of the node or its proxy), a request to resync, an
-order for an upgrade or a list of released volumes replaces an unsent one; the number of all other
-messages is limited.
+assignment go ahead of it. A first assignment that the node already holds is only confirmed.
+
+A configuration (of the node or its proxy), a request to resync, an order for an upgrade or a list
+of released volumes replaces an unsent one; the number of all other messages is limited.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
 from dray.cluster.node_messages import (
     AssignmentPush,
+    AssignmentUnchanged,
     Down,
     IngressConfig,
     NodeConfig,
@@ -39,6 +42,7 @@ class Outbox:
         """Start empty, for a new stream."""
         self._messages: deque[Down] = deque()
         self._unsent_assignment: AssignmentPush | None = None
+        self._confirmation: AssignmentUnchanged | None = None  # is sent in its place
         self._sent_specs: dict[_SpecKey, TaskSpecEntry] = {}  # by this stream, still in use
 
     def __bool__(self) -> bool:
@@ -65,7 +69,18 @@ class Outbox:
 
     def put_assignment(self, push: AssignmentPush) -> None:
         """Replace the unsent assignment. Its `specs` hold every revision that its tasks run."""
-        self._unsent_assignment = push
+        self._unsent_assignment, self._confirmation = push, None
+
+    def confirm_if_held(
+        self, held_digest: bytes, compute_digest: Callable[[AssignmentPush], bytes]
+    ) -> None:
+        """Only confirm the unsent assignment, if it has the digest from the node's Hello.
+
+        Call it before the first message is sent: afterwards the node may hold another one.
+        """
+        push = self._unsent_assignment
+        if push is not None and held_digest and compute_digest(push) == held_digest:
+            self._confirmation = AssignmentUnchanged(held_digest)
 
     def pop_next(self) -> Down | None:
         """Remove and return the next message, which counts as sent; None: there is none."""
@@ -74,6 +89,10 @@ class Outbox:
         if self._unsent_assignment is None:
             return None
         assignment = self._unsent_assignment.assignment
+        if (confirmation := self._confirmation) is not None:
+            self._unsent_assignment = self._confirmation = None
+            self._sent_specs = {_spec_key(spec): spec for spec in assignment.specs}
+            return confirmation
         needed = {(t.slot.project, t.slot.service, t.service_revision) for t in assignment.tasks}
         missing = [
             spec

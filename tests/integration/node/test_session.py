@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import tarfile
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
@@ -15,7 +16,13 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.clock import SystemClock
-from dray.cluster.node_messages import OpenRelay, PullProgress
+from dray.cluster.node_messages import (
+    AssignmentPush,
+    AssignmentUnchanged,
+    Down,
+    OpenRelay,
+    PullProgress,
+)
 from dray.errors import NotFound
 from dray.model import (
     Assignment,
@@ -32,6 +39,7 @@ from dray.node.agent.null_adapters import EmptyView, NullDiscovery
 from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.runtime.interface import PullProgress as Progress
 from dray.node.session import relays as relay_module
+from dray.node.session.stream import Session
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core import keys
@@ -174,6 +182,48 @@ async def test_a_new_daemon_resends_everything_with_a_higher_boot_number(
             assert node.session.identity.life > life
             await until(lambda: attempt_state(cluster, 1) is AttemptState.RUNNING)
             assert len(engine.containers) == 1
+
+
+async def test_a_new_leader_confirms_a_held_assignment_and_sends_a_changed_one(
+    tmp_path: Path, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also after a restart of the daemon, whose jobs and singletons wait for that confirmation."""
+    received: list[str] = []
+    dispatch = Session._dispatch
+
+    async def record(session: Session, message: Down) -> None:
+        await dispatch(session, message)
+        if isinstance(message, AssignmentPush | AssignmentUnchanged):
+            received.append(type(message).__name__)
+
+    async def take_next() -> str:
+        await until(lambda: bool(received))
+        return received.pop(0)
+
+    monkeypatch.setattr(Session, "_dispatch", record)
+    async with scheduler() as (cluster, address):
+        async with daemon(tmp_path / "n", engine, (address,)) as node:
+            await until(lambda: node.session.connection is not None)
+            await assign(cluster, node, 1)
+            assert await take_next() == "AssignmentPush"
+            await until(lambda: attempt_state(cluster, 1) is AttemptState.RUNNING)
+            (container_id,) = engine.containers
+        cluster.service.end_term()
+        async with term(cluster), daemon(tmp_path / "n", engine, (address,)) as node:
+            assert await take_next() == "AssignmentUnchanged"
+            assert node.agent._assignment_confirmed.is_set()
+            await assign(cluster, node, 1, 2)  # its revision counts as sent
+            assert await take_next() == "AssignmentPush"
+            await until(lambda: attempt_state(cluster, 2) is AttemptState.RUNNING)
+
+            record_with_vip = replace(a_record(a_service()), vip="10.224.0.9")
+            await cluster.write(Put(keys.service_key(a_key()), encode(record_with_vip)))
+            cluster.service.end_term()
+            async with term(cluster):
+                assert await take_next() == "AssignmentPush"
+                assert node.agent.assigned.projects["shop"].service_addresses[0].vip == "10.224.0.9"
+                await until(lambda: attempt_state(cluster, 1) is AttemptState.RUNNING)
+                assert node.agent.container_ids[task_id(1)] == container_id
 
 
 async def test_a_node_skips_an_unreachable_scheduler_and_connects_to_the_next(

@@ -18,10 +18,9 @@ from typing import Any, Protocol
 import grpc
 
 from dray.api.v1 import node_pb2, state_pb2
-from dray.cluster.node_messages import GrantReply
+from dray.cluster.node_messages import AssignmentPush, AssignmentUnchanged, GrantReply
 from dray.convert import WIRE_MINOR, from_proto, to_proto
 from dray.model import (
-    Assignment,
     AttemptReport,
     AttemptState,
     Epoch,
@@ -31,13 +30,14 @@ from dray.model import (
     ServiceKey,
     ServiceRevision,
     SlotKey,
-    StoreRevision,
     TaskAssignment,
     TaskSpecEntry,
     TaskUsage,
     WitnessEvidence,
 )
 from dray.names import NodeId, TaskId, id_bytes
+from dray.node.agent.core.assignment import AssignedTasks
+from dray.node.session.held_assignment import HeldAssignment
 from tests.simulation.scheduler.faulty_store import Gate
 from tests.simulation.scheduler.scheduler_process import SimScheduler
 from tests.simulation.scheduler.singletons import GUARD_LATE_S, SimSingletons
@@ -215,7 +215,10 @@ class SimNode:
         self.ended: set[TaskId] = set()
         self.troubled_s = 0.0
         self._world = world
-        self._held: tuple[Epoch, StoreRevision] | None = None
+        self.sends_digest = number % 3 != 0  # the others have an earlier release
+        self.was_only_confirmed = False  # whether its last assignment was not sent again
+        self._assigned: AssignedTasks | None = None
+        self._held = HeldAssignment()
         self._epoch: Epoch | None = None
         self._is_known = False
         self._specs: dict[tuple[ServiceKey, ServiceRevision], TaskSpecEntry] = {}
@@ -414,7 +417,12 @@ class SimNode:
             case "grants":
                 self._singletons.take(from_proto(message.grants, GrantReply))
             case "assignment":
-                self._assign(from_proto(message.assignment.assignment, Assignment))
+                self.was_only_confirmed = False
+                self._assign(from_proto(message.assignment, AssignmentPush))
+            case "assignment_unchanged":
+                self.was_only_confirmed = True
+                unchanged = from_proto(message.assignment_unchanged, AssignmentUnchanged)
+                self._assign(self._held.expand(unchanged, self._assigned))
 
     def _hello(self) -> node_pb2.Hello:
         info = replace(
@@ -423,6 +431,8 @@ class SimNode:
         )
         said = node_pb2.Hello(node=to_proto(info, state_pb2.NodeInfo), is_new=not self._is_known)
         said.wire_minor = WIRE_MINOR
+        if self.sends_digest:
+            said.assignment_digest = self._held.compute_digest(self._assigned)
         if self._epoch is not None:
             said.epoch.CopyFrom(to_proto(self._epoch, state_pb2.Epoch))
         if self._leader is not None:
@@ -464,10 +474,10 @@ class SimNode:
     def _keep(self, specs: Any) -> None:
         self._specs |= {(spec.service, spec.service_revision): spec for spec in specs}
 
-    def _assign(self, assignment: Assignment) -> None:
-        if self._held is not None and assignment.version < self._held:
+    def _assign(self, push: AssignmentPush) -> None:
+        assignment = push.assignment
+        if self._assigned is not None and assignment.version < self._assigned.assignment.version:
             return
-        self._held = assignment.version
         self._keep(assignment.specs)
         listed = {task.task_id: task for task in assignment.tasks}
         for task in assignment.tasks:
@@ -489,6 +499,9 @@ class SimNode:
                 self._stop(run)
         needed = {(task.slot.service_key, task.service_revision) for task in assignment.tasks}
         self._specs = {key: spec for key, spec in self._specs.items() if key in needed}
+        specs = tuple(self._specs[key] for key in sorted(self._specs))
+        projects = {parts.project: parts for parts in push.projects}
+        self._assigned = AssignedTasks(replace(assignment, specs=specs), projects)
 
     def _start(self, task: TaskAssignment) -> None:
         spec = self._specs.get((task.slot.service_key, task.service_revision))

@@ -114,6 +114,33 @@ def test_a_node_daemon_restart_keeps_the_same_tasks_running(number: int) -> None
 
 
 @pytest.mark.parametrize("number", range(3))
+def test_a_new_leader_only_confirms_the_assignments_that_nodes_hold(number: int) -> None:
+    """Nodes of an earlier release get theirs again. No task changes, and later updates arrive."""
+
+    async def main(loop: VirtualLoop) -> None:
+        world = SchedulerWorld(number, loop)
+        await settled(world)
+        busy = [node for node in world.nodes.values() if node.running()]
+        before = [set(node.runs) for node in busy]
+        leader = next(scheduler for scheduler in world.schedulers if scheduler.is_leading)
+        world.kill(leader)
+        world.at(world.now_s() + 2.0, leader.start)
+        await world.until(CUT_AT_S + 15.0)
+        confirmed = [node.was_only_confirmed for node in busy]
+        after = [set(node.runs) for node in busy]
+        world.apply("web", 6)
+        await world.until(CUT_AT_S + LIMIT_S)
+        wrong = world.checker.not_as_asked()
+        world.end()
+        assert world.broken == wrong == []
+        assert after == before
+        assert any(confirmed)
+        assert confirmed == [node.sends_digest for node in busy]
+
+    run_virtual(main)
+
+
+@pytest.mark.parametrize("number", range(3))
 def test_an_anonymous_database_waits_under_the_next_leader_until_its_loss_is_accepted(number):
     """That leader has never heard from the node."""
 

@@ -11,6 +11,7 @@ from dray.api.v1 import node_pb2, state_pb2
 from dray.cluster.node_messages import (
     AssignmentPush,
     AssignmentResult,
+    AssignmentUnchanged,
     AttemptReports,
     Down,
     EncryptionReport,
@@ -104,6 +105,7 @@ DOWNS: dict[str, Down] = {
     "not_leader": NotLeader(),
     "refused": Refused(RefusedReason.CLONE, "why", 3.0),
     "assignment": AssignmentPush(Assignment(CLUSTER_ID, node_id(1), EPOCH, REVISION, (a_task(1),))),
+    "assignment_unchanged": AssignmentUnchanged(b"digest"),
     "specs": SpecPush(),
     "ping": Ping(7),
     "config": NodeConfig(a_node(), removed_nodes=(node_id(9),)),
