@@ -167,7 +167,8 @@ async def measure(endpoints: int, scenario: str) -> dict[str, float]:
     seeds = [HostPort(identify(1).address.host, GOSSIP_PORT)]
     async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as group:
         loops = [group.create_task(job) for job in (dns.run(), writer.sync_with_gossip(gossip))]
-        await asyncio.to_thread(wait_for_dns, "none.p0.dray.internal", b"")
+        while dns.process_id is None:  # noqa: ASYNC110 - it has no event for that
+            await asyncio.sleep(POLL_S)
         if scenario == "deploy":
             gossip.join(seeds)
             loops.append(group.create_task(gossip.run()))
