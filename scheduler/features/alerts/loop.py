@@ -15,6 +15,7 @@ from dray.scheduler.features.alerts.core.tracking import ProblemTracker, Relapse
 from dray.scheduler.features.alerts.dispatcher import AlertDispatcher
 from dray.scheduler.features.cluster.core.problems import FAULT_GRACE_S
 from dray.scheduler.planning.catch import call_catching_errors
+from dray.scheduler.planning.round.reconnection import compute_hold_s
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.etcd_servers import etcd_statuses
@@ -81,6 +82,8 @@ class ProblemLoop:
         self.etcd: Sequence[EtcdStatus] = ()
         self._symptoms: list[Symptom] = []
         self._is_poll_slow = False
+        assignments = environment.mirror.snapshot.assignments.values()
+        self._first_poll_delay_s = compute_hold_s(sum(len(item.tasks) for item in assignments))
         self.log = self._stored = environment.mirror.snapshot.problem_log or ProblemLog()
         self.alerts = AlertDispatcher(environment, app.states)
 
@@ -108,6 +111,10 @@ class ProblemLoop:
         clock, pause_s = self._environment.clock, POLL_INTERVAL_S
         async with asyncio.TaskGroup() as group:
             group.create_task(self._poll_etcd(), name="etcd health")
+            # While nodes reconnect, a poll is slow and finds only unknown tasks. A large cluster
+            # would show that result until its next poll.
+            if self._first_poll_delay_s:
+                await clock.sleep(self._first_poll_delay_s)
             while True:
                 await sleep_in_step(clock, pause_s)
                 began_s = clock.monotonic_s()

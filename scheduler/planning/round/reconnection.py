@@ -31,6 +31,11 @@ _RECONNECTING_CONDITIONS: Final = frozenset(
 )
 
 
+def compute_hold_s(task_count: int) -> float:
+    """Return how long a new leader may put off routine work, while nodes reconnect."""
+    return min(HOLD_MAX_S, HOLD_S_PER_TASK * task_count) if task_count >= HOLD_TASKS_MIN else 0.0
+
+
 class ReconnectionHold:
     """The nodes that have yet to report in one term, and the projects that wait for them.
 
@@ -41,7 +46,7 @@ class ReconnectionHold:
 
     def __init__(self, snapshot: Snapshot, task_count: int) -> None:
         """Await all nodes of a term's first snapshot, except those known to be down."""
-        self.hold_s = min(HOLD_MAX_S, HOLD_S_PER_TASK * task_count)
+        self.hold_s = compute_hold_s(task_count)
         self.release_at_s: float | None = None
         verdicts = snapshot.node_verdicts
         self._awaited_nodes: dict[NodeId, NodeRecord] = {
