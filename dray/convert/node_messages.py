@@ -14,7 +14,7 @@ from typing import Final, get_args
 from dray.api.v1 import backup_pb2, node_pb2
 from dray.cluster.node_messages import AssignmentPush, Down, Up
 from dray.convert.codec import OneofConverter, from_bytes, from_proto, parse, register, to_bytes
-from dray.model import TaskSpecEntry
+from dray.model import ProjectParts, TaskSpecEntry
 from dray.views import LogLine
 
 __all__ = [
@@ -38,7 +38,9 @@ LEADER_TO_NODE_CONVERTER: Final = OneofConverter[Down, node_pb2.SessionResponse]
 
 
 def digest_assignment(
-    push: AssignmentPush, encode_spec: Callable[[TaskSpecEntry], bytes] = to_bytes
+    push: AssignmentPush,
+    encode_spec: Callable[[TaskSpecEntry], bytes] = to_bytes,
+    encode_parts: Callable[[ProjectParts], bytes] = to_bytes,
 ) -> bytes:
     """Return the SHA-256 of an assignment with all its revisions and projects.
 
@@ -46,11 +48,14 @@ def digest_assignment(
 
     Args:
         encode_spec: Returns the same as `to_bytes`, possibly from a cache.
+        encode_parts: Does so too.
     """
-    bare = replace(push, assignment=replace(push.assignment, specs=()))
+    bare = replace(push, assignment=replace(push.assignment, specs=()), projects=())
+    specs, projects = map(encode_spec, push.assignment.specs), map(encode_parts, push.projects)
     digest = hashlib.sha256()
-    for data in (to_bytes(bare), *map(encode_spec, push.assignment.specs)):
-        digest.update(len(data).to_bytes(4) + data)
+    for kind, items in ((b"a", [to_bytes(bare)]), (b"s", specs), (b"p", projects)):
+        for data in items:
+            digest.update(kind + len(data).to_bytes(4) + data)
     return digest.digest()
 
 

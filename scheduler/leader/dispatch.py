@@ -14,7 +14,7 @@ from dray.clock import Clock
 from dray.cluster.node_messages import AssignmentPush
 from dray.model import Assignment, ServiceKey
 from dray.names import NodeId
-from dray.scheduler.nodes.core.assignment_push import SpecCache, build_assignment_push
+from dray.scheduler.nodes.core.assignment_push import PushCache, build_assignment_push
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey, differing_keys
 
@@ -26,6 +26,10 @@ class AssignmentSender(Protocol):
 
     def push_assignment(self, push: AssignmentPush) -> None:
         """Send a node its assignment, now or when it connects; the latest one wins."""
+        ...
+
+    def get_push_cache(self, snapshot: Snapshot) -> PushCache:
+        """Return the cache for building assignments from a snapshot."""
         ...
 
     @property
@@ -45,13 +49,15 @@ class Dispatcher:
 
     async def push_missed_assignments(self, snapshot: Snapshot) -> int:
         """Send every node what it has not been sent yet; return the number of nodes."""
-        due = _nodes_with_newer_assignment(snapshot, self._streams.latest_assignments)
-        if self._last_snapshot is not None:
+        pushes = self._streams.latest_assignments
+        if self._last_snapshot is None:
+            # Also those that have connected already: their projects may have changed since.
+            due = snapshot.assignments.keys() & snapshot.nodes.keys()
+        else:
             changed = _changed_projects(self._last_snapshot, snapshot)
-            due |= _nodes_running_changed_projects(
-                snapshot, self._streams.latest_assignments, changed
-            )
-        await self._push_to_nodes(snapshot, sorted(due))
+            due = _nodes_with_newer_assignment(snapshot, pushes)
+            due |= _nodes_running_changed_projects(snapshot, pushes, changed)
+        await self._push_to_nodes(self._streams.get_push_cache(snapshot), sorted(due))
         self._last_snapshot = snapshot
         return len(due)
 
@@ -72,16 +78,13 @@ class Dispatcher:
         fresh = {assignment.node_id: assignment for assignment in assignments}
         volume_pins = {**snapshot.volume_pins, **pins} if pins else snapshot.volume_pins
         newest = {**snapshot.rollouts, **rollouts} if rollouts else snapshot.rollouts
-        await self._push_to_nodes(
-            replace(snapshot, assignments=fresh, volume_pins=volume_pins, rollouts=newest),
-            list(fresh),
-        )
+        committed = replace(snapshot, assignments=fresh, volume_pins=volume_pins, rollouts=newest)
+        await self._push_to_nodes(PushCache(committed), list(fresh))
 
-    async def _push_to_nodes(self, snapshot: Snapshot, node_ids: Iterable[NodeId]) -> None:
+    async def _push_to_nodes(self, cache: PushCache, node_ids: Iterable[NodeId]) -> None:
         yield_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
-        cache: SpecCache = {}
         for node_id in node_ids:
-            push = build_assignment_push(snapshot, node_id, cache)
+            push = build_assignment_push(cache.snapshot, node_id, cache)
             assert push is not None, node_id
             self._streams.push_assignment(push)
             if self._clock.monotonic_s() >= yield_at_s:

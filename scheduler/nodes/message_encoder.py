@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Any, Final
@@ -12,6 +13,9 @@ from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, digest_assignme
 from dray.model import ServiceKey, TaskSpecEntry
 
 CACHED_BYTES_MAX: Final = 4 * 1024**2  # some 10,000 usual revisions; beyond it, the cache restarts
+CACHED_PARTS_MAX: Final = (
+    2_048  # nodes with the same services of a project share one entry
+)
 REMOVED_SERVICES_MIN: Final = 64  # fewer are not worth a pass over the cache
 
 
@@ -22,6 +26,7 @@ class MessageEncoder:
         """Start with an empty cache."""
         self._encoded: dict[ServiceKey, tuple[TaskSpecEntry, bytes]] = {}
         self._encoded_bytes = 0
+        self._encode_parts = functools.lru_cache(CACHED_PARTS_MAX)(to_bytes)
 
     def to_proto(self, message: Down, **others: Any) -> node_pb2.SessionResponse:
         """Return the same as `LEADER_TO_NODE_CONVERTER.to_proto`."""
@@ -41,7 +46,7 @@ class MessageEncoder:
 
     def digest_assignment(self, push: AssignmentPush) -> bytes:
         """Return the digest that a node with this assignment has in its Hello."""
-        return digest_assignment(push, self._encode_spec)
+        return digest_assignment(push, self._encode_spec, self._encode_parts)
 
     def forget_removed(self, services: Collection[ServiceKey]) -> None:
         """Drop the other services once they are most of the cache; each run of a job is one."""

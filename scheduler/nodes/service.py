@@ -384,7 +384,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Return a node's assignment, unless the dispatcher has it ready for its first stream."""
         if node_id in streams.latest_assignments and not streams.observations.node_info(node_id):
             return None
-        return build_assignment_push(self._get_snapshot(), node_id)
+        snapshot = self._get_snapshot()
+        return build_assignment_push(snapshot, node_id, streams.get_push_cache(snapshot))
 
     async def _read_hello(self, context: Any) -> m.Hello | m.Refused:
         try:

@@ -39,6 +39,7 @@ from dray.daemon.tasks import wait_for_first
 from dray.errors import Unavailable
 from dray.model import Epoch
 from dray.names import NodeId, TaskId
+from dray.scheduler.nodes.core.assignment_push import PushCache
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.core.outbox import Outbox
 from dray.scheduler.nodes.core.sessions import (
@@ -61,6 +62,7 @@ from dray.scheduler.nodes.lease_granter import SingletonLeaseGranter
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.state.core.traffic import TrafficRates
 from dray.scheduler.state.core.warnings import describe_disconnected_node
+from dray.scheduler.store.core.snapshot import Snapshot
 
 TICK_PAUSE_FACTOR: Final = 4.0  # pause this many times as long as a tick takes, for large clusters
 TICK_INTERVAL_MAX_S: Final = 0.3
@@ -179,6 +181,7 @@ class NodeStreams:
         self._round_needed = asyncio.Event()
         self._tick_needed = asyncio.Event()  # a node's condition may change
         self._condition_changes: list[ConditionChange] = []
+        self._push_cache: PushCache | None = None
         self._has_term_ended = False
         self._boot_unix_s = clock.unix_s() - clock.boottime_s()
 
@@ -320,6 +323,12 @@ class NodeStreams:
             push: Its `specs` hold every revision that its tasks run.
         """
         self._handle_event(AssignmentCommitted(push))
+
+    def get_push_cache(self, snapshot: Snapshot) -> PushCache:
+        """Return a snapshot's cache, which the dispatcher shares with nodes that connect."""
+        if self._push_cache is None or self._push_cache.snapshot is not snapshot:
+            self._push_cache = PushCache(snapshot)
+        return self._push_cache
 
     def send_node_config(self, node_id: NodeId, config: NodeConfig) -> None:
         """Send a node its configuration, if it differs from the last one on its stream.

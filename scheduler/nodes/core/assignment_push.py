@@ -12,6 +12,8 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
+from itertools import groupby
+from operator import itemgetter
 from typing import TypeAlias
 
 from dray.cluster.node_messages import AssignmentPush
@@ -34,7 +36,7 @@ from dray.model import (
     keeps_data,
 )
 from dray.names import NodeId
-from dray.scheduler.nodes.core.held_services import add_held_services
+from dray.scheduler.nodes.core.held_services import list_held_services
 from dray.scheduler.nodes.core.volume_owners import is_lent_by_admin, may_adopt
 from dray.scheduler.planning.reconcile.data.member_sets import list_sets
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
@@ -45,45 +47,68 @@ from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, has_placeholders, value_scope
 
-SpecCache: TypeAlias = dict[
-    tuple[str, str, ServiceRevision], tuple[ServiceRecord, TaskSpecEntry] | None
-]
-"""The revisions of one snapshot, by project, service and number; None: it is not stored."""
+_RevisionKey: TypeAlias = tuple[str, str, ServiceRevision]  # plain, so that hashing it is cheap
+
+
+class PushCache:
+    """What the assignments of one snapshot have in common, so that it is built once."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        """Start empty."""
+        self.snapshot = snapshot
+        self._revisions: dict[_RevisionKey, tuple[ServiceRecord, TaskSpecEntry] | None] = {}
+        self._parts: dict[tuple[str, tuple[_RevisionKey, ...]], ProjectParts] = {}
+
+    def find_revision(self, key: _RevisionKey) -> tuple[ServiceRecord, TaskSpecEntry] | None:
+        """Return a revision as it is stored and as nodes get it; None: it is not stored."""
+        if key not in self._revisions:
+            snapshot, revision = self.snapshot, None
+            if record := snapshot.service_revision(ServiceKey(key[0], key[1]), key[2]):
+                entry = _with_in_place_changes(snapshot, record).spec_entry
+                revision = (record, with_expected_ports(snapshot, entry))
+            self._revisions[key] = revision
+        return self._revisions[key]
+
+    def build_parts(
+        self, assignment: Assignment, project: str, keys: tuple[_RevisionKey, ...]
+    ) -> ProjectParts:
+        """Return what a node needs of a project, to run these revisions of it."""
+        parts = self._parts.get((project, keys))
+        if parts is None:
+            records = [record for record, _ in filter(None, map(self.find_revision, keys))]
+            parts = _project_parts(self.snapshot, assignment, project, records)
+            parts = replace(parts, held_services=list_held_services(self.snapshot, parts))
+            if not parts.volumes:  # only those depend on the node and on its slots
+                self._parts[project, keys] = parts
+        return parts
 
 
 def build_assignment_push(
-    snapshot: Snapshot, node_id: NodeId, cache: SpecCache | None = None
+    snapshot: Snapshot, node_id: NodeId, cache: PushCache | None = None
 ) -> AssignmentPush | None:
     """Return a node's complete assignment; None: it was never assigned anything.
 
     Args:
-        cache: Shared by the calls for one snapshot, so that their results share revisions.
+        cache: Shared by the calls for one snapshot.
     """
     assignment = snapshot.assignments.get(node_id)
     if assignment is None:
         return None
-    cache = {} if cache is None else cache
-    wanted = {(t.slot.project, t.slot.service, t.service_revision) for t in assignment.tasks}
-    for key in wanted - cache.keys():
-        record = snapshot.service_revision(ServiceKey(key[0], key[1]), key[2])
-        cache[key] = (
-            (
-                record,
-                with_expected_ports(snapshot, _with_in_place_changes(snapshot, record).spec_entry),
-            )
-            if record
-            else None
-        )
-    revisions = [revision for key in sorted(wanted) if (revision := cache[key])]
+    cache = cache or PushCache(snapshot)
+    assert cache.snapshot is snapshot
+    keys = sorted({(t.slot.project, t.slot.service, t.service_revision) for t in assignment.tasks})
     stopping = {(t.slot.service_key, t.service_revision) for t in assignment.tasks if t.stop}
     specs = tuple(
         _with_requested_grace(snapshot, entry)
         if stopping and (entry.service, entry.service_revision) in stopping
         else entry
-        for _, entry in revisions
+        for _, entry in filter(None, map(cache.find_revision, keys))
     )
-    parts = _all_project_parts(snapshot, assignment, [record for record, _ in revisions])
-    return add_held_services(snapshot, AssignmentPush(replace(assignment, specs=specs), parts))
+    projects = tuple(
+        cache.build_parts(assignment, project, tuple(own))
+        for project, own in groupby(keys, itemgetter(0))
+    )
+    return AssignmentPush(replace(assignment, specs=specs), projects)
 
 
 def _with_in_place_changes(snapshot: Snapshot, record: ServiceRecord) -> ServiceRecord:
@@ -113,17 +138,6 @@ def _with_requested_grace(snapshot: Snapshot, entry: TaskSpecEntry) -> TaskSpecE
             return entry
     container = replace(entry.template.container, stop_grace_s=grace_s)
     return replace(entry, template=replace(entry.template, container=container))
-
-
-def _all_project_parts(
-    snapshot: Snapshot, assignment: Assignment, records: list[ServiceRecord]
-) -> tuple[ProjectParts, ...]:
-    by_project: dict[str, list[ServiceRecord]] = {t.slot.project: [] for t in assignment.tasks}
-    for record in records:
-        by_project[record.project].append(record)
-    return tuple(
-        _project_parts(snapshot, assignment, name, by_project[name]) for name in sorted(by_project)
-    )
 
 
 def _project_parts(

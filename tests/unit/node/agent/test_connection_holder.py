@@ -32,7 +32,6 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.system.signals import cancel_and_discard
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
-from dray.scheduler.nodes.core.held_services import add_held_services
 from dray.scheduler.store.core.records import ProjectRecord
 from tests.support.builders import a_record, a_service, a_slot, a_snapshot, a_task, node_id, task_id
 from tests.support.clusters.dns import HOME, WEB, World, an_asker, an_endpoint
@@ -203,5 +202,5 @@ def test_an_assignment_lists_the_vip_services_whose_connections_are_held(spec, v
     """A node cannot tell a replacement from a stop by itself."""
     snapshot = a_snapshot([replace(a_record(spec), vip=vip)], {1: [a_task(1, stop=True)]})
     snapshot = replace(snapshot, projects={"shop": ProjectRecord(ProjectSpec("shop"))})
-    push = add_held_services(snapshot, build_assignment_push(snapshot, node_id(1)))
+    push = build_assignment_push(snapshot, node_id(1))
     assert push.projects[0].held_services == held

@@ -9,6 +9,7 @@ from dray.cluster.node_messages import AssignmentPush
 from dray.model import ProjectSpec, StoreRevision
 from dray.names import NodeId
 from dray.scheduler.leader.dispatch import Dispatcher
+from dray.scheduler.nodes.core.assignment_push import PushCache, build_assignment_push
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.support.builders import a_node, a_record, a_snapshot, a_task, node_id
@@ -16,6 +17,8 @@ from tests.support.builders import a_node, a_record, a_snapshot, a_task, node_id
 
 class Streams:
     """Streams that remember what was sent."""
+
+    get_push_cache = PushCache
 
     def __init__(self) -> None:
         self.sent: list[tuple[NodeId, StoreRevision]] = []
@@ -52,6 +55,17 @@ async def test_only_new_assignments_are_dispatched() -> None:
     assert await dispatch.push_missed_assignments(snapshot) == 0
     assert await dispatch.push_missed_assignments(at(snapshot, 2, 7)) == 1
     assert streams.taken() == [(node_id(2), 7)]
+
+
+async def test_a_node_that_connected_before_the_first_round_gets_what_has_changed_since() -> None:
+    """No later round would see that change."""
+    streams = Streams()
+    early = a_snapshot([a_record()], {1: [a_task(1)]})
+    streams.push_assignment(build_assignment_push(early, node_id(1)))
+    changed = a_snapshot([replace(a_record(), vip="10.224.0.9")], {1: [a_task(1)]})
+    await Dispatcher(streams, SystemClock()).push_missed_assignments(changed)
+    (parts,) = streams.latest_assignments[node_id(1)].projects
+    assert [address.vip for address in parts.service_addresses] == ["10.224.0.9"]
 
 
 async def test_a_committed_assignment_is_pushed_once_even_while_the_store_cache_lags() -> None:

@@ -27,7 +27,7 @@ from dray.model import (
     SessionAffinity,
     VolumeSpec,
 )
-from dray.scheduler.nodes.core.assignment_push import build_assignment_push
+from dray.scheduler.nodes.core.assignment_push import PushCache, build_assignment_push
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from tests.support.builders import a_key, a_record, a_service, a_slot, a_snapshot, a_task, node_id
@@ -114,6 +114,23 @@ def test_a_volume_is_creatable_only_on_its_pinned_node_and_only_until_created(
 ) -> None:
     """A volume that has been there is never made again, empty."""
     assert parts(with_task(a_record(with_everything()), pin)).creatable_volumes == creatable
+
+
+def test_nodes_share_cached_parts_only_if_they_need_the_same() -> None:
+    """A volume may be created on its own node alone."""
+    services = [replace(a_record(a_service(name)), vip="10.224.0.1") for name in ("api", "www")]
+    names = ("web", "web", "api", "api", "www")
+    tasks = {n: [a_task(n, a_slot(n, name))] for n, name in enumerate(names, 1)}
+    snapshot = replace(
+        a_snapshot([a_record(with_everything()), *services], tasks),
+        projects={"shop": PROJECT},
+        volume_pins={VolumeKey("shop", "shop_data"): VolumePin("shop", "shop_data", node_id(1))},
+    )
+    cache = PushCache(snapshot)
+    pushes = [build_assignment_push(snapshot, node_id(n), cache) for n in tasks]
+    assert pushes == [build_assignment_push(snapshot, node_id(n)) for n in tasks]
+    assert [push.projects[0].creatable_volumes for push in pushes[:2]] == [("shop_data",), ()]
+    assert pushes[2].projects[0] is pushes[3].projects[0]
 
 
 def test_a_global_service_creates_its_volume_on_every_node() -> None:
