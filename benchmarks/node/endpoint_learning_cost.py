@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import gc
 import ipaddress
 import json
 import random
@@ -43,6 +44,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import id_text
+from dray.node.__main__ import GC_THRESHOLD
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.service import NodeDns
@@ -258,6 +260,9 @@ def main() -> None:
         asyncio.run(run_peers(options.peers))
     elif options.inside:
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        gc.collect()
+        gc.freeze()  # as the daemon does
+        gc.set_threshold(GC_THRESHOLD)
         size, scenario = options.inside.split(",")
         print(json.dumps(asyncio.run(measure(int(size), scenario))))
     else:
