@@ -1,6 +1,6 @@
 """Measures the CPU time that one node needs to learn all endpoints of a cluster. Needs root.
 
-    python -m benchmarks.node.endpoint_learning_cost [--endpoints 2000,20000] [--runs 3]
+    python -m benchmarks.node.endpoint_learning_cost [--endpoints 2000,10000,20000] [--runs 3]
 
 The node has the daemon's gossip with its sockets and encryption, its nftables writer and its DNS
 server. CPU time is that of all three processes, until the node's view equals its peers' and both
@@ -18,7 +18,6 @@ import ipaddress
 import json
 import random
 import socket
-import statistics
 import subprocess
 import sys
 import time
@@ -69,7 +68,7 @@ TASKS_PER_NODE, REPLICAS_PER_SERVICE, SERVICES_PER_PROJECT = 40, 20, 20
 ENDPOINTS_PER_S = 2_000
 KEYRING = (GossipKey(1, bytes(32), primary=True),)
 POLL_S = 0.1
-TIMEOUT_S = 180.0
+TIMEOUT_S = 600.0
 
 
 def identify(number: int) -> NodeIdentity:
@@ -169,7 +168,7 @@ async def measure(endpoints: int, scenario: str) -> dict[str, float]:
     seeds = [HostPort(identify(1).address.host, GOSSIP_PORT)]
     async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as group:
         loops = [group.create_task(job) for job in (dns.run(), writer.sync_with_gossip(gossip))]
-        while dns.process_id is None:  # noqa: ASYNC110 - it has no event for that
+        while dns.process_id is None:
             await asyncio.sleep(POLL_S)
         if scenario == "deploy":
             gossip.join(seeds)
@@ -236,19 +235,29 @@ def check_table(endpoints: int) -> None:
     assert addresses <= words, f"nftables lacks {len(addresses - words)} addresses"
 
 
-def measure_median(endpoints: int, scenario: str, count: int) -> dict[str, object]:
-    """Return the run with the median CPU time, and the totals of all."""
-    command = ["unshare", "--net", sys.executable, "-m", MODULE, f"--inside={endpoints},{scenario}"]
-    runs = [json.loads(subprocess.check_output(command)) for _ in range(count)]
-    totals_s = [run["total_s"] for run in runs]
-    return {**runs[totals_s.index(statistics.median_high(totals_s))], "each_total_s": totals_s}
+def measure_medians(sizes: list[int], scenario: str, count: int) -> dict[int, dict]:
+    """Return the median run of each size. Sizes take turns, since a shared CPU's speed varies."""
+    runs = {size: [] for size in sizes}
+    for size in sizes * count:
+        command = ["unshare", "--net", sys.executable, "-m", MODULE, f"--inside={size},{scenario}"]
+        runs[size].append(json.loads(subprocess.check_output(command)))
+    medians = {}
+    for size, own in runs.items():
+        median = sorted(own, key=lambda run: run["total_s"])[count // 2]
+        medians[size] = {
+            **median,
+            "ms_per_endpoint": round(1000 * median["total_s"] / size, 3),
+            "each_total_s": [run["total_s"] for run in own],
+        }
+    return medians
 
 
 def main() -> None:
     """Measure each size, and print the results as JSON."""
     parser = argparse.ArgumentParser(MODULE, description=__doc__.splitlines()[0])
-    parser.add_argument("--endpoints", default="2000,20000", help="sizes of the cluster")
+    parser.add_argument("--endpoints", default="2000,10000,20000", help="sizes of the cluster")
     parser.add_argument("--runs", type=int, default=3, help="the median is reported")
+    parser.add_argument("--only", choices=SCENARIOS, help="one scenario")
     parser.add_argument("--inside", help=argparse.SUPPRESS)
     parser.add_argument("--peers", type=int, help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -267,8 +276,8 @@ def main() -> None:
         print(json.dumps(asyncio.run(measure(int(size), scenario))))
     else:
         results = about("endpoint_learning_cost")
-        for scenario in SCENARIOS:
-            runs = {size: measure_median(size, scenario, options.runs) for size in sizes}
+        for scenario in [options.only] if options.only else SCENARIOS:
+            runs = measure_medians(sizes, scenario, options.runs)
             ratio = round(runs[sizes[-1]]["total_s"] / runs[sizes[0]]["total_s"], 1)
             results[scenario] = {"cpu_by_endpoints": runs, "last_to_first": ratio}
         print(json.dumps(results, indent=2))

@@ -13,9 +13,7 @@ from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, digest_assignme
 from dray.model import ServiceKey, TaskSpecEntry
 
 CACHED_BYTES_MAX: Final = 4 * 1024**2  # some 10,000 usual revisions; beyond it, the cache restarts
-CACHED_PARTS_MAX: Final = (
-    2_048  # nodes with the same services of a project share one entry
-)
+CACHED_PARTS_MAX: Final = 2_048  # nodes with the same services of a project share one entry
 REMOVED_SERVICES_MIN: Final = 64  # fewer are not worth a pass over the cache
 
 

@@ -59,7 +59,7 @@ from tests.support.fakes.store import MemoryData, MemoryStore
 
 RECONNECT_S = 1.0  # nodes poll for a new leader at most this far apart
 POLL_S = 0.05
-TIMEOUT_S = 120.0
+TIMEOUT_S = 300.0
 
 
 class CpuTimeLoop(VirtualLoop):
