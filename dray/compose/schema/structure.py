@@ -105,7 +105,9 @@ def _check_value(
     ):
         has_nbsp = isinstance(value, str) and "\xa0" in value  # `image:` and such a space
         hint = (
-            "it contains a non-breaking space: replace it with a normal space" if has_nbsp else ""
+            "it contains a non-breaking space: replace it with a normal space"
+            if has_nbsp
+            else _hint_if_no_service(path)
         )
         problems.add(
             mark,
@@ -205,20 +207,34 @@ def _report_unknown_key(
     problems.add(value.key_mark(key), (*path, key), "is not a known key", hint)
 
 
-def _misplaced_key_hint(key: str, path: KeyPath) -> str:
-    """Return a hint for a key that is known in another place."""
+def _get_service_fields() -> Mapping[str, ValueType]:
     assert COMPOSE_FILE_TYPE.fields is not None
     services = COMPOSE_FILE_TYPE.fields["services"].values
     assert services is not None
     assert services.fields is not None
-    if not path and key in services.fields:
+    return services.fields
+
+
+def _hint_if_no_service(path: KeyPath) -> str:
+    """Return a hint if what stands in the place of a service is named like one of its keys."""
+    is_key = len(path) == 2 and path[0] == "services" and path[1] in _get_service_fields()
+    return "it belongs in a service: indent it more" if is_key else ""
+
+
+def _misplaced_key_hint(key: str, path: KeyPath) -> str:
+    """Return a hint for a key that is known in another place."""
+    assert COMPOSE_FILE_TYPE.fields is not None
+    service_fields = _get_service_fields()
+    if not path and key in service_fields:
         return "it belongs in a service"
     if len(path) == 2 and path[0] == "services":
-        deploy = services.fields["deploy"].fields or {}
+        deploy = service_fields["deploy"].fields or {}
         if key in deploy:
             return "it belongs under deploy"
         if key in COMPOSE_FILE_TYPE.fields:
             return "it belongs at the top level of the file"
+    if len(path) > 2 and path[0] == "services" and key in service_fields:
+        return "it belongs directly in the service: indent it less"
     if not path:
         return "services belong under `services`, and extensions start with x-"
     return ""

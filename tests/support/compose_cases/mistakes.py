@@ -17,6 +17,11 @@ MISTAKES: Final[dict[str, tuple[str, ...]]] = {
     "service key at the top": ("image: nginx\n", "1:1 image"),
     "service at the top": ("web: {image: nginx}\n", "1:1 web"),
     "deploy key in the service": (_WEB + "    replicas: 2\n", "4:5 services.web.replicas"),
+    "service key under deploy": (
+        _WEB + "    deploy: {restart: always}\n",
+        "4:14 services.web.deploy.restart",
+    ),
+    "service key among the services": (_WEB + "  ports: [80]\n", "4:10 services.ports"),
     "top key in the service": (_WEB + "    include: [a]\n", "4:5 services.web.include"),
     "misspelt deploy key": (
         _WEB + "    deploy: {replica: 2}\n",
