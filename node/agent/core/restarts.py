@@ -101,7 +101,7 @@ def decide_restart(
         return NoRestart()
     match policy.condition:
         case RestartCondition.NONE if is_job or not is_transient:
-            return NoRestart("" if is_success else "its restart policy is none")
+            return NoRestart("" if is_success else "its restart policy is `no`")
         case RestartCondition.ON_FAILURE if is_success:
             return NoRestart()
         case (

@@ -13,6 +13,11 @@ from typing import Final
 from dray.node.runtime.interface import RefusalKind, Refused
 
 MESSAGE_LENGTH_MAX: Final = 500
+# Each layer that starts a container adds its name, which pushes the cause off the screen.
+_RUNTIME_PREFIX_PATTERN: Final = re.compile(
+    r"^(?:(?:failed to create (?:shim task|task for container)|(?:OCI runtime|runc) create failed"
+    r"|unable to start container process|error during container init): )+"
+)
 _HTTP_BAD_REQUEST: Final = 400
 _HTTP_DENIED_STATUSES: Final = (401, 403)
 
@@ -152,8 +157,8 @@ def classify_pull_error(status: int, message: str) -> Refused:
 
 
 def to_single_line(message: str) -> str:
-    """Return a message on one line, without runc's ending ": unknown", cut to 500 characters."""
-    text = " ".join(message.split()).removesuffix(": unknown")
+    """Return a message on one line, without the runtime's wrapping, cut to 500 characters."""
+    text = _RUNTIME_PREFIX_PATTERN.sub("", " ".join(message.split())).removesuffix(": unknown")
     return text if len(text) <= MESSAGE_LENGTH_MAX else text[: MESSAGE_LENGTH_MAX - 1] + "…"
 
 

@@ -165,7 +165,14 @@ def test_pull_errors_are_classified_by_their_message(
 def test_engine_error_messages_are_flattened_to_one_line_and_truncated() -> None:
     """People get the engine's words on one line, without runc's empty ending."""
     found = classify_engine_error(500, START + "a\n  b: unknown")
-    assert found.message.endswith("process: a b")
+    assert found.message == "a b"
     long = classify_engine_error(500, "x" * 2000)
     assert len(long.message) == MESSAGE_LENGTH_MAX
     assert long.message.endswith("…")
+
+
+def test_the_cause_of_a_failed_start_comes_first() -> None:
+    """Docker 28 adds two more layers than 20.10."""
+    cause = 'exec: "htpd": executable file not found in $PATH'
+    message = f"failed to create task for container: {START}error during container init: {cause}"
+    assert classify_engine_error(400, f"{message}: unknown").message == cause
