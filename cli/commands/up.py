@@ -287,6 +287,7 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         # Imported only now, so that the deployment does not wait for the reporting code.
         from dray.cli.views.changes import ChangesView, change_lines
         from dray.cli.workflows.wait.converged import report_changes_and_wait
+        from dray.cli.workflows.wait.urls import print_urls
 
         show_values = getattr(args, "show_values", False)
         if args.dry_run:
@@ -298,7 +299,7 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
                 f"{line}\n"
                 for line in change_lines(project.name, reply.services, show_values=show_values)
             )
-            _print_urls(context, project)
+            await print_urls(client, context, project)
             deployment.report_risks()
             return await foreground.follow(reply.services)
         is_plain = not (args.detach or args.wait or args.watch)
@@ -325,20 +326,13 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
                 from dray.cli.workflows.ingress.port_probes import warn_of_closed_ports
 
                 await warn_of_closed_ports(client, context, project)
-            _print_urls(context, project)
+            await print_urls(client, context, project)
         return status
 
 
 def _print_next_commands(context: Context, hidden_count: int) -> None:
     more = "; for differences from Compose: dray up --notes" if hidden_count else ""
     print(f"for the logs: dray logs -f{more}", file=context.err)
-
-
-def _print_urls(context: Context, project: ProjectSpec) -> None:
-    """Print the ingress URLs to standard error, since scripts read the list of changes."""
-    for service in project.services:
-        for route in service.dray.ingress:
-            print(f"{project.name}/{service.name}: {route.url}", file=context.err)
 
 
 async def _wait_for_orphans(

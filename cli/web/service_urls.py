@@ -1,46 +1,19 @@
-"""Lists the addresses at which services are reached: their domains and published ports."""
+"""Lists the addresses of the dashboard's projects and services."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
-from typing import Final, NamedTuple
+from collections.abc import Collection
 
-from dray.addresses import HostPort
 from dray.cli.dashboard.core.cluster_state import ClusterObjects
 from dray.cli.dashboard.core.usage import service_key
+from dray.cli.views.addresses import Address, describe_service, map_ready_hosts
 from dray.cluster.ingress import PROXY
-from dray.model import IngressRoute, NodeCondition, PortProtocol, PublishedPort, PublishMode
-from dray.views import Service
-
-# SSH, mail, DNS, databases and brokers: a browser cannot open them.
-_NON_HTTP_PORTS: Final = frozenset(
-    {21, 22, 25, 53, 110, 143, 389, 465, 587, 636, 993, 995, 1433, 1883, 2222, 3306}
-    | {4222, 5432, 5672, 6379, 8883, 9092, 11211, 27017}
-)
-_HTTPS_PORTS: Final = frozenset({443, 8443, 9443})
-_ALL_ADDRESSES: Final = ("", "0.0.0.0", "::")  # noqa: S104 - compared, not bound
-
-
-class Address(NamedTuple):
-    """A service's address; `is_link`: it is an HTTP or HTTPS URL that a browser can open."""
-
-    text: str
-    is_link: bool = False
-
-
-def describe_route(route: IngressRoute) -> Address:
-    """Return the address of an ingress route."""
-    return Address(route.url, "*" not in route.host)
 
 
 def list_addresses(objects: ClusterObjects, projects: Collection[str]) -> dict[str, list[Address]]:
     """Return the addresses in some projects, links first, by the keys of projects and services."""
-    host_by_node = {
-        node.record.name: node.info.advertise_address
-        for node in objects.nodes.values()
-        if node.info and node.condition is NodeCondition.READY
-    }
+    host_by_node = map_ready_hosts(objects.nodes.values())
     hosts_by_service = defaultdict[str, set[str]](set)
     for task in objects.tasks.values():
         if task.slot.project in projects and (host := host_by_node.get(task.node_name)):
@@ -50,35 +23,10 @@ def list_addresses(objects: ClusterObjects, projects: Collection[str]) -> dict[s
     for key, service in sorted(objects.services.items()):
         if (project := service.record.project) in projects and project != PROXY.project:
             own_host = min(hosts_by_service[key], default="")
-            addresses[key] = [*_describe_service(service, own_host, any_host)]
+            addresses[key] = [*describe_service(service.record.spec, own_host, any_host)]
             addresses[project] += addresses[key]
     return {
         key: sorted(dict.fromkeys(items), key=lambda item: not item.is_link)
         for key, items in addresses.items()
         if items
     }
-
-
-def _describe_service(service: Service, own_host: str, any_host: str) -> Iterator[Address]:
-    spec = service.record.spec
-    yield from map(describe_route, spec.dray.ingress)
-    for port in spec.ports:
-        host = own_host or (any_host if port.mode is PublishMode.INGRESS else "")
-        if port.host_ip not in _ALL_ADDRESSES:
-            host = port.host_ip
-        if host and port.published and not port.published_end:
-            yield _describe_port(port, host)
-
-
-def _describe_port(port: PublishedPort, host: str) -> Address:
-    address = str(HostPort(host, port.published))
-    if port.count > 1:
-        address += f"-{port.last_published}"
-    if port.protocol is not PortProtocol.TCP:
-        return Address(f"{address}/{port.protocol.name.lower()}")
-    guess = "https" if port.target in _HTTPS_PORTS else "http"
-    scheme = port.app_protocol or ("" if port.target in _NON_HTTP_PORTS else guess)
-    is_loopback = host.startswith("127.") or host == "::1"  # a link would lead to the user's own
-    if scheme not in ("http", "https") or is_loopback or port.count > 1:
-        return Address(address)
-    return Address(f"{scheme}://{address}", is_link=True)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import OutputFormat
 from dray.cli.views.changes import ChangesView, change_lines, change_summary_lines
+from dray.clock import SystemClock
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.waiting import (
     describe_failure,
@@ -16,13 +17,15 @@ from dray.deploy.waiting import (
     select_awaited_revisions,
     wait_with_timeout,
 )
-from dray.utils.terminal_text import can_redraw
+from dray.utils.terminal_text import can_redraw, hides_progress
+from dray.utils.timeouts import cancel_and_wait
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
     from dray.client import Client
 
 
+EARLY_REPORT_INTERVAL_S: Final = 20.0
 _STATUS_BY_OUTCOME: Final = {
     WaitOutcome.ROLLED_BACK: ExitCode.ROLLED_BACK,
     WaitOutcome.PENDING: ExitCode.TIMED_OUT,
@@ -74,7 +77,11 @@ async def wait_and_report_outcome(
 
     try:
         with progress_display(context, progress) as show:
-            outcome = await wait_with_timeout(client, project, progress, show, timeout_s)
+            early_report = asyncio.create_task(_report_early(client, context, project, progress))
+            try:
+                outcome = await wait_with_timeout(client, project, progress, show, timeout_s)
+            finally:
+                await cancel_and_wait(early_report)
         if outcome is WaitOutcome.CONVERGED:
             for line in progress.warning_lines():
                 context.warn(f"warning: {line}")
@@ -103,3 +110,21 @@ async def wait_and_report_outcome(
         for command, when in next_commands.items():
             print(f"    {command:<{width}}   {when}", file=context.err)
     return _STATUS_BY_OUTCOME.get(outcome, ExitCode.REFUSED)
+
+
+async def _report_early(
+    client: Client, context: Context, project: str, progress: RolloutTracker
+) -> None:
+    """Print the first diagnosis of a long wait into a log; a terminal shows the cause live."""
+    from dray.cli.workflows.diagnostics.output import fetch_failures, print_failures
+
+    if can_redraw(context.err) or hides_progress(context.err):
+        return
+    clock = SystemClock()
+    while True:
+        await clock.sleep(EARLY_REPORT_INTERVAL_S)
+        failing = [status.service for status in progress.service_progress() if status.problems]
+        if problems := await fetch_failures(client, project, failing):
+            print_failures(context, problems, {}, is_first_named=False)
+            context.warn("still waiting, in case it recovers; Ctrl-C leaves the cluster as it is")
+            return

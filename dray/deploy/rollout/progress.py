@@ -26,6 +26,7 @@ from dray.views.text import (
 
 PORTS_SHOWN_MAX: Final = 5  # of one service in its line
 PROBLEMS_SHOWN_MAX: Final = 3  # of one service when the wait is over
+_LINES_REMEMBERED_MAX: Final = 100  # of one failing service
 
 
 class WaitOutcome(enum.Enum):
@@ -106,6 +107,7 @@ class RolloutTracker:
         self._ignores_ports = ignores_ports
         self._services: dict[str, Service] = {}
         self._last_line_by_service: dict[str, str] = {}
+        self._lines_since_problem: dict[str, set[str]] = {}
         self._crash_tracker = CrashTracker()
         self._stability = TaskStabilityTracker()
         self._last_response_s = 0.0  # monotonic
@@ -126,12 +128,24 @@ class RolloutTracker:
                 continue
             self._crash_tracker.observe(service, now_s)
             line = _progress_line(service)
-            stable_line = _VOLATILE_TEXT_PATTERN.sub("", line)
-            if self._last_line_by_service.get(name) != stable_line:
-                self._last_line_by_service[name] = stable_line
+            if self._record_line(service, _VOLATILE_TEXT_PATTERN.sub("", line)):
                 lines.append(line)
         self._awaited_revisions = {**self._find_failed_jobs(), **self._requested_revisions}
         return lines
+
+    def _record_line(self, service: Service, line: str) -> bool:
+        """Return whether a line is new. A failing service repeats its states with each retry."""
+        name = service.record.spec.name
+        is_new = self._last_line_by_service.get(name) != line
+        self._last_line_by_service[name] = line
+        if service.is_converged:
+            self._lines_since_problem.pop(name, None)
+        elif service.problems or name in self._lines_since_problem:
+            printed = self._lines_since_problem.setdefault(name, set())
+            is_new &= line not in printed
+            if len(printed) < _LINES_REMEMBERED_MAX:
+                printed.add(line)
+        return is_new
 
     def _find_failed_jobs(self) -> dict[str, int]:
         """Return the revisions of failed jobs, such as migrations, that hold up the request."""
@@ -425,8 +439,15 @@ def _brief_status(service: Service) -> str:
         return "; ".join(filter(None, (_status_text(service, with_total=False), requests)))
     counts = format_slot_counts(service.slots)
     return "  ".join(
-        filter(None, (counts or "nothing to run", format_ports(_ports_to_show(service))))
+        filter(None, (counts or _describe_idle(service), format_ports(_ports_to_show(service))))
     )
+
+
+def _describe_idle(service: Service) -> str:
+    spec = service.record.spec
+    if spec.is_stopped:
+        return "stopped"
+    return "waits for its schedule" if spec.dray.schedule else "nothing to run"
 
 
 def _ports_to_show(service: Service) -> tuple[PublishedPort, ...]:
@@ -438,10 +459,7 @@ def _status_text(service: Service, *, with_total: bool = True) -> str:
     rollout = service.rollout
     note = f"; {rollout.message}" if rollout is not None and rollout.message else ""
     if service.is_converged:
-        spec = service.record.spec
-        is_scheduled = spec.dray.schedule and not spec.is_stopped
-        idle = "waits for its schedule" if is_scheduled else "nothing to run"
-        return f"converged, {counts or idle}{note}"
+        return f"done, {counts or _describe_idle(service)}{note}"
     if service.watched_until_unix_s and not any(count.restarts for count in service.slots):
         # Only the monitor period remains; say so, or the wait looks like a hang.
         return f"{counts}, watched for {service.record.spec.update.monitor_s:g} s{note}"

@@ -31,7 +31,7 @@ def test_the_demo_deploys_scales_and_removes_a_project_and_leaves_nothing() -> N
     lines = done.stdout.splitlines()
     assert sum(" running " in line for line in lines) >= 7, done.stdout  # shown by ps, twice
     assert any("3 replicas answered" in line for line in lines), done.stdout
-    assert any("web: converged, 5 running" in line for line in lines), done.stdout
+    assert any("web: done, 5 running" in line for line in lines), done.stdout
     assert any("project demo: removed" in line for line in lines), done.stdout
     assert lines[-1].endswith("nothing left behind."), done.stdout
 

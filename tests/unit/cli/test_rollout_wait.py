@@ -182,7 +182,23 @@ def test_unchanged_progress_is_printed_once() -> None:
     assert progress.apply_changes([change]) == ["web: 0 of 1 running, 1 starting"]
     assert progress.apply_changes([change]) == []
     done = ObjectChange(service=a_service_view(is_converged=True))
-    assert progress.apply_changes([done]) == ["web: converged, 1 starting"]
+    assert progress.apply_changes([done]) == ["web: done, 1 starting"]
+
+
+def test_the_retries_of_a_failing_service_print_no_further_lines() -> None:
+    """A CI log would otherwise fill with the same two lines."""
+    progress = RolloutTracker({"web": 1})
+    starting = a_service_view()
+    failing = replace(starting, problems=("htpd is not found",))
+    states = (*(failing, starting) * 5, a_service_view(is_converged=True))
+    lines = [
+        line for state in states for line in progress.apply_changes([ObjectChange(service=state)])
+    ]
+    assert lines == [
+        "web: 0 of 1 running, 1 starting; htpd is not found",
+        "web: 0 of 1 running, 1 starting",
+        "web: done, 1 starting",
+    ]
 
 
 def test_problems_are_listed_for_unconverged_services() -> None:

@@ -1,0 +1,36 @@
+"""Prints where a project that was just deployed can be reached."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, Final
+
+from dray.cli.views.addresses import describe_service, map_ready_hosts
+from dray.errors import DrayError
+
+if TYPE_CHECKING:
+    from dray.cli.base.context import Context
+    from dray.client import Client
+    from dray.model import ProjectSpec
+
+_PORTS_SHOWN_MAX: Final = 3  # of one service; `dray port` lists all
+_FETCH_TIMEOUT_S: Final = 3.0
+
+
+async def print_urls(client: Client, context: Context, project: ProjectSpec) -> None:
+    """Print the addresses to standard error, since scripts read the list of changes."""
+    own_hosts: dict[str, str] = {}
+    any_host = ""
+    if any(service.ports for service in project.services):
+        with contextlib.suppress(DrayError, TimeoutError):  # the deployment has succeeded anyway
+            async with asyncio.timeout(_FETCH_TIMEOUT_S):
+                hosts = map_ready_hosts((await client.list_nodes()).nodes)
+                any_host = min(hosts.values(), default="")
+                for task in (await client.list_tasks(project.name)).tasks:
+                    if task.node_name in hosts:
+                        own_hosts.setdefault(task.slot.service, hosts[task.node_name])
+    for service in project.services:
+        addresses = list(describe_service(service, own_hosts.get(service.name, ""), any_host))
+        for address in addresses[: len(service.dray.ingress) + _PORTS_SHOWN_MAX]:
+            print(f"{project.name}/{service.name}: {address.text}", file=context.err)
