@@ -300,7 +300,6 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
                 for line in change_lines(project.name, reply.services, show_values=show_values)
             )
             await print_urls(client, context, project)
-            deployment.report_risks()
             return await foreground.follow(reply.services)
         is_plain = not (args.detach or args.wait or args.watch)
         if is_plain and deployment.is_first and context.err.isatty():

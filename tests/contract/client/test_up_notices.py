@@ -38,7 +38,7 @@ async def up(made, directory, *flags, text=PLAIN, status=ExitCode.CONVERGED):
     await asyncio.to_thread((directory / "compose.yaml").write_text, text)
     result = await run_command(made, "up", "-d", "-f", str(directory / "compose.yaml"), *flags)
     assert result[0] == status, result
-    lines = (line for line in result[2].splitlines() if line != "shop/db: 10.0.0.1:5432")
+    lines = (line for line in result[2].splitlines() if not line.endswith(".0.0.1:5432"))
     return [line for line in lines if "did not wait" not in line]
 
 
