@@ -3,7 +3,8 @@
 `python -m benchmarks.cluster.failures [NAME …]` (as root) runs three managers, and causes one
 failure after another with plain Compose files. Each time it reads the first five lines of
 `dray status` in a terminal of 80 columns. A good start and a good update come first, and must not
-be called failures. Prints JSON; returns 1 if one of these does not hold.
+be called failures. Prints JSON; returns 1 if one of these does not hold. `--details` also shows
+`dray explain` and what the suggested commands print.
 """
 
 from __future__ import annotations
@@ -42,8 +43,9 @@ def report(*lines: str) -> None:
 class Operator:
     """A user of the cluster, on its first host."""
 
-    def __init__(self, made: Machines) -> None:
+    def __init__(self, made: Machines, *, with_details: bool) -> None:
         self.made, self.lab, self.host = made, made.lab, made.lab.host(1)
+        self.with_details = with_details
 
     def dray(self, *arguments: str) -> str:
         """Run a command that must succeed."""
@@ -58,8 +60,9 @@ class Operator:
         return [line[at : at + 80] for line in lines for at in range(0, len(line) or 1, 80)]
 
     def show(self, *arguments: str) -> None:
-        """Report a command and what it shows."""
-        report(f"$ dray {' '.join(arguments)}", *self.look(*arguments))
+        """Report a command and what it shows, if details are wanted."""
+        if self.with_details:
+            report(f"$ dray {' '.join(arguments)}", *self.look(*arguments))
 
     def write(self, project: str, service: dict[str, Any], **others: Any) -> str:
         """Write a file with the one service `web`; return its path."""
@@ -96,11 +99,8 @@ def crash_after_update(user: Operator) -> Iterator[None]:
     broken = {**service, "command": ["sh", "-c", CRASH]}
     with user.deploy("shop", broken, volumes=volumes):
         yield
-        report("$ dray up", *user.look("up", "-f", "/run/shop.yaml")[-15:])
         user.show("explain", "shop/web")
-        user.show("logs", "shop/web")
         user.dray("revert", "shop/web")  # it must help
-        user.show("status")
 
 
 @contextmanager
@@ -140,7 +140,7 @@ def break_backup(user: Operator) -> Iterator[None]:
     volumes = {"data": {"x-dray": {"backup": {"to": "nas"}}}}
     user.dray("up", "-f", user.write("db", {**SERVER, "volumes": ["data:/data"]}, volumes=volumes))
     user.host.exec(["rm", "-r", "/run/repository"])
-    user.show("volume", "backup", "db/data")
+    report(*user.look("volume", "backup", "db/data"))
     yield
     user.show("explain", "db/web")
     user.dray("down", "-p", "db")
@@ -259,7 +259,7 @@ def measure(user: Operator, failure: Failure) -> dict[str, Any]:
             began_s = time.monotonic()
             is_met, lines = user.wait_for_status(is_named)
             result.update(is_named=is_met, after_s=round(time.monotonic() - began_s), lines=lines)
-            user.show("status")
+            report(*lines)
             if suggested := READING_COMMAND.search("\n".join(lines)):
                 user.show(*suggested[1].split())
     except Exception as error:  # noqa: BLE001 - the other failures are still worth the lab
@@ -272,13 +272,15 @@ def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(FAILURES)}")
-    names, results = parser.parse_args().names or list(FAILURES), about("failures")
+    parser.add_argument("--details", action="store_true", help="show more commands; slower")
+    arguments = parser.parse_args()
+    names, results = arguments.names or list(FAILURES), about("failures")
     if unknown := set(names) - FAILURES.keys():
         parser.error(f"there is no failure {min(unknown)}")
     results["failures"] = measured = {}
     with Lab.up(3) as lab, machines(lab) as made:
         made.form(3)
-        user = Operator(made)
+        user = Operator(made, with_details=arguments.details)
         try:
             user.wait_for_status(lambda lines: lines[0] == "All is well.")
             results["verdicts_in_good_times"] = verdicts = watch_good_deployments(user)
