@@ -338,7 +338,11 @@ class ExplainView:
         lines += _failure_lines(reply.restarting, causes)
         if not any(problem.log_lines for problem in diagnosis.problems):
             lines += _output_lines(reply.restarting)
-        lines += (_format_replaced_task(task) for task in reply.replaced if is_new(task.reason))
+        latest_by_reason: dict[tuple[int, str], Task] = {}
+        for task in reply.replaced:  # newest first
+            latest_by_reason.setdefault((task.slot.slot, task.reason), task)
+        replaced = (task for task in latest_by_reason.values() if is_new(task.reason))
+        lines += (_format_replaced_task(task, self.now_s) for task in replaced)
         if service is not None:
             printed = "\n".join(lines)
             lines += [text for text in service.problems if is_new(text) and text not in printed]
@@ -411,9 +415,12 @@ def _estimate_lines(service: Service | None) -> list[str]:
     return [f"placement counts {cpus} CPUs and {size} for each replica ({source})"]
 
 
-def _format_replaced_task(task: Task) -> str:
+def _format_replaced_task(task: Task, now_s: float) -> str:
     name, node = f"{task.slot.service}.{task.slot.slot}", task.node_name or "a removed node"
-    when = f" at {format_timestamp(task.observed.since_unix_s)}" if task.observed else ""
+    when = ""
+    if task.observed:
+        age = format_age(task.observed.since_unix_s, now_s) if now_s else ""
+        when = f" {age} ago" if age else f" at {format_timestamp(task.observed.since_unix_s)}"
     return f"an earlier {name} on {node} stopped{when}: {task.reason}"
 
 

@@ -102,8 +102,12 @@ class ExplainHandler(Handlers):
             diagnosis=diagnosis,
         )
         problems = "\n".join(service.problems)
+        causes = [problem.cause for problem in diagnosis.problems if problem.cause]
         warnings = (
-            warning for warning in planned.warnings if warning.split(": ", 1)[-1] not in problems
+            warning
+            for warning in planned.warnings
+            if warning.split(": ", 1)[-1] not in problems
+            and not any(cause in warning for cause in causes)
         )
         return HandlerResult(reply, state, tuple(warnings))
 

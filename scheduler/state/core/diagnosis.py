@@ -78,7 +78,9 @@ def diagnose(
         elif symptom.activity:
             activities.append(replace(symptom, problem=problem))
     for key, problem in lasting.items():
-        if key not in by_key and state.leader_state is not None:
+        service_key = ServiceKey(problem.project, problem.service)
+        is_removed = bool(problem.service) and service_key not in state.snapshot.services
+        if key not in by_key and state.leader_state is not None and not is_removed:
             ended = replace(problem, message="", next_step="")
             activities.append(Symptom(key[0], 0.0, ended, activity=_describe_recovery(problem)))
     down = {item.problem.subject for item in failures if item.problem.kind in _DOWN_KINDS}
@@ -134,9 +136,12 @@ def _drop_effects(state: ClusterState, failures: list[Symptom]) -> list[Symptom]
     for symptom in sorted(failures, key=_rank):
         if symptom.problem.kind in _DOWN_KINDS and symptom.problem.service:
             causes.setdefault(symptom.problem.subject, symptom)
+    blocked = {subject for subject, cause in causes.items() if cause.problem.kind == "port"}
 
     def is_effect(symptom: Symptom) -> bool:
         problem = symptom.problem
+        if symptom.unpublished:
+            return symptom.unpublished <= blocked
         if causes.get(problem.subject, symptom) is symptom:
             return False
         rollout = state.snapshot.rollouts.get(ServiceKey(problem.project, problem.service))

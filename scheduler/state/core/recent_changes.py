@@ -36,7 +36,11 @@ def add_recent_change(state: ClusterState, problem: Problem) -> Problem:
         return problem
     undo = _suggest_undo(state, key, history)
     actions = (undo, *problem.actions)[:ACTIONS_MAX] if undo else problem.actions
-    return replace(problem, change=_describe_change(history[1], newest), actions=actions)
+    # After a second attempt, the difference from the first one explains nothing.
+    before = history[1]
+    if before.outcome is RevisionOutcome.FAILED and not newest.reverted_from:
+        before = last_working_revision(history) or before
+    return replace(problem, change=_describe_change(before, newest), actions=actions)
 
 
 def _describe_change(before: ServiceRecord, after: ServiceRecord) -> RecentChange:

@@ -26,6 +26,8 @@ class Symptom:
             empty: it is a failure from its start. One with an endless grace period never is.
         is_unknown: The activity is that a node has not reported.
         is_effect: It follows from another problem, such as that of a dependency.
+        unpublished: The services, as PROJECT/SERVICE, whose ports are all that a node's fault is
+            about.
         may_follow_update: A deployment of its service can cause it.
     """
 
@@ -36,6 +38,7 @@ class Symptom:
     activity: str = ""
     is_unknown: bool = False
     is_effect: bool = False
+    unpublished: frozenset[str] = frozenset()
     may_follow_update: bool = False
 
     @property

@@ -8,7 +8,8 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
-from dray.model import Availability, Fault, FaultKind, NodeCondition
+from dray.model import UNPUBLISHED, Availability, Fault, FaultKind, NodeCondition
+from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Symptom, suggest
@@ -36,7 +37,7 @@ def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
     for record in state.snapshot.nodes.values():
         node, name = state.node_view(record), record.name
         if node.condition is NodeCondition.READY:
-            yield from _list_fault_symptoms(node)
+            yield from _list_fault_symptoms(node, observed.get(record.node_id))
         elif record.availability is Availability.DRAIN:
             continue
         elif record.node_id in observed and (zone := observed[record.node_id].cut_off_zone):
@@ -109,7 +110,7 @@ def _describe_zone_outage(zone: str, names: list[str]) -> Problem:
     return replace(problem, headline=f"zone {zone} is cut off", cause=cause)
 
 
-def _list_fault_symptoms(node: Node) -> Iterator[Symptom]:
+def _list_fault_symptoms(node: Node, observation: NodeObservation | None) -> Iterator[Symptom]:
     name = node.record.name
     for fault in node.faults:
         if fault.kind in _DISK_FAULTS:
@@ -117,12 +118,34 @@ def _list_fault_symptoms(node: Node) -> Iterator[Symptom]:
         elif fault.kind is FaultKind.DAEMON_LATE:
             problem, activity = _describe_fault(name, fault), f"node {name} is overloaded"
             yield Symptom("daemon_late", OVERLOAD_GRACE_S, problem, activity=activity)
+        elif services := _find_unpublished_services(fault, observation):
+            action = suggest("dray up", f"after changing the port; or free it on {name}")
+            headline = f"node {name} cannot publish a port"
+            problem = replace(_describe_fault(name, fault), headline=headline, actions=(action,))
+            topic = fault.kind.name.lower()
+            yield Symptom(topic, FAULT_GRACE_S, problem, is_effect=True, unpublished=services)
         elif fault.kind is not FaultKind.LIVE_RESTORE_OFF:  # a setting, which may be intended
             yield Symptom(fault.kind.name.lower(), FAULT_GRACE_S, _describe_fault(name, fault))
     size_bytes = node.info.capacity.disk_bytes if node.info else 0
     if node.usage and size_bytes and node.usage.disk_bytes >= DISK_USED_FRACTION_MAX * size_bytes:
         message = f"Docker's disk is {100 * node.usage.disk_bytes // size_bytes} % full"
         yield Symptom("disk", FAULT_GRACE_S, _describe_full_disk(name, message))
+
+
+def _find_unpublished_services(fault: Fault, observation: NodeObservation | None) -> frozenset[str]:
+    """Return the services whose refused ports a fault repeats; none if it says anything else."""
+    if fault.kind is not FaultKind.NETWORK_BROKEN or not (
+        observation and observation.service_ports
+    ):
+        return frozenset()
+    rest, services = fault.message, set()
+    for key, ports in observation.service_ports.items():
+        for refusal in ports.refusals:
+            name = f"{key.project}/{key.service}"
+            if (text := f"{name}{UNPUBLISHED}{refusal.reason}") in rest:
+                rest = rest.replace(text, "")
+                services.add(name)
+    return frozenset(() if rest.strip("; ") else services)
 
 
 def _describe_full_disk(name: str, message: str) -> Problem:

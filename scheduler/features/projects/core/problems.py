@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from dray.model import JOB_KINDS, ONLY_BY_HAND, NodeCondition, ServiceKey, ServiceRecord
+from dray.model import JOB_KINDS, ONLY_BY_HAND, Health, NodeCondition, ServiceKey, ServiceRecord
 from dray.scheduler.features.projects.core.causes import Cause, find_cause, find_update_obstacle
 from dray.scheduler.features.projects.core.closed_ports import describe_closed_published_ports
 from dray.scheduler.planning.jobs.schedule import Schedule
@@ -51,7 +51,7 @@ def list_service_symptoms(
     if record.spec.dray.schedule:
         yield from _list_scheduled_job_symptoms(state, record, key, newest_runs.get(key))
     elif any(
-        count.crash_looping or count.state not in _SERVING_STATES
+        count.crash_looping or count.restarts or count.state not in _SERVING_STATES
         for count in state.count_slots([key])
     ):
         yield from _list_slot_symptoms(state, record, key)
@@ -130,7 +130,7 @@ def _list_slot_symptoms(
     if looping := [task for task in tasks if task.is_crash_looping]:
         summary = f"{len({task.slot for task in looping})} of {len(wanted)} replicas keep crashing"
         yield build("crash-loop", CRASH_LOOP_GRACE_S, summary, looping)
-    lacking = wanted - {task.slot for task in tasks if task.state in _SERVING_STATES}
+    lacking = wanted - {task.slot for task in tasks if _has_started(task)}
     waiting = [task for task in tasks if task.slot in lacking and not task.is_stopping]
     is_serving = lacking != wanted
     failing = [task for task in waiting if _is_failing(state, task, is_serving=is_serving)]
@@ -138,6 +138,13 @@ def _list_slot_symptoms(
     for grace_s, affected in ((FAILURE_GRACE_S, failing), (START_GRACE_S, waiting)):
         if affected:
             yield build("replicas", grace_s, summary, affected)
+
+
+def _has_started(task: Task) -> bool:
+    """Return whether a task runs or is done; after a failure, it must have become healthy too."""
+    report = task.observed
+    is_retrying = report is not None and report.short_runs_s and report.health is Health.STARTING
+    return task.state in _SERVING_STATES and not (task.state is SlotState.RUNNING and is_retrying)
 
 
 def _list_job_symptoms(

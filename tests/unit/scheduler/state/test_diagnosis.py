@@ -11,6 +11,7 @@ from dray.cli.views.diagnosis import derive_diagnosis
 from dray.cli.views.status_and_explain import ExplainView, StatusView
 from dray.cluster.port_reports import PortRefusal, ServicePorts, digest_ports
 from dray.model import (
+    UNPUBLISHED,
     AttemptReport,
     AttemptState,
     Availability,
@@ -76,6 +77,7 @@ CRASHED = replace(RUNNING, state=AttemptState.FAILED, exit_code=1, reason=CAUSE)
 LOOPING = replace(
     CRASHED, attempt=4, restarts_total=4, short_runs_s=(1.0,) * 3, next_attempt_unix_s=NOW_S + 5
 )
+RESTARTED = replace(RUNNING, attempt=2, restarts_total=1, short_runs_s=(1.0,))
 PULLING = replace(RUNNING, state=AttemptState.PULLING)
 WEB = a_service(replicas=1, image="web:2")
 
@@ -121,6 +123,14 @@ def with_fault(kind):
         (
             {
                 "report": replace(RUNNING, state=AttemptState.CREATING, attempt=2),
+                "earlier_attempts": {task_id(1): (CRASHED,)},
+            },
+            "shop/web has failed and is restarted",
+            "dray logs shop/web",
+        ),
+        (
+            {
+                "report": replace(RESTARTED, health=Health.STARTING),
                 "earlier_attempts": {task_id(1): (CRASHED,)},
             },
             "shop/web has failed and is restarted",
@@ -185,6 +195,7 @@ def test_a_failure_is_the_first_problem_at_once(given, headline, command):
     ("given", "verdict"),
     [
         ({}, Verdict.HEALTHY),
+        ({"report": replace(RESTARTED, health=Health.HEALTHY)}, Verdict.HEALTHY),
         ({"report": None, "spec": a_service(replicas=0)}, Verdict.HEALTHY),
         ({"report": None}, Verdict.CHANGING),
         ({"report": PULLING}, Verdict.CHANGING),
@@ -248,6 +259,20 @@ def test_a_crash_after_an_update_is_one_problem_with_the_change_and_a_revert():
     assert "web:2" not in quiet
 
 
+def test_a_second_failed_deployment_is_compared_with_the_revision_that_served():
+    """The user has run `dray up` again with the same mistake."""
+    state = build_state(LOOPING, before=build_earlier())
+    second = replace(state.snapshot.services[a_key()], outcome=RevisionOutcome.FAILED)
+    state = with_stored(
+        state,
+        services={a_key(): replace(second, revision=3)},
+        revisions={**state.snapshot.revisions, (a_key(), 2): second},
+    )
+    change = run_diagnosis(state).problems[0].change
+    assert change.revision == 3
+    assert "web:1 → web:2" in change.differences[0]
+
+
 def test_no_revert_is_suggested_to_a_revision_that_failed_or_for_a_lost_node():
     """It would not help."""
     failed = build_state(LOOPING, before=build_earlier(RevisionOutcome.FAILED))
@@ -276,11 +301,19 @@ def show_status(state):
 
 
 def test_a_taken_port_is_named_although_the_container_runs():
-    """Once the other program has gone, all is well."""
+    """The node's fault says the same, and is shown only if no service has that problem."""
     spec = a_service(replicas=1, ports=(a_port(8000, 8081),))
     ports = ServicePorts(a_key(), digest_ports(spec.ports), ())
     refused = replace(ports, refusals=(PortRefusal("8081/tcp", "it is in use"),))
-    busy = replace(READY, service_ports={a_key(): refused}, busy_ports=("8081/tcp",))
+    fault = Fault(FaultKind.NETWORK_BROKEN, 0.0, f"shop/web{UNPUBLISHED}it is in use")
+    refusing = replace(READY, service_ports={a_key(): refused}, faults=(fault,))
+    assert show_status(build_state(node=refusing, spec=spec))[1] == "node n1 cannot publish a port"
+    busy = replace(refusing, busy_ports=("8081/tcp",))
+    broken = replace(busy, faults=(replace(fault, message=f"no route; {fault.message}"),))
+    assert show_status(build_state(node=broken, spec=spec))[:2] == [
+        "Not healthy: 2 problems.",
+        "node n1 has a fault",
+    ]
     assert show_status(build_state(node=busy, spec=spec)) == [
         "Not healthy: 1 problem.",
         "shop/web cannot publish its port",
@@ -396,6 +429,8 @@ def test_a_lasting_problem_keeps_its_start_and_is_stored_without_its_diagnosis()
     (problem,) = run_diagnosis(state, log.problems).problems
     assert (problem.since_unix_s, problem.is_new) == (NOW_S, False)
     assert run_diagnosis(build_state(), log.problems).verdict is Verdict.CHANGING
+    removed = with_stored(build_state(None), services={})
+    assert run_diagnosis(removed, log.problems).verdict is Verdict.HEALTHY
 
 
 @pytest.mark.parametrize("is_diagnosed", [True, False], ids=["current", "older scheduler"])
