@@ -315,7 +315,7 @@ class HistoryView:
     def _revision_notes(self, record: ServiceRecord) -> list[str]:
         notes = []
         if running := self._task_count(record):
-            notes.append(f"{pluralize(running, 'task')} {'run' if running > 1 else 'runs'} it")
+            notes.append(f"in use by {pluralize(running, 'container')}")
         if (share := self._traffic_percent(record)) is not None:
             notes.append(f"gets {share} % of the traffic")
         if failure := self._describe_failed_rollout(record):

@@ -15,8 +15,8 @@ from dray.scheduler.planning.reasons import Absence, Awaited, Reason
 _BUDGET_HINT: Final = "; to go on without that, raise x-dray.unavailable_max"
 _PRESUMED_SET_HINT: Final = "; if they are independent, add `x-dray: {set: false}`"
 _TEMPLATE_BY_AWAITED: Final = {
-    Awaited.START: "a task of {} to run",
-    Awaited.HEALTH: "a task of {} to run and its health check to succeed",
+    Awaited.START: "{} to run",
+    Awaited.HEALTH: "{} to run and its health check to succeed",
     Awaited.HEALTH_WITHOUT_CHECK: (
         "{} to be healthy, but that has no health check: add one, or "
         "write condition: service_started"

@@ -129,7 +129,8 @@ class CrashTracker:
 
     def restart_warnings(self, name: str) -> tuple[str, ...]:
         """Return a warning for a service that crashed during the wait and has recovered."""
-        count = self._histories[name].new_restarts if name in self._histories else 0
+        history = self._histories.get(name, _RestartHistory(0))
+        count = min(history.new_restarts, history.restarts)  # not those of replaced containers
         if not count:
             return ()
         return (f"{pluralize(count, 'restart')} before it stayed up; `dray ps -a` shows why",)

@@ -133,7 +133,7 @@ async def test_a_follower_returns_the_task_states_that_the_leader_observes() -> 
         made.lead(
             planning_notes={"shop/web": (reasons.DependencyWait("db", reasons.Awaited.START),)}
         )
-        assert (await client.list_tasks("shop")).tasks[2].reason == "waits for a task of db to run"
+        assert (await client.list_tasks("shop")).tasks[2].reason == "waits for db to run"
         made.lead(
             pending_reasons={a_slot(3): reasons.NoSuitableNode("no node has 2 GiB of memory")}
         )

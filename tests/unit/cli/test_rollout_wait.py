@@ -371,3 +371,13 @@ def test_a_small_terminal_hides_finished_services_first() -> None:
     assert all(len(line) < 80 for _, lines in rows for line in lines)
     rows, left_out = fit_to_screen(progress.service_progress(), 80, rows_max=1, note_lines_max=2)
     assert ([each.service for each, _ in rows], left_out) == (["web"], 9)
+
+
+def test_crashes_of_the_replaced_revision_give_no_warning() -> None:
+    """The old container of a crash loop goes on crashing while `dray revert` waits."""
+    progress = RolloutTracker({"web": 2})
+    for restarts in (7, 8, 0):
+        service = a_service_view(revision=2, is_converged=not restarts)
+        slots = (replace(service.slots[0], restarts=restarts),)
+        progress.apply_changes([ObjectChange(service=replace(service, slots=slots))])
+    assert (progress.outcome(), progress.warning_lines()) == (WaitOutcome.CONVERGED, [])

@@ -121,7 +121,11 @@ def test_history_rows_show_task_counts_and_rolled_back_revisions() -> None:
     rollout = Rollout(RolloutState.ROLLED_BACK, from_revision=2, to_revision=3)
     revisions = [a_record(revision=number) for number in (3, 2, 1)]
     view = HistoryView(revisions, NOW_S, tasks, rollout)
-    assert [row[-1] for row in view.table().rows] == ["failed, rolled back", "2 tasks run it", ""]
+    assert [row[-1] for row in view.table().rows] == [
+        "failed, rolled back",
+        "in use by 2 containers",
+        "",
+    ]
     found = [(each["tasks"], each["is_failed"]) for each in _plain(view)]
     assert found == [(0, True), (2, False), (0, False)]
 
