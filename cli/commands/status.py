@@ -29,6 +29,7 @@ _RECOVER_HINT: Final = (
     "if they are lost for good, run `dray cluster recover-quorum` on one manager that is left"
 )
 _NO_SCHEDULER_HINT: Final = f"if most managers are down, start them; {_RECOVER_HINT}"
+_NO_SCHEDULER_VERDICT: Final = "Unknown: no manager responds. Containers do not need one to run."
 _NO_QUORUM_MESSAGE: Final = (
     "etcd has no quorum, so nothing can change; containers keep running. Start the members that "
     "are down"
@@ -70,6 +71,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.status_and_explain import StatusView
     from dray.cli.workflows.diagnostics.output import print_lines
     from dray.cluster.quorum_loss import is_quorum_lost
+    from dray.views import Verdict
 
     problems: tuple[Problem, ...] | None = None
     diagnosis: Diagnosis | None = None
@@ -90,6 +92,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     except (Unavailable, DeadlineExceeded) as error:
         if context.settings.context is not None:  # a scheduler does not start without quorum
             error.hint = "; ".join(filter(None, (error.hint, _NO_SCHEDULER_HINT)))
+            if context.is_table and context.out.isatty():
+                print_lines(context, lambda _: [_NO_SCHEDULER_VERDICT], Verdict.UNKNOWN)
         raise
     if is_lost := is_quorum_lost(reply.etcd):  # nobody can record that the leader's lease expired
         reply = replace(reply, leader=None)

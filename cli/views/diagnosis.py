@@ -87,7 +87,7 @@ def format_problem(
     Args:
         now_s: The wall clock; 0: ages are left out.
         width: Columns at which lines are wrapped; 0: they are not.
-        cause_lines_max: A wrapped cause is cut after so many lines.
+        cause_lines_max: A wrapped cause loses its middle to fit in so many lines.
     """
     lines = wrap_line(describe_headline(problem, now_s), width) if with_headline else []
     lines += _format_field("Cause:", problem.cause, width, cause_lines_max)
@@ -102,7 +102,8 @@ def format_problem(
 
 def format_activity(activity: Problem) -> str:
     """Return "shop/web is starting: pulling nginx"."""
-    return escape_line(": ".join(filter(None, (activity.headline, activity.cause))))
+    cause = "" if activity.headline.endswith(activity.cause) else activity.cause
+    return escape_line(": ".join(filter(None, (activity.headline, cause))))
 
 
 def wrap_line(text: str, width: int, indent: int = 0) -> list[str]:
@@ -137,15 +138,15 @@ def _format_field(label: str, text: str, width: int, lines_max: int | None = Non
     head, text = f"  {label}".ljust(_LABEL_WIDTH), escape_line(text)
     if not (text and width):
         return [head + text] * bool(text)
-    return textwrap.wrap(
-        text,
-        max(width, _WIDTH_MIN),
-        initial_indent=head,
-        subsequent_indent=" " * _LABEL_WIDTH,
-        break_on_hyphens=False,
-        max_lines=lines_max,
-        placeholder=" … (--verbose)",
+    width, indent = max(width, _WIDTH_MIN), " " * _LABEL_WIDTH
+    lines = textwrap.wrap(
+        text, width, initial_indent=head, subsequent_indent=indent, break_on_hyphens=False
     )
+    if lines_max is None or len(lines) <= lines_max:
+        return lines
+    # The root of a chain of errors is at its end.
+    end = text[-(width - _LABEL_WIDTH - 1) :]
+    return [*lines[: lines_max - 1], f"{indent}… {end.partition(' ')[2] or end[1:]}"]
 
 
 def diagnosis_to_json(diagnosis: Diagnosis) -> dict[str, object]:

@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
+from dray.cli.views.text import format_age
 from dray.views.text import join_truncated, pluralize
 
 if TYPE_CHECKING:
@@ -64,7 +65,7 @@ def summarize_risks(reply: ListRisksResponse | None) -> str:
     """Return the line of `dray status`; None stands for no response."""
     if reply is None:
         return "not known: `dray cluster risks`"
-    age = f" (as of {reply.age_s:.0f} s ago)" if reply.age_s else ""
+    age = f" (as of {format_age(1.0, 1.0 + reply.age_s)} ago)" if reply.age_s else ""
     if reply.is_safe:
         return f"no lasting outage if one node or zone is lost{_describe_proviso(reply)}{age}"
     known = [risk for risk in reply.risks if risk.severity in ("outage", "data-loss", "degraded")]

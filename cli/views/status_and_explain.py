@@ -34,6 +34,7 @@ from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS, describe_interruption
 from dray.model import ONLY_BY_HAND, AttemptReport, PublishMode
 from dray.views import Diagnosis, Problem, RolloutState, SlotState, Verdict
 from dray.views.text import (
+    CRASH_LOOP_LABEL,
     format_last_output,
     format_number,
     format_replica_counts,
@@ -106,9 +107,10 @@ class StatusView:
         """Return one row per fact."""
         reply = self.reply
         nodes = ", ".join(f"{count.count} {enum_name(count.condition)}" for count in reply.nodes)
+        containers = format_slot_counts(reply.slots).replace(CRASH_LOOP_LABEL, "in a crash loop")
         rows = [
             ("nodes", nodes),
-            ("containers", format_slot_counts(reply.slots)),
+            ("containers", containers),
             ("leader", self._format_leader()),
             *(("etcd", text) for text in self._describe_etcd()),
         ]
@@ -335,11 +337,12 @@ class ExplainView:
             lines += pending_reason_lines([pending]) if is_new(pending.summary) else ()
             lines += [f"    {node.node}: {'; '.join(node.reasons)}" for node in pending.nodes]
             causes.append(pending.summary)
-        lines += _failure_lines(reply.restarting, causes)
+        lines += _failure_lines(reply.restarting, causes, self.now_s)
         if not any(problem.log_lines for problem in diagnosis.problems):
             lines += _output_lines(reply.restarting)
         latest_by_reason: dict[tuple[int, str], Task] = {}
-        for task in reply.replaced:  # newest first
+        is_update_blamed = any(problem.change for problem in diagnosis.problems)
+        for task in () if is_update_blamed else reply.replaced:  # newest first
             latest_by_reason.setdefault((task.slot.slot, task.reason), task)
         replaced = (task for task in latest_by_reason.values() if is_new(task.reason))
         lines += (_format_replaced_task(task, self.now_s) for task in replaced)
@@ -443,12 +446,17 @@ def _rollout_lines(service: Service, is_new: Callable[[str], bool]) -> list[str]
     return lines + _canary_lines(rollout, _format_name(service))
 
 
-def _failure_lines(restarting: Sequence[RestartExplanation], causes: list[str]) -> list[str]:
+def _failure_lines(
+    restarting: Sequence[RestartExplanation], causes: list[str], now_s: float
+) -> list[str]:
     """Return each way in which containers have ended once, and add it to the known `causes`."""
     ends_by_text: dict[str, list[RestartExplanation]] = {}
+    latest_by_text: dict[str, float] = {}
     for task in restarting:
-        for text in filter(None, map(_describe_end, task.attempts)):
-            ends_by_text.setdefault(text, []).append(task)
+        for attempt in task.attempts:
+            if text := _describe_end(attempt):
+                ends_by_text.setdefault(text, []).append(task)
+                latest_by_text[text] = max(attempt.since_unix_s, latest_by_text.get(text, 0.0))
     lines = []
     for text, ends in ends_by_text.items():
         if not any(text in cause for cause in causes):
@@ -456,7 +464,9 @@ def _failure_lines(restarting: Sequence[RestartExplanation], causes: list[str]) 
                 f"{t.slot.service}.{t.slot.slot} on {t.node or '?'}" for t in ends
             )
             times = f" ({len(ends)} times)" if len(ends) > 1 else ""
-            lines.append(f"{join_truncated(list(names), 3)}{times}: {text}")
+            age = format_age(latest_by_text[text], now_s) if now_s else ""
+            when = f"{age} ago, " * bool(age)
+            lines.append(f"{when}{join_truncated(list(names), 3)}{times}: {text}")
     causes += ends_by_text
     return lines
 

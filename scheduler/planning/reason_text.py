@@ -230,9 +230,9 @@ def _describe_project_reason(reason: reasons.ProjectReason) -> str:
             assert_never(reason)
 
 
-def _describe_lost_volume(reason: reasons.VolumeLost) -> str:
-    name, node = reason.volume.name, reason.volume.node
-    text, options = _describe_need(reason.service, reason.volume), f"dray volume failover {name}"
+def describe_volume_loss(reason: reasons.VolumeLost) -> str:
+    """Return where a lost volume is and which copies it has, without the options."""
+    text = _describe_need(reason.service, reason.volume)
     if reason.holders:
         holders = ", ".join(reason.holders)
         text += f"; {reason.problem or f'it is replicated to {holders}'}"
@@ -241,11 +241,23 @@ def _describe_lost_volume(reason: reasons.VolumeLost) -> str:
     elif reason.starts_empty_after_s is not None:
         text += f"; it starts empty if the node stays down for {reason.starts_empty_after_s:.0f} s"
     if reason.has_rejoined:
-        text += f"; {node} has joined again, with a copy"
+        text += f"; {reason.volume.node} has joined again, with a copy"
+    elif not (reason.holders or reason.has_backup):
+        text += "; it has no replica and no backup"
+    return text
+
+
+def _describe_lost_volume(reason: reasons.VolumeLost) -> str:
+    name, node = reason.volume.name, reason.volume.node
+    options = f"dray volume failover {name}"
+    if reason.has_rejoined:
         options += f" --from {node}"
     elif reason.has_backup and not reason.holders:
         options = f"dray volume restore {name} --at latest, or {options} to start empty"
-    return f"{text}. Options: {options}"
+    elif not reason.holders:
+        options += " to give up its data and start empty"
+        options = f"bring {node} back, or {options}" if reason.volume.may_return else options
+    return f"{describe_volume_loss(reason)}. Options: {options}"
 
 
 def _describe_empty_start(reason: reasons.CannotStartEmpty) -> str:

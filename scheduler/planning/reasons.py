@@ -280,6 +280,11 @@ class AbsentVolume:
     node: str
     absence: Absence
 
+    @property
+    def may_return(self) -> bool:
+        """Whether the data is back once its node is."""
+        return self.absence in (Absence.NODE_DOWN, Absence.DAEMON_DOWN)
+
 
 @dataclass(frozen=True, slots=True)
 class VolumeLost:

@@ -86,7 +86,8 @@ class ExplainHandler(Handlers):
         failing = (
             tail
             for task, tail in zip(troubled, tails, strict=True)
-            if tail and (task.state in _FAILING_STATES or task.is_crash_looping)
+            if tail
+            and (task.state in _FAILING_STATES or task.is_crash_looping or _is_watched(task))
         )
         diagnosis = await self._add_output(state, diagnosis, next(failing, ()), wanted)
         replaced = state.leader_state.replaced_tasks.get(key, ()) if state.leader_state else ()
@@ -170,6 +171,11 @@ def _explain_restart(
     earlier = memory.earlier_attempts.get(task.task_id, ()) if memory else ()
     attempts = (*((task.observed,) if task.observed else ()), *earlier)[:LISTED_ATTEMPTS_MAX]
     return RestartExplanation(task.slot, task.task_id, task.node_name, attempts, lines)
+
+
+def _is_watched(task: Task) -> bool:
+    """Return whether a task has crashed so recently that its reason still says so."""
+    return bool(task.observed and task.observed.short_runs_s and task.reason)
 
 
 def _is_failing(task: Task) -> bool:

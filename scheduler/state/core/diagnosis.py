@@ -67,7 +67,8 @@ def diagnose(
     activities: list[Symptom] = []
     for key, symptom in by_key.items():
         known = lasting.get(key)
-        since_unix_s = known.since_unix_s if known else (since_by_key or {}).get(key, 0.0)
+        starts = (known.since_unix_s if known else 0.0, (since_by_key or {}).get(key, 0.0))
+        since_unix_s = min(filter(None, starts), default=0.0)
         problem = replace(symptom.problem, since_unix_s=since_unix_s, is_new=known is None)
         if symptom.activity:
             is_failure = known is not None and state.now_unix_s - since_unix_s >= symptom.grace_s
@@ -77,12 +78,6 @@ def diagnose(
             failures.append(replace(symptom, problem=problem))
         elif symptom.activity:
             activities.append(replace(symptom, problem=problem))
-    for key, problem in lasting.items():
-        service_key = ServiceKey(problem.project, problem.service)
-        is_removed = bool(problem.service) and service_key not in state.snapshot.services
-        if key not in by_key and state.leader_state is not None and not is_removed:
-            ended = replace(problem, message="", next_step="")
-            activities.append(Symptom(key[0], 0.0, ended, activity=_describe_recovery(problem)))
     down = {item.problem.subject for item in failures if item.problem.kind in _DOWN_KINDS}
     activities = [item for item in activities if item.problem.subject not in down]
     listed = down | {item.problem.subject for item in activities if item.problem.message}
@@ -150,10 +145,6 @@ def _drop_effects(state: ClusterState, failures: list[Symptom]) -> list[Symptom]
         return problem.kind in _DOWN_KINDS or problem.kind == "route"
 
     return [symptom for symptom in failures if not is_effect(symptom)]
-
-
-def _describe_recovery(problem: Problem) -> str:
-    return f"{problem.subject} had a problem until a moment ago ({problem.kind})"
 
 
 def _list_progress(state: ClusterState, is_wanted: Callable[[Problem], bool]) -> Iterator[Symptom]:

@@ -7,8 +7,8 @@ from functools import partial
 from typing import Final
 
 from dray.cluster.revisions import last_working_revision
-from dray.model import ProjectSpec, RevisionOutcome, ServiceKey, ServiceRecord
-from dray.scheduler.state.core.changes import service_changes
+from dray.model import RevisionOutcome, ServiceKey, ServiceRecord
+from dray.scheduler.state.core.changes import list_revision_changes
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.outcomes import RevisionOutcomes, observed_outcome
 from dray.scheduler.state.core.symptoms import suggest_for_service
@@ -28,6 +28,9 @@ def add_recent_change(state: ClusterState, problem: Problem) -> Problem:
     key = ServiceKey(problem.project, problem.service)
     if (newest := state.snapshot.services.get(key)) is None:
         return problem
+    rollout = state.snapshot.rollouts.get(key)
+    if newest.reverted_from and rollout is not None and rollout.state is RolloutState.RUNNING:
+        return replace(problem, headline=f"{problem.headline}; a revert is under way")
     outcomes = RevisionOutcomes(state.snapshot, partial(observed_outcome, state))
     history = outcomes.revision_history(newest)
     began_unix_s = problem.since_unix_s or state.now_unix_s
@@ -40,12 +43,12 @@ def add_recent_change(state: ClusterState, problem: Problem) -> Problem:
     before = history[1]
     if before.outcome is RevisionOutcome.FAILED and not newest.reverted_from:
         before = last_working_revision(history) or before
-    return replace(problem, change=_describe_change(before, newest), actions=actions)
+    return replace(problem, change=_describe_change(before, history), actions=actions)
 
 
-def _describe_change(before: ServiceRecord, after: ServiceRecord) -> RecentChange:
-    specs = (ProjectSpec(after.project, (record.spec,)) for record in (before, after))
-    _, changes = service_changes(*specs).get(after.spec.name, (None, ()))
+def _describe_change(before: ServiceRecord, history: list[ServiceRecord]) -> RecentChange:
+    after = history[0]
+    changes = list_revision_changes(before, after, history)
     # Only the client knew which values came from an encrypted file; this goes to chats and CI logs.
     differences = tuple(
         format_difference(item) if item.path.startswith(PUBLIC_PATHS) else item.path

@@ -503,8 +503,9 @@ def test_a_service_waits_for_the_node_that_has_its_data() -> None:
     plan = world.plan()
     assert plan.actions == ()
     assert [note.message for note in plan.notes] == [
-        f"web needs volume shop/shop_data, which is on n{home} (down). "
-        "Options: dray volume failover shop/shop_data"
+        f"web needs volume shop/shop_data, which is on n{home} (down); "
+        f"it has no replica and no backup. Options: bring n{home} back, or "
+        "dray volume failover shop/shop_data to give up its data and start empty"
     ]
     world.settle()
     world.conditions[home] = NodeCondition.READY

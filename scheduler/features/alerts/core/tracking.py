@@ -74,9 +74,9 @@ class ProblemTracker:
     def find_starts(self, now_s: float, now_unix_s: float) -> dict[ProblemKey, float]:
         """Return when the symptoms of the last poll were first seen, by the wall clock.
 
-        Of a problem's symptoms the most urgent one counts, as it does when the problem opens.
+        Of a problem's symptoms the oldest counts: a more urgent one may come and go with retries.
         """
-        timers = sorted(self._seen_since_s.items(), key=lambda item: -item[0][1])
+        timers = sorted(self._seen_since_s.items(), key=lambda item: -item[1])
         return {key: now_unix_s - (now_s - since_s) for (key, _), since_s in timers}
 
     def describe(self, item: TrackedProblem) -> Problem:

@@ -117,6 +117,7 @@ def _list_fault_symptoms(node: Node, observation: NodeObservation | None) -> Ite
             yield Symptom("disk", 0.0, _describe_full_disk(name, fault.message))
         elif fault.kind is FaultKind.DAEMON_LATE:
             problem, activity = _describe_fault(name, fault), f"node {name} is overloaded"
+            problem = replace(problem, cause="it is short of CPU time")
             yield Symptom("daemon_late", OVERLOAD_GRACE_S, problem, activity=activity)
         elif services := _find_unpublished_services(fault, observation):
             action = suggest("dray up", f"after changing the port; or free it on {name}")

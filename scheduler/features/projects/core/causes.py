@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -11,7 +11,7 @@ from dray.cluster.crash_loops import restart_count
 from dray.cluster.memory import format_memory
 from dray.model import AttemptReport, AttemptState, FaultKind, NodeCondition, ServiceKey
 from dray.scheduler.planning import reasons
-from dray.scheduler.planning.reason_text import describe, describe_all
+from dray.scheduler.planning.reason_text import describe, describe_all, describe_volume_loss
 from dray.scheduler.state.core.blockers import describe_dead_dependency
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import suggest, suggest_for_service
@@ -193,10 +193,38 @@ def _blame_lost_data(
     losses = losses or [note for note in _get_notes(state, key) if isinstance(note, _LostData)]
     if not losses:
         return None
-    # No command that gives up data is offered as the next step: its node may come back.
-    action = suggest(f"dray volume ls -p {key.project}", "see where its data and its copies are")
-    text = describe_all(losses)
-    return Cause("waits for its data", text, (action,), is_effect=True, may_follow_update=False)
+    parts = [
+        part
+        for loss in losses
+        for part in (loss.losses if isinstance(loss, reasons.VolumesNeedRecovery) else (loss,))
+    ]
+    volumes = [part for part in parts if isinstance(part, reasons.VolumeLost)]
+    actions: tuple[NextAction, ...]
+    if volumes and len(volumes) == len(parts):
+        text = "; ".join(map(describe_volume_loss, volumes))
+        actions = tuple(_list_recovery_actions(volumes[0]))
+    else:
+        text = describe_all(losses)
+        actions = (suggest(f"dray volume ls -p {key.project}", "see where its data is"),)
+    return Cause("waits for its data", text, actions, is_effect=True, may_follow_update=False)
+
+
+def _list_recovery_actions(loss: reasons.VolumeLost) -> Iterator[NextAction]:
+    """Yield what loses least first. Giving up the data is never a line to paste or a button."""
+    name, node = loss.volume.name, loss.volume.node
+    failover, condition = f"dray volume failover {name}", ""
+    if loss.volume.may_return:
+        condition = f"only if {node} is gone for good: "
+        yield NextAction(purpose=f"bring {node} back; the service then continues with all its data")
+    if loss.has_rejoined:
+        yield suggest(f"{failover} --from {node}", f"continue from the copy on {node}")
+    elif loss.holders:
+        yield suggest(failover, f"{condition}use a replica, and lose the last writes")
+    elif loss.has_backup:
+        restore = f"dray volume restore {name} --at latest"
+        yield suggest(restore, f"{condition}lose the writes since its backup")
+    else:
+        yield NextAction(purpose=f"{condition}`{failover}` gives up all its data, and starts empty")
 
 
 def _blame_image(text: str) -> Cause:

@@ -8,7 +8,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.model import NetworkMode, PortProtocol, ServiceKey, ServiceSpec
+from dray.model import (
+    JOB_KINDS,
+    DependencyCondition,
+    NetworkMode,
+    PortProtocol,
+    ServiceKey,
+    ServiceSpec,
+)
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.route_failures import (
     describe_closed_port,
@@ -41,6 +48,22 @@ def describe_closed_published_ports(state: ClusterState, key: ServiceKey) -> str
             return ""
         tasks.append(task)
     return describe_closed_port(targets[0], tasks) if tasks else ""
+
+
+def has_exited_with_ports(state: ClusterState, key: ServiceKey) -> bool:
+    """Return whether a service that publishes ports has ended, as one does that daemonizes."""
+    spec = state.snapshot.services[key].spec
+    if not spec.ports or spec.mode.kind in JOB_KINDS or spec.dray.schedule:
+        return False
+    if {count.state for count in state.count_slots([key])} != {SlotState.COMPLETED}:
+        return False
+    # A migration often inherits the ports of its application, and others wait for its end.
+    return not any(
+        dependency.service == key.service and dependency.condition is DependencyCondition.COMPLETED
+        for other, record in state.snapshot.services.items()
+        if other.project == key.project
+        for dependency in record.spec.depends_on
+    )
 
 
 def _needs_listener(spec: ServiceSpec) -> bool:

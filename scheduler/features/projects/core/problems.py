@@ -6,9 +6,13 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.crash_loops import required_stable_uptime_s
 from dray.model import JOB_KINDS, ONLY_BY_HAND, Health, NodeCondition, ServiceKey, ServiceRecord
 from dray.scheduler.features.projects.core.causes import Cause, find_cause, find_update_obstacle
-from dray.scheduler.features.projects.core.closed_ports import describe_closed_published_ports
+from dray.scheduler.features.projects.core.closed_ports import (
+    describe_closed_published_ports,
+    has_exited_with_ports,
+)
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.state.core.blockers import describe_stuck_runs
 from dray.scheduler.state.core.cluster import ClusterState
@@ -79,7 +83,13 @@ def _list_port_symptoms(
             headline = "cannot publish its port"
             problem = _describe("port", key, "", ports.blocked_reason, headline, action)
             yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
-    if closed := describe_closed_published_ports(state, key):
+    if has_exited_with_ports(state, key):
+        logs = suggest_for_service("logs", key, "read its output")
+        action = suggest("dray up", "after correcting its command, or removing `ports`")
+        cause = "its command has ended with exit code 0; a server must stay in the foreground"
+        problem = _describe("port", key, "", cause, "has exited", logs, action)
+        yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
+    elif closed := describe_closed_published_ports(state, key):
         action = suggest("dray up", "after correcting the container's port in `ports`")
         problem = _describe("port", key, "", closed, "does not listen on its port", action)
         yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
@@ -129,8 +139,9 @@ def _list_slot_symptoms(
 
     if looping := [task for task in tasks if task.is_crash_looping]:
         summary = f"{len({task.slot for task in looping})} of {len(wanted)} replicas keep crashing"
+        summary = summary if len(wanted) > 1 else "its container keeps crashing"
         yield build("crash-loop", CRASH_LOOP_GRACE_S, summary, looping)
-    lacking = wanted - {task.slot for task in tasks if _has_started(task)}
+    lacking = wanted - {task.slot for task in tasks if _has_started(task, state.now_unix_s)}
     waiting = [task for task in tasks if task.slot in lacking and not task.is_stopping]
     is_serving = lacking != wanted
     failing = [task for task in waiting if _is_failing(state, task, is_serving=is_serving)]
@@ -140,11 +151,15 @@ def _list_slot_symptoms(
             yield build("replicas", grace_s, summary, affected)
 
 
-def _has_started(task: Task) -> bool:
-    """Return whether a task runs or is done; after a failure, it must have become healthy too."""
+def _has_started(task: Task, now_unix_s: float) -> bool:
+    """Return whether a task runs or is done; after a failure, it must be healthy and stable too."""
     report = task.observed
-    is_retrying = report is not None and report.short_runs_s and report.health is Health.STARTING
-    return task.state in _SERVING_STATES and not (task.state is SlotState.RUNNING and is_retrying)
+    is_running = task.state is SlotState.RUNNING and not task.is_crash_looping  # its own symptom
+    if is_running and report is not None and report.short_runs_s:
+        watch_s = required_stable_uptime_s(report.short_runs_s)
+        is_watched = watch_s > 0 and now_unix_s < report.started_unix_s + watch_s
+        return not is_watched and report.health is not Health.STARTING
+    return task.state in _SERVING_STATES
 
 
 def _list_job_symptoms(

@@ -35,7 +35,11 @@ def test_a_sentence_contains_every_name_and_count_of_its_reason(kind):
 @pytest.mark.parametrize(
     ("facts", "ending"),
     [
-        ({}, f". Options: {FAILOVER}"),
+        (
+            {},
+            "; it has no replica and no backup. "
+            f"Options: bring n1 back, or {FAILOVER} to give up its data and start empty",
+        ),
         (
             {"holders": ("n2", "n3"), "has_backup": True},
             f"; it is replicated to n2, n3. Options: {FAILOVER}",

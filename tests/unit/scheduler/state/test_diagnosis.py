@@ -80,6 +80,7 @@ LOOPING = replace(
 RESTARTED = replace(RUNNING, attempt=2, restarts_total=1, short_runs_s=(1.0,))
 PULLING = replace(RUNNING, state=AttemptState.PULLING)
 WEB = a_service(replicas=1, image="web:2")
+PUBLISHED = a_service(replicas=1, ports=(a_port(80, 8080),))
 
 
 def build_state(report=RUNNING, node=READY, *, spec=WEB, before=None, rollout=None, **memory):
@@ -130,10 +131,20 @@ def with_fault(kind):
         ),
         (
             {
-                "report": replace(RESTARTED, health=Health.STARTING),
+                "report": replace(RESTARTED, health=Health.STARTING, started_unix_s=NOW_S - 20),
                 "earlier_attempts": {task_id(1): (CRASHED,)},
             },
             "shop/web has failed and is restarted",
+            "dray logs shop/web",
+        ),
+        (
+            {"report": RESTARTED, "earlier_attempts": {task_id(1): (CRASHED,)}},
+            "shop/web has failed and is restarted",
+            "dray logs shop/web",
+        ),
+        (
+            {"report": replace(RUNNING, state=AttemptState.COMPLETED), "spec": PUBLISHED},
+            "shop/web has exited",
             "dray logs shop/web",
         ),
         (
@@ -195,7 +206,8 @@ def test_a_failure_is_the_first_problem_at_once(given, headline, command):
     ("given", "verdict"),
     [
         ({}, Verdict.HEALTHY),
-        ({"report": replace(RESTARTED, health=Health.HEALTHY)}, Verdict.HEALTHY),
+        ({"report": replace(RESTARTED, started_unix_s=NOW_S - 20)}, Verdict.HEALTHY),
+        ({"report": replace(RUNNING, state=AttemptState.COMPLETED)}, Verdict.HEALTHY),
         ({"report": None, "spec": a_service(replicas=0)}, Verdict.HEALTHY),
         ({"report": None}, Verdict.CHANGING),
         ({"report": PULLING}, Verdict.CHANGING),
@@ -324,9 +336,6 @@ def test_a_taken_port_is_named_although_the_container_runs():
     assert show_status(build_state(node=free, spec=spec)) == ["All is well."]
 
 
-PUBLISHED = a_service(replicas=1, ports=(a_port(80, 8080),))
-
-
 def build_listener(spec=PUBLISHED, listening=(8000,), age_s=90.0):
     """Return a service whose container has listened on some ports; None: not measured."""
     usage = TaskUsage(task_id(1), listening_ports=listening or (), has_listening_ports=True)
@@ -364,6 +373,36 @@ ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",
 def test_a_published_port_that_may_work_is_no_problem(given):
     """A slow start, one unused port of several, and forwarding by the kernel are no mistakes."""
     assert show_status(build_listener(**given)) == ["All is well."]
+
+
+@pytest.mark.parametrize(
+    ("facts", "command"),
+    [
+        ({}, ""),
+        ({"has_backup": True}, "dray volume restore shop/data --at latest"),
+        ({"holders": ("n3",)}, "dray volume failover shop/data"),
+    ],
+)
+def test_a_lost_volume_suggests_its_node_first_and_names_what_the_other_way_loses(facts, command):
+    """Without a copy, `volume failover` starts the service empty."""
+    volume = reasons.AbsentVolume("shop/data", "n2", reasons.Absence.NODE_DOWN)
+    loss = replace(reasons.VolumeLost("web", volume, (), "", None, "", False, False), **facts)
+    pending = {a_slot(1): reasons.VolumesNeedRecovery((loss,))}
+    (problem,) = run_diagnosis(build_state(None, pending_reasons=pending)).problems
+    first, other = problem.actions
+    assert "dray" not in problem.cause
+    assert first.purpose.startswith("bring n2 back")
+    assert other.command == command
+    assert ("lose the" if command else "gives up all its data") in other.purpose
+
+
+def test_a_long_cause_keeps_its_end():
+    """The command stays within the first five lines."""
+    failed = replace(CRASHED, reason="a wrapper has failed: " * 20 + "htpd: not found")
+    lines = show_status(build_state(failed))
+    assert lines[3].endswith("htpd: not found")
+    assert lines[4].startswith("  Next:")
+    assert max(map(len, lines)) <= 80
 
 
 def with_stored(state, **changes):
@@ -420,7 +459,7 @@ def test_a_failed_upgrade_is_a_problem_while_versions_differ(is_rollback, title,
 
 
 def test_a_lasting_problem_keeps_its_start_and_is_stored_without_its_diagnosis():
-    """Once its symptom is gone, it is no failure, but not forgotten at once."""
+    """Once its symptom is gone, all is well, although its alert has yet to end."""
     state, tracker, log = build_state(LOOPING), ProblemTracker(), ProblemLog()
     for now_s in (0.0, 20.0):
         log = tracker.advance(log, list_symptoms(FEATURES, state, ()), now_s, NOW_S + now_s)
@@ -428,9 +467,7 @@ def test_a_lasting_problem_keeps_its_start_and_is_stored_without_its_diagnosis()
     assert (stored.headline, stored.actions) == ("", ())
     (problem,) = run_diagnosis(state, log.problems).problems
     assert (problem.since_unix_s, problem.is_new) == (NOW_S, False)
-    assert run_diagnosis(build_state(), log.problems).verdict is Verdict.CHANGING
-    removed = with_stored(build_state(None), services={})
-    assert run_diagnosis(removed, log.problems).verdict is Verdict.HEALTHY
+    assert run_diagnosis(build_state(), log.problems).verdict is Verdict.HEALTHY
 
 
 @pytest.mark.parametrize("is_diagnosed", [True, False], ids=["current", "older scheduler"])

@@ -136,8 +136,9 @@ def test_a_task_whose_volume_is_on_a_lost_node_names_the_recovery_command() -> N
     leader = Leader(2, CAPACITY)
     leader.ask(database(leader, 2))
     assert pending_reason(leader, n2=DOWN) == (
-        "db needs volume shop/shop_pgdata, which is on n2 (down). "
-        "Options: dray volume failover shop/shop_pgdata"
+        "db needs volume shop/shop_pgdata, which is on n2 (down); "
+        "it has no replica and no backup. Options: bring n2 back, or "
+        "dray volume failover shop/shop_pgdata to give up its data and start empty"
     )
 
 
