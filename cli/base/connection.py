@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from dray.client import Client
 from dray.clock import SystemClock
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from dray.views import ResponseHeader
 
 T = TypeVar("T")
+NODE_SETTINGS_PATH: Final = "/etc/dray/node.toml"
 
 
 class Caller(Protocol):
@@ -93,6 +95,8 @@ def _require_cluster(settings: CliSettings) -> None:
     if settings.has_cluster():
         return
     hint = "create one with `dray init USER@HOST`, or use an existing one with `dray login ADDRESS`"
+    if os.path.exists(NODE_SETTINGS_PATH):
+        hint = "this host is a node of one already; use `dray login ADDRESS` with a manager"
     if names := ContextStore(config_directory(dict(settings.environment))).list_names():
         hint = f"choose a saved one, such as with `dray context use {names[0]}`"
     raise Unavailable(

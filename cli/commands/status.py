@@ -94,6 +94,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             error.hint = "; ".join(filter(None, (error.hint, _NO_SCHEDULER_HINT)))
             if context.is_table and context.out.isatty():
                 print_lines(context, lambda _: [_NO_SCHEDULER_VERDICT], Verdict.UNKNOWN)
+            elif context.is_table:  # scripts take any output for a response
+                print(_NO_SCHEDULER_VERDICT, file=context.err)
         raise
     if is_lost := is_quorum_lost(reply.etcd):  # nobody can record that the leader's lease expired
         reply = replace(reply, leader=None)

@@ -33,7 +33,7 @@ def complete_problem(problem: Problem) -> Problem:
     return replace(problem, headline=f"{problem.subject} has a problem", cause=problem.message)
 
 
-def describe_verdict(diagnosis: Diagnosis) -> str:
+def describe_verdict(diagnosis: Diagnosis, *, has_leader: bool = False) -> str:
     """Return the line that says whether all is well."""
     match diagnosis.verdict:
         case Verdict.HEALTHY:
@@ -41,9 +41,11 @@ def describe_verdict(diagnosis: Diagnosis) -> str:
         case Verdict.CHANGING:
             return "No problems; changes are under way."
         case Verdict.UNKNOWN:
-            if not diagnosis.activities:
-                return "Unknown: there is no leader, or it is too old to tell."
-            return "Unknown: no problem so far, but not every node has reported."
+            if diagnosis.activities:
+                return "Unknown: no problem so far, but not every node has reported."
+            if has_leader:
+                return "Unknown: the leader reports no lasting problem; `dray ps` shows new ones."
+            return "Unknown: there is no leader, or it is too old to tell."
         case Verdict.FAILING:
             silenced = sum(problem.is_silenced for problem in diagnosis.problems)
             note = f", {silenced} silenced" if silenced else ""

@@ -87,7 +87,7 @@ class StatusView:
     def lines(self, width: int = 0) -> list[str]:
         """Return the verdict, the problems, what is under way, and the facts."""
         diagnosis, is_cut = self.diagnosis, not self.is_verbose
-        lines = [describe_verdict(diagnosis)]
+        lines = [describe_verdict(diagnosis, has_leader=self.reply.leader is not None)]
         problems = diagnosis.problems[: _PROBLEMS_SHOWN_MAX if is_cut else None]
         for problem in problems:
             cause_lines_max = _CAUSE_LINES_MAX if is_cut else None

@@ -98,6 +98,16 @@ def test_without_a_cluster_commands_fail_and_suggest_dray_init(
     assert "`dray init USER@HOST`" in capsys.readouterr().err
 
 
+def test_on_a_worker_the_hint_is_to_log_in(capsys, monkeypatch, tmp_path) -> None:
+    """`dray init` would be refused there."""
+    monkeypatch.setattr("dray.cli.base.connection.NODE_SETTINGS_PATH", str(tmp_path))
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        monkeypatch.setattr(settings, "DEFAULT_HOSTS", (HostPort(*closed.getsockname()),))
+        assert main(["ps"], {}) == ExitCode.REFUSED
+    assert "this host is a node" in capsys.readouterr().err
+
+
 async def test_up_ps_and_explain_print_a_services_ingress_url(tmp_path) -> None:
     """The rows that scripts read stay as they are."""
     file, url = tmp_path / "compose.yaml", "https://shop.test"
