@@ -49,7 +49,7 @@ from dray.compose.export import export_project, hide_sensitive_values
 from dray.errors import NotFound
 from dray.model import JOB_KINDS, EventKind, EventLevel, ProjectSpec
 from dray.utils.secret_text import hide_in_document
-from dray.views import LogLine, LogQuery, Node, Run, Service
+from dray.views import LogLine, LogQuery, Node, Run, Service, StoredVolume
 
 REPLICAS_MAX: Final = 50  # a service's graphs and revisions are below them
 LOG_LINES_MAX: Final = 500
@@ -290,15 +290,24 @@ async def _fetch_volumes(
     replicated, is_observed = await fetch_replicated_volumes(client, project)
     nodes = [_get_node(sources, selection).record.name] if selection.node else []
     inventory = await fetch_inventory(client, nodes)
+    known = list_node_volumes(
+        inventory.storage_by_node,
+        project,
+        protected=protected,
+        replicated=replicated,
+        is_observed=is_observed,
+    )
+    if inventory.skipped_node_messages:  # their data must not seem to be gone
+        listed = {(placed.node, placed.volume.name) for placed in known}
+        known += (
+            NodeVolume(item.node, StoredVolume(item.name, "", item.project, item.volume))
+            for item in (await client.list_protected_volumes(with_unprotected=True)).unprotected
+            if item.node and item.node not in inventory.storage_by_node
+            if project in ("", item.project) and (item.node, item.name) not in listed
+        )
     volumes = [
         placed
-        for placed in list_node_volumes(
-            inventory.storage_by_node,
-            project,
-            protected=protected,
-            replicated=replicated,
-            is_observed=is_observed,
-        )
+        for placed in known
         if selection.node in ("", placed.node)
         if selection.volume in ("", _label_volume(placed))
     ]

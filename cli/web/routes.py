@@ -19,16 +19,19 @@ from starlette.routing import BaseRoute, Route, WebSocketRoute
 
 from dray.cli.dashboard.apply_changes import apply_change, preview_change
 from dray.cli.dashboard.core.changes import StartServices
+from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.cli.web.current_user import get_caller
-from dray.cli.web.panel_values import ACTION_PROJECTS
+from dray.cli.web.panel_values import ACTION_PROJECTS, Values
 from dray.cli.web.panels import LOADER_BY_PANEL
-from dray.cli.web.parameters import parse_change, parse_selection
+from dray.cli.web.parameters import Selection, parse_change, parse_selection
 from dray.cli.web.rendering import render
 from dray.cli.web.shell import relay_shell
 from dray.cli.web.volume_actions import VolumeAction, preview_volume_action, start_volume_action
-from dray.errors import DeadlineExceeded, DrayError, ErrorCode
+from dray.errors import DeadlineExceeded, DrayError, ErrorCode, Unavailable
+from dray.utils.timeouts import cancel_and_wait
 
 PANEL_TIMEOUT_S: Final = 60.0
+OUTAGE_CHECK_INTERVAL_S: Final = 7.5  # of a panel that is loading; some load without a leader
 _PAGE_BY_PATH: Final = {
     "/": "overview",
     "/problems": "problems",
@@ -70,17 +73,29 @@ _STATUS_BY_ERROR_CODE: Final = {
 }
 
 
+async def _load_panel(name: str, sources: PageDataSources, selection: Selection) -> Values:
+    """Give up early during an outage: calls wait for a leader, and use up a browser's sockets."""
+    loading = asyncio.ensure_future(LOADER_BY_PANEL[name](sources, selection))
+    try:
+        for _ in range(round(PANEL_TIMEOUT_S / OUTAGE_CHECK_INTERVAL_S)):
+            await asyncio.wait([loading], timeout=OUTAGE_CHECK_INTERVAL_S)
+            if loading.done():
+                return loading.result()
+            if sources.cluster.staleness_warning(sources.clock.unix_s()):
+                raise Unavailable("this is unknown until a leader responds")
+        raise DeadlineExceeded(f"no response within {PANEL_TIMEOUT_S:.0f} s")
+    finally:
+        if not loading.done():
+            await cancel_and_wait(loading)
+
+
 async def _get_panel(request: Request) -> Response:
     name = request.path_params["name"]
     if name not in LOADER_BY_PANEL:
         raise HTTPException(404)
     sources, identity, permission_cache = get_caller(request)
     selection = parse_selection(request.query_params)
-    try:
-        async with asyncio.timeout(PANEL_TIMEOUT_S):
-            values = await LOADER_BY_PANEL[name](sources, selection)
-    except TimeoutError as error:
-        raise DeadlineExceeded(f"no response within {PANEL_TIMEOUT_S:.0f} s") from error
+    values = await _load_panel(name, sources, selection)
     projects = (selection.project, *values.get(ACTION_PROJECTS, ()))
     shared = {
         "selection": selection,

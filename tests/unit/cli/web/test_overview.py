@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from dataclasses import replace
 from html import unescape
@@ -148,6 +149,30 @@ async def test_the_page_of_a_node_opens_with_its_problems():
     html = (await dashboard.load("/node?node=n2"))["own-problems"]
     assert (down.headline in html, CRASH.headline in html) == (True, False)
     assert not (await dashboard.load("/node?node=n1"))["own-problems"].strip()
+
+
+async def test_a_volume_without_a_backup_stays_listed_while_its_node_is_down():
+    """Only the scheduler knows of it then."""
+    objects = [item for item in shop() if not (item.node and item.node.record.name == "n2")]
+    dashboard = Dashboard([*objects, ObjectChange(node=a_screen_node(2, condition="DOWN"))])
+    for page in ("/volumes", "/node?node=n2"):
+        html = (await dashboard.load(page))["volumes"]
+        assert html.count(">n2</a>") == 1
+        assert "n2 is skipped" in html
+
+
+async def test_a_panel_stops_waiting_for_a_cluster_that_does_not_respond(monkeypatch):
+    """The browser would keep its former content."""
+    monkeypatch.setattr("dray.cli.web.routes.OUTAGE_CHECK_INTERVAL_S", 0.001)
+    dashboard = Dashboard()
+
+    async def list_problems(**_):
+        dashboard.cluster.mark_disconnected("refused", NOW_S - 5)
+        await asyncio.Event().wait()
+
+    dashboard.client.list_problems = list_problems
+    reply = await dashboard.request("GET", "/api/panels/verdict")
+    assert (reply.status, "unknown until" in reply.text) == (502, True)
 
 
 async def test_buttons_follow_a_changed_role_and_survive_a_failed_or_unknown_query():
