@@ -370,7 +370,8 @@ class Client(
             relabeled_configs: With `is_partial`: stored configs that get these labels. A content is
                 optional, and refused if it is not the stored one. From `wire_minor` 9 on.
             relabeled_secrets: The same for secrets.
-            source: The files that `project` was loaded from; None: the stored source stays.
+            source: The files that `project` was loaded from; None: the stored source stays, and a
+                bind mount may not replace the volume of a local directory of the same name.
             orphans: Deployed services that the files no longer have. No other service may take over
                 their volumes while they run.
         """
@@ -382,6 +383,7 @@ class Client(
         requests[0].orphans.extend(orphans)
         if source is not None:
             requests[0].source.CopyFrom(to_proto(source, spec_pb2.ProjectSource))
+            requests[0].resolves_directories = True
         for config in relabeled_configs:
             requests[0].relabeled_configs.append(to_proto(config, spec_pb2.ConfigSpec))
         for secret in relabeled_secrets:

@@ -41,6 +41,7 @@ __all__ = [
     "truncate_value",
 ]
 
+_MOUNT_PATH: Final = re.compile(r"^volumes\.(/.*)(\.(?:source|type|read_only))$")
 _NAMED_VALUE_PATH: Final = re.compile(
     r"\b(?:environment|labels|annotations|options|driver_opts)\.(.+)"
 )
@@ -207,7 +208,8 @@ def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
     old, new = (change.before, change.after) if show_values else mask_change(change)
     after = truncate_value(new) if new else "(not set)"
     before = f"{truncate_value(old)} → " if old else ""
-    return f"{change.path}: {before}{after}"
+    path = _MOUNT_PATH.sub(r"volumes[\1]\2", change.path)
+    return f"{path}: {before}{after}"
 
 
 def mask_change(change: SpecChange) -> tuple[str, str]:

@@ -1211,6 +1211,7 @@ class ApplyProjectRequest(_message.Message):
     RELABELED_SECRETS_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
     ORPHANS_FIELD_NUMBER: _builtins.int
+    RESOLVES_DIRECTORIES_FIELD_NUMBER: _builtins.int
     remove_absent_services: _builtins.bool
     """Remove services of the project that `project` does not have. Else they stay, and a warning
     names them.
@@ -1220,6 +1221,10 @@ class ApplyProjectRequest(_message.Message):
     is_partial: _builtins.bool
     """Change only what `project` names. All else stays as it is: services, networks, volumes, and
     configs and secrets with their contents. Schedulers know it from `wire_minor` 4 on.
+    """
+    resolves_directories: _builtins.bool
+    """The caller has turned local directories into volumes, so a bind mount means a node's path.
+    Otherwise, one that seems to replace such a volume is refused. An older scheduler ignores it.
     """
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
@@ -1286,10 +1291,11 @@ class ApplyProjectRequest(_message.Message):
         relabeled_secrets: _abc.Iterable[_spec_pb2.SecretSpec] | None = ...,
         source: _spec_pb2.ProjectSource | None = ...,
         orphans: _abc.Iterable[_builtins.str] | None = ...,
+        resolves_directories: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source", b"source", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "source", b"source", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "resolves_directories", b"resolves_directories", "source", b"source", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

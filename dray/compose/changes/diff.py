@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final
 
+from dray.cluster.directories import is_directory_key
 from dray.cluster.simple_keys import SIMPLE_KEYS
 from dray.compose.changes.effects import TaskImpact, find_change_rule
 from dray.images import abbreviate_digests
@@ -332,6 +333,8 @@ def _resource_changes_that_replace_tasks(
         for entry in used
         for field, change in by_resource.get(entry, ())
         if _replaces_tasks(field)
+        # No file declares the volume of a local directory, and its mount shows that it is new.
+        if not (field == "volumes.key" and is_directory_key(entry.removeprefix("volumes.")))
     ]
 
 

@@ -29,6 +29,7 @@ from dray.scheduler.commands.core.rules.contents import (
     with_relabeled_entries,
     with_stored_secrets,
 )
+from dray.scheduler.commands.core.rules.directories import list_unused_directory_warnings
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
 from dray.scheduler.features.images.lost_builds import commit_revert
@@ -108,6 +109,9 @@ class ProjectWriteHandlers(Handlers):
             deployed = project_spec(before, spec.name) if spec.name in before.projects else None
             notes = (
                 *list_empty_volume_warnings(before, snapshot, spec.name, set(request.orphans)),
+                *list_unused_directory_warnings(
+                    snapshot, spec.name, services_of(snapshot, spec.name).values()
+                ),
                 *list_missing_target_warnings(snapshot, spec),
                 *list_ipv6_warnings(snapshot.cluster, spec, deployed),
                 *list_set_notes(before, result.state, spec.name, self._environment.ids),
@@ -159,6 +163,7 @@ class ProjectWriteHandlers(Handlers):
             frozenset(request.removed),
             source=_parse_source(request),
             orphans=frozenset(request.orphans),
+            resolves_directories=request.resolves_directories,
         )
         stored = {} if request.write.dry_run else await self._contents.write_all(contents.puts)
 

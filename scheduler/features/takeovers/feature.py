@@ -222,6 +222,7 @@ class TakeoverHandlers(Handlers):
             write=request.write,
             registry_credentials=request.registry_credentials,
             source=request.source if request.HasField("source") else None,
+            resolves_directories=True,
         )
         apply.project.name, apply.write.dry_run = takeover.project, is_dry_run
         return await self._app.get(ProjectWriteHandlers).apply_spec(

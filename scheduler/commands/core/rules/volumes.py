@@ -15,10 +15,12 @@ import dataclasses
 import itertools
 import posixpath
 import re
+import shlex
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.directories import is_directory_key
 from dray.errors import FailedPrecondition
 from dray.model import (
     GLOBAL_KINDS,
@@ -218,6 +220,8 @@ def _has_same_target(one: DataMount, other: DataMount) -> bool:
 
 def _describe_replacement(old: DataMount, new: DataMount) -> str:
     name = old.expand(1)
+    if is_directory_key(old.mount.source) or is_directory_key(new.mount.source):
+        return _describe_directory_replacement(old, new)
     text = (
         f"{new.service.service} starts empty: {new.mount.target} gets the new volume "
         f"{new.expand(1)}, and the data stays in {name}. To keep it, "
@@ -228,3 +232,21 @@ def _describe_replacement(old: DataMount, new: DataMount) -> str:
     kept = old.name.removesuffix(REPLICA_VOLUME_SUFFIX) if old.scope is ValueScope.SLOT else name
     value = f"'{kept}'" if has_placeholders(kept) else kept
     return f"{text}deploy with `name: {value}` under volumes.{new.mount.source}"
+
+
+def _describe_directory_replacement(old: DataMount, new: DataMount) -> str:
+    """Return the warning if one of both is a local directory, which has no `name:` in a file."""
+    name, project, source = old.expand(1), new.service.project, new.mount.source
+    text = (
+        f"{new.service.service} starts empty: {new.mount.target} gets a new volume for {source}, "
+        f"and the data of {old.mount.source} stays in {name}. To keep it, mount "
+        f"{old.mount.source} again"
+    )
+    if old.mount.kind is MountKind.BIND:
+        return f"{text}, or copy it into the volume"
+    if not is_directory_key(source):
+        return f"{text}, or deploy with `name: {name}` under volumes.{source}"
+    return (
+        f"{text}; or stop {new.service.service}, and run `dray volume cp {project}/{name}:/. DIR` "
+        f"and `dray volume cp DIR/. {shlex.quote(f'{project}/{source}')}:/`"
+    )

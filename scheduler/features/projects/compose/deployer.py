@@ -125,6 +125,7 @@ class ComposeDeployer(Handlers):
         """
         request.project.name = loaded.project.name
         request.orphans[:] = loaded.orphans
+        request.resolves_directories = True
         if not request.HasField("source"):
             request.source.CopyFrom(to_proto(loaded.source, spec_pb2.ProjectSource))
         image_warnings: list[str] = []
