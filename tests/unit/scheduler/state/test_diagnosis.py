@@ -116,84 +116,84 @@ def with_fault(kind):
     return replace(READY, faults=(Fault(kind, 0.0, "details"),))
 
 
-@pytest.mark.parametrize(
-    ("given", "headline", "command"),
-    [
-        ({"report": LOOPING}, "shop/web keeps crashing", "dray logs shop/web"),
-        ({"report": CRASHED}, "shop/web has failed and is not restarted", "dray logs shop/web"),
-        (
-            {
-                "report": replace(RUNNING, state=AttemptState.CREATING, attempt=2),
-                "earlier_attempts": {task_id(1): (CRASHED,)},
-            },
-            "shop/web has failed and is restarted",
-            "dray logs shop/web",
-        ),
-        (
-            {
-                "report": replace(RESTARTED, health=Health.STARTING, started_unix_s=NOW_S - 20),
-                "earlier_attempts": {task_id(1): (CRASHED,)},
-            },
-            "shop/web has failed and is restarted",
-            "dray logs shop/web",
-        ),
-        (
-            {"report": RESTARTED, "earlier_attempts": {task_id(1): (CRASHED,)}},
-            "shop/web has failed and is restarted",
-            "dray logs shop/web",
-        ),
-        (
-            {"report": replace(RUNNING, state=AttemptState.COMPLETED), "spec": PUBLISHED},
-            "shop/web has exited",
-            "dray logs shop/web",
-        ),
-        (
-            {"report": replace(RUNNING, health=Health.UNHEALTHY)},
-            "shop/web is unhealthy",
-            "dray logs shop/web",
-        ),
-        (
-            {"report": replace(RUNNING, health=Health.UNHEALTHY, ports=TaskPorts((), (80,)))},
-            "shop/web does not listen on its port",
-            "dray up",
-        ),
-        ({"report": replace(PULLING, reason="denied")}, "shop/web cannot get its image", "dray up"),
-        (
-            {"report": None, "pending_reasons": {a_slot(1): reasons.NoSuitableNode("memory")}},
-            "shop/web fits on no node",
-            "dray explain shop/web",
-        ),
-        (
-            {"node": replace(READY, condition=NodeCondition.DOWN)},
-            "node n1 is down",
-            "dray ps --node n1",
-        ),
-        (
-            {"node": with_fault(FaultKind.DOCKER_AWAY)},
-            "Docker on n1 does not respond",
-            "systemctl restart docker",
-        ),
-        (
-            {"node": with_fault(FaultKind.DISK_FULL)},
-            "the disk of n1 is nearly full",
-            "dray system df",
-        ),
-        (
-            {
-                "before": build_earlier(),
-                "rollout": RolloutState.RUNNING,
-                "planning_notes": {"shop/web": (reasons.ImagePending("n1", "cannot pull"),)},
-            },
-            "shop/web is not updated",
-            "dray revert shop/web",
-        ),
-        (
-            {"before": build_earlier(), "rollout": RolloutState.ROLLED_BACK},
-            "the update of shop/web was rolled back",
-            "dray logs shop/web --revision 2",
-        ),
-    ],
-)
+FAILURES = [
+    ({"report": LOOPING}, "shop/web keeps crashing", "dray logs shop/web"),
+    ({"report": CRASHED}, "shop/web has failed and is not restarted", "dray logs shop/web"),
+    (
+        {
+            "report": replace(RUNNING, state=AttemptState.CREATING, attempt=2),
+            "earlier_attempts": {task_id(1): (CRASHED,)},
+        },
+        "shop/web has failed and is restarted",
+        "dray logs shop/web",
+    ),
+    (
+        {
+            "report": replace(RESTARTED, health=Health.STARTING, started_unix_s=NOW_S - 20),
+            "earlier_attempts": {task_id(1): (CRASHED,)},
+        },
+        "shop/web has failed and is restarted",
+        "dray logs shop/web",
+    ),
+    (
+        {"report": RESTARTED, "earlier_attempts": {task_id(1): (CRASHED,)}},
+        "shop/web has failed and is restarted",
+        "dray logs shop/web",
+    ),
+    (
+        {"report": replace(RUNNING, state=AttemptState.COMPLETED), "spec": PUBLISHED},
+        "shop/web has exited",
+        "dray logs shop/web",
+    ),
+    (
+        {"report": replace(RUNNING, health=Health.UNHEALTHY)},
+        "shop/web is unhealthy",
+        "dray logs shop/web",
+    ),
+    (
+        {"report": replace(RUNNING, health=Health.UNHEALTHY, ports=TaskPorts((), (80,)))},
+        "shop/web does not listen on its port",
+        "dray up",
+    ),
+    ({"report": replace(PULLING, reason="denied")}, "shop/web cannot get its image", "dray up"),
+    (
+        {"report": None, "pending_reasons": {a_slot(1): reasons.NoSuitableNode("memory")}},
+        "shop/web fits on no node",
+        "dray explain shop/web",
+    ),
+    (
+        {"node": replace(READY, condition=NodeCondition.DOWN)},
+        "node n1 is down",
+        "dray ps --node n1",
+    ),
+    (
+        {"node": with_fault(FaultKind.DOCKER_AWAY)},
+        "Docker on n1 does not respond",
+        "systemctl restart docker",
+    ),
+    (
+        {"node": with_fault(FaultKind.DISK_FULL)},
+        "the disk of n1 is nearly full",
+        "dray system df",
+    ),
+    (
+        {
+            "before": build_earlier(),
+            "rollout": RolloutState.RUNNING,
+            "planning_notes": {"shop/web": (reasons.ImagePending("n1", "cannot pull"),)},
+        },
+        "shop/web is not updated",
+        "dray revert shop/web",
+    ),
+    (
+        {"before": build_earlier(), "rollout": RolloutState.ROLLED_BACK},
+        "the update of shop/web was rolled back",
+        "dray logs shop/web --revision 2",
+    ),
+]
+
+
+@pytest.mark.parametrize(("given", "headline", "command"), FAILURES)
 def test_a_failure_is_the_first_problem_at_once(given, headline, command):
     """No alert has been raised yet."""
     diagnosis = run_diagnosis(build_state(**given))
