@@ -57,7 +57,7 @@ def describe_headline(problem: Problem, now_s: float) -> str:
     age = format_age(problem.since_unix_s, now_s) if now_s else ""
     notes = (
         f"{problem.count} times" * (problem.count > 1),
-        f"for {age}" * bool(age),
+        f"for {age}" * (bool(age) and now_s - problem.since_unix_s >= 1),
         "silenced" * problem.is_silenced,
     )
     text = ", ".join(filter(None, notes))
@@ -148,7 +148,8 @@ def _format_field(label: str, text: str, width: int, lines_max: int | None = Non
         return lines
     # The root of a chain of errors is at its end.
     end = text[-(width - _LABEL_WIDTH - 1) :]
-    return [*lines[: lines_max - 1], f"{indent}… {end.partition(' ')[2] or end[1:]}"]
+    end = end.partition("; ")[2] or end.partition(" ")[2] or end[1:]
+    return [*lines[: lines_max - 1], f"{indent}… {end}"]
 
 
 def diagnosis_to_json(diagnosis: Diagnosis) -> dict[str, object]:

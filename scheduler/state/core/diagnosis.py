@@ -28,7 +28,7 @@ _KIND_ORDER: Final = (
 _DOWN_KINDS: Final = frozenset({"crash-loop", "replicas", "port"})
 _HEADLINE_BY_KIND: Final = {
     "alerts": "{} fails",
-    "certificate": "the certificate of {} is not renewed",
+    "certificate": "the certificate of {} is not issued or renewed",
     "database": "the database of {} is at risk",
     "memory": "node {} lacks memory",
     "replication": "volume {} is not fully replicated",

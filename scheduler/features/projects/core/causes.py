@@ -110,7 +110,7 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
     if report.state is AttemptState.PULLING and report.reason:
         return _blame_image(report.reason)
     if failure := _find_last_failure(state, task, report):
-        return _blame_attempt(state, key, task, failure)
+        return _add_failing_dependency(state, key, _blame_attempt(state, key, task, failure))
     if task.is_crash_looping or task.state is SlotState.FAILED:  # a new leader has no history
         return Cause("keeps crashing", text, (logs,), _count_failures(task))
     is_stuck = state.now_unix_s - report.since_unix_s >= RETRY_PATIENCE_S
@@ -153,6 +153,19 @@ def _blame_attempt(
         restart = suggest_for_service("restart", key, "start it again unchanged")
         return Cause("has failed and is not restarted", text, (*actions, restart), count)
     return Cause("has failed and is restarted", text, actions, count)
+
+
+def _add_failing_dependency(state: ClusterState, key: ServiceKey, cause: Cause) -> Cause:
+    """Point to a dependency that fails too, which is the likely reason for a crash."""
+    for dependency in state.snapshot.services[key].spec.depends_on if cause.count else ():
+        other = ServiceKey(key.project, dependency.service)
+        counts = state.count_slots([other]) if other in state.snapshot.services else ()
+        if counts and all(
+            c.crash_looping == c.count or c.state is SlotState.FAILED for c in counts
+        ):
+            logs = suggest_for_service("logs", other, "this dependency fails too; fix it first")
+            return replace(cause, actions=(logs, *cause.actions), is_effect=True)
+    return cause
 
 
 def _find_pending_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:

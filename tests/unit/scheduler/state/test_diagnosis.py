@@ -15,6 +15,7 @@ from dray.model import (
     AttemptReport,
     AttemptState,
     Availability,
+    Dependency,
     EnvVar,
     Fault,
     FaultKind,
@@ -394,6 +395,21 @@ def test_a_lost_volume_suggests_its_node_first_and_names_what_the_other_way_lose
     assert first.purpose.startswith("bring n2 back")
     assert other.command == command
     assert ("lose the" if command else "gives up all its data") in other.purpose
+
+
+def test_a_crash_points_to_a_dependency_that_crashes_too():
+    """The dependency comes first, although its name does not."""
+    specs = [replace(a_service("app", replicas=1), depends_on=(Dependency("web"),)), WEB]
+    tasks = [a_task(1, a_slot(1)), a_task(2, a_slot(1, service="app"))]
+    snapshot = a_snapshot(map(a_record, specs), {1: tasks})
+    reports = {task.task_id: replace(LOOPING, task_id=task.task_id) for task in tasks}
+    memory = LeaderState(ObservedState({node_id(1): READY}, reports))
+    web, app = run_diagnosis(ClusterState(snapshot, TaskIndex(snapshot), memory, NOW_S)).problems
+    assert (web.subject, app.subject) == ("shop/web", "shop/app")
+    assert [action.command for action in app.actions] == [
+        "dray logs shop/web",
+        "dray logs shop/app",
+    ]
 
 
 def test_a_long_cause_keeps_its_end():
