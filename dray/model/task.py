@@ -263,6 +263,7 @@ class TaskUsage:
         has_listening_ports: Whether those were measured.
         has_replied: It has sent data in an interval in which it accepted a TCP connection.
         cache_bytes: The part of `memory_bytes` that the kernel can reclaim.
+        loopback_ports: TCP ports on which it listens on localhost only, the lowest 64.
     """
 
     task_id: TaskId
@@ -279,6 +280,7 @@ class TaskUsage:
     has_listening_ports: bool = False
     has_replied: bool = False
     cache_bytes: int = 0
+    loopback_ports: tuple[int, ...] = ()
 
     @property
     def needed_bytes(self) -> int:

@@ -16,7 +16,8 @@ from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
 from dray.machine.restart_settings import describe_applying_settings
 from dray.model import FaultKind, NodeCapacity, NodeUsage, SlotKey, TaskUsage
 from dray.names import TaskId
-from dray.node.network.linux.container_sockets import listening_ports
+from dray.node.core.listeners import Listeners
+from dray.node.network.linux.container_sockets import read_listeners
 from dray.node.resources.core.capacity import (
     HostReading,
     compute_capacity,
@@ -108,7 +109,7 @@ class HostMonitor:
         self._cgroup_by_container: dict[str, CgroupFiles] = {}
         self._last_reading_by_task: dict[TaskId, tuple[str, TaskReading]] = {}
         self._port_schedule = PortPollSchedule()
-        self._ports_by_container: dict[str, tuple[int, ...]] = {}  # by container
+        self._ports_by_container: dict[str, Listeners] = {}
         self._replied_container_ids: set[str] = set()  # containers
         self._task_usages: tuple[TaskUsage, ...] = ()
 
@@ -200,9 +201,11 @@ class HostMonitor:
             last = before[1] if is_same and before else None
             if last is not None and _has_replied(last, reading):
                 self._replied_container_ids.add(container_id)
+            listeners = self._ports_by_container.get(container_id, Listeners())
             usage = replace(
                 _compute_task_usage(task_id, last, reading),
-                listening_ports=self._ports_by_container.get(container_id, ()),
+                listening_ports=_limit_ports(listeners.public | listeners.ipv6_only),
+                loopback_ports=_limit_ports(listeners.loopback),
                 has_listening_ports=container_id in self._ports_by_container,
                 has_replied=container_id in self._replied_container_ids,
             )
@@ -340,13 +343,17 @@ class HostMonitor:
                 self._faults.set_fault_messages("lateness", {})
 
 
-def _read_listening_ports(pids: Mapping[str, int]) -> dict[str, tuple[int, ...]]:
+def _read_listening_ports(pids: Mapping[str, int]) -> dict[str, Listeners]:
     """Return the listening ports of containers, without those that have just ended."""
     ports = {}
     for container_id, pid in pids.items():
         with contextlib.suppress(Unavailable):  # the container has exited
-            ports[container_id] = listening_ports(pid)[:PORTS_PER_TASK_MAX]
+            ports[container_id] = read_listeners(pid)
     return ports
+
+
+def _limit_ports(ports: frozenset[int]) -> tuple[int, ...]:
+    return tuple(sorted(ports)[:PORTS_PER_TASK_MAX])
 
 
 def _has_replied(before: TaskReading, now: TaskReading) -> bool:

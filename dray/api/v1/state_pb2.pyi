@@ -783,6 +783,7 @@ class TaskUsage(_message.Message):
     HAS_LISTENING_PORTS_FIELD_NUMBER: _builtins.int
     HAS_REPLIED_FIELD_NUMBER: _builtins.int
     CACHE_BYTES_FIELD_NUMBER: _builtins.int
+    LOOPBACK_PORTS_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task."""
     cpu_millis: _builtins.int
@@ -815,6 +816,10 @@ class TaskUsage(_message.Message):
     def listening_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """TCP ports on which it accepts connections from others, the lowest 64. Since minor version 8."""
 
+    @_builtins.property
+    def loopback_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """TCP ports on which it listens on localhost only, the lowest 64."""
+
     def __init__(
         self,
         *,
@@ -832,10 +837,11 @@ class TaskUsage(_message.Message):
         has_listening_ports: _builtins.bool = ...,
         has_replied: _builtins.bool = ...,
         cache_bytes: _builtins.int = ...,
+        loopback_ports: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["block_read_bytes", b"block_read_bytes", "block_write_bytes", b"block_write_bytes", "cache_bytes", b"cache_bytes", "connections_millis", b"connections_millis", "cpu_millis", b"cpu_millis", "has_listening_ports", b"has_listening_ports", "has_replied", b"has_replied", "listening_ports", b"listening_ports", "memory_bytes", b"memory_bytes", "network_rx_bytes", b"network_rx_bytes", "network_tx_bytes", b"network_tx_bytes", "pids", b"pids", "requests_millis", b"requests_millis", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["block_read_bytes", b"block_read_bytes", "block_write_bytes", b"block_write_bytes", "cache_bytes", b"cache_bytes", "connections_millis", b"connections_millis", "cpu_millis", b"cpu_millis", "has_listening_ports", b"has_listening_ports", "has_replied", b"has_replied", "listening_ports", b"listening_ports", "loopback_ports", b"loopback_ports", "memory_bytes", b"memory_bytes", "network_rx_bytes", b"network_rx_bytes", "network_tx_bytes", b"network_tx_bytes", "pids", b"pids", "requests_millis", b"requests_millis", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -130,12 +130,16 @@ def _build_dead_port_symptom(
 
 def has_settled(task: Task, now_unix_s: float) -> bool:
     """Return whether a task has finished starting, and listens on some port."""
+    return has_started(task, now_unix_s) and bool(get_listening_ports(task))
+
+
+def has_started(task: Task, now_unix_s: float) -> bool:
+    """Return whether a task has had the time to open its ports."""
     report = task.observed
     return (
         report is not None
         and report.health is not Health.STARTING
         and now_unix_s - report.started_unix_s >= WRONG_PORT_GRACE_S
-        and bool(get_listening_ports(task))
     )
 
 

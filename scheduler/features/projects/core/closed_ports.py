@@ -20,7 +20,7 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.route_failures import (
     describe_closed_port,
     get_listening_ports,
-    has_settled,
+    has_started,
     may_listen,
 )
 from dray.views import SlotState
@@ -36,17 +36,22 @@ def describe_closed_published_ports(state: ClusterState, key: ServiceKey) -> str
     if not _needs_listener(record.spec):
         return ""
     targets = [port.target + offset for port in record.spec.ports for offset in range(port.count)]
-    tasks = []
+    tasks, local_targets = [], set[int]()
     for slot in state.slots_of(key):
         task = state.slot_view(slot, with_usage=True)
+        local = set(task.usage.loopback_ports if task.usage else ()).intersection(targets)
+        has_other_port = any(port < _EPHEMERAL_PORT_MIN for port in get_listening_ports(task))
         if (
             task.state is not SlotState.RUNNING
             or any(may_listen(task, target) for target in targets)
-            or not has_settled(task, state.now_unix_s)
-            or min(get_listening_ports(task)) >= _EPHEMERAL_PORT_MIN
+            or not has_started(task, state.now_unix_s)
+            or not (local or has_other_port)
         ):
             return ""
         tasks.append(task)
+        local_targets |= local
+    if local_targets:
+        return f"it listens on port {min(local_targets)} of localhost only, not of 0.0.0.0"
     return describe_closed_port(targets[0], tasks) if tasks else ""
 
 

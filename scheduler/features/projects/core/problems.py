@@ -90,7 +90,7 @@ def _list_port_symptoms(
         problem = _describe("port", key, "", cause, "has exited", logs, action)
         yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
     elif closed := describe_closed_published_ports(state, key):
-        action = suggest("dray up", "after correcting the container's port in `ports`")
+        action = suggest("dray up", "after correcting `ports`, or where the server listens")
         problem = _describe("port", key, "", closed, "does not listen on its port", action)
         yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
 

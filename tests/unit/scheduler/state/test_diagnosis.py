@@ -337,9 +337,14 @@ def test_a_taken_port_is_named_although_the_container_runs():
     assert show_status(build_state(node=free, spec=spec)) == ["All is well."]
 
 
-def build_listener(spec=PUBLISHED, listening=(8000,), age_s=90.0):
+def build_listener(spec=PUBLISHED, listening=(8000,), age_s=90.0, loopback=()):
     """Return a service whose container has listened on some ports; None: not measured."""
-    usage = TaskUsage(task_id(1), listening_ports=listening or (), has_listening_ports=True)
+    usage = TaskUsage(
+        task_id(1),
+        listening_ports=listening or (),
+        has_listening_ports=True,
+        loopback_ports=loopback,
+    )
     report = replace(RUNNING, started_unix_s=NOW_S - age_s)
     return build_state(report, spec=spec, usage={} if listening is None else {task_id(1): usage})
 
@@ -349,8 +354,14 @@ def test_a_service_that_listens_on_none_of_its_published_ports_is_not_healthy():
     assert show_status(build_listener())[1:] == [
         "shop/web does not listen on its port",
         "  Cause:   no container listens on port 80; the service listens on 8000",
-        "  Next:    dray up  # after correcting the container's port in `ports`",
+        "  Next:    dray up  # after correcting `ports`, or where the server listens",
     ]
+
+
+def test_a_server_that_listens_on_localhost_only_is_not_healthy():
+    """Many development servers do so by default."""
+    lines = show_status(build_listener(listening=(), loopback=(80, 41_000)))
+    assert lines[2] == "  Cause:   it listens on port 80 of localhost only, not of 0.0.0.0"
 
 
 ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",)))
@@ -363,6 +374,8 @@ ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",
         {"listening": ()},
         {"listening": (40_123,)},
         {"listening": None},
+        {"listening": (), "loopback": (9000,)},
+        {"listening": (), "loopback": (80,), "age_s": 30.0},
         {"age_s": 30.0},
         {"spec": WEB},
         {"spec": replace(PUBLISHED, ports=(a_port(80, 8080), a_port(8000, 8000)))},
