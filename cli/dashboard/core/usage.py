@@ -6,6 +6,8 @@ from array import array
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from dray.views import SlotState
+
 if TYPE_CHECKING:
     from dray.views import Node, Task
 
@@ -39,7 +41,7 @@ def current_usage(tasks: Iterable[Task], nodes: Iterable[Node]) -> dict[str, Usa
     usage_by_key: dict[str, Usage] = {}
     for task in tasks:
         usage = task.usage
-        if usage is None:
+        if usage is None or task.state is SlotState.UNKNOWN:  # its node no longer reports
             continue
         cpu, memory = use = (usage.cpu_millis, usage.needed_bytes)
         usage_by_key[task_key(task)] = use
