@@ -387,4 +387,6 @@ def _print_dry_run_plan(
     if unplaced:
         context.warn("the nodes lack free capacity for some tasks; nothing was changed")
         return ExitCode.REFUSED
+    context.out.flush()
+    context.warn("this was a dry run; nothing was changed")
     return ExitCode.CONVERGED

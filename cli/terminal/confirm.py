@@ -30,6 +30,8 @@ def require_confirmation(args: argparse.Namespace, context: Context, question: s
     if args.yes:
         return
     if not sys.stdin.isatty():
-        raise UsageError("confirmation is needed, and this is not a terminal", hint="add --yes")
+        raise UsageError(
+            f"confirmation is needed, and this is not a terminal: {question}", hint="add --yes"
+        )
     if not ask_yes_no(context, question):
         raise FailedPrecondition("nothing was changed")

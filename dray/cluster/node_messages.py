@@ -327,8 +327,8 @@ class NodeVolume:
             none has.
         is_dispensable: Of an anonymous volume: it has no files, or its slot now runs without it.
             False: it may have data.
-        has_database: Of an anonymous volume that is not dispensable: it has the files of a
-            database.
+        has_database: It has the files of a database, and is not dispensable. Older nodes check only
+            anonymous volumes.
         is_unreadable: Its files are in a storage pool that is missing, cannot be mounted, or lacks
             them.
         is_adopted: The project did not create its data, so a removal of the project never deletes

@@ -184,7 +184,7 @@ class NoticeKind(enum.Enum):
     )
     NO_BACKUP = _Style(Importance.DANGER, "{names} hold databases and have no backup; {cause}")
     OUTAGE = _Style(
-        Importance.ADVICE, "the loss of a node would affect {names}; --notes shows how, and the fix"
+        Importance.ADVICE, "the loss of a node would affect {names}; `--dry-run --notes` shows how"
     )
 
 

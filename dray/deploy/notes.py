@@ -6,9 +6,10 @@ Values that may come from an encrypted env file are hidden.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from dray.cluster.directories import is_directory_key
 from dray.cluster.notices import VARIABLE_KINDS, Notice, NoticeKind
 from dray.compose import Loaded
 from dray.compose.changes.diff import Change, diff_backups, diff_replication
@@ -23,6 +24,7 @@ from dray.model import (
     RestartCondition,
     ServiceSpec,
 )
+from dray.templates.swarm import could_expand_to
 from dray.utils.secret_text import HIDDEN, PUBLIC_PATHS
 from dray.views import ReplicatedVolume, ServiceChange, SpecChange
 from dray.views.text import join_truncated
@@ -30,6 +32,22 @@ from dray.views.text import join_truncated
 # A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
 _NAMES_SHOWN_MAX: Final = 5
 _BACKUP_HINT: Final = "run `dray cluster protect`, or add x-dray.backup"
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectedSources:
+    """What a cluster knows about the backups of a project.
+
+    Attributes:
+        sources: The volumes and paths that it backs up, also by default.
+        other_databases: Docker's names of the other volumes in which a node has seen a database.
+    """
+
+    sources: tuple[str, ...] = ()
+    other_databases: frozenset[str] = frozenset()
+
+
+_NOTHING_PROTECTED: Final = ProtectedSources()
 
 
 def list_file_notices(loaded: Loaded) -> list[Notice]:
@@ -84,13 +102,9 @@ def list_unprotected_databases(
     deployed: ProjectSpec | None,
     project: ProjectSpec,
     kept_names: Collection[str],
-    protected: Collection[str] = (),
+    protected: ProtectedSources = _NOTHING_PROTECTED,
 ) -> Iterator[Notice]:
-    """Yield the volumes and paths of databases that could have a backup, and have none.
-
-    Args:
-        protected: The volumes and paths that the cluster backs up, also by default.
-    """
+    """Yield the volumes and paths of databases that could have a backup, and have none."""
     old = deployed or ProjectSpec(project.name)
     known = {
         (service.name, mount.source)
@@ -98,21 +112,32 @@ def list_unprotected_databases(
         for mount in service.task.container.mounts
     }
     volumes = {volume.key: volume for volume in project.volumes}
-    sources = (*(item.volume for item in _merge_policies(old, project, kept_names)), *protected)
+    seen = {
+        volume.key
+        for volume in project.volumes
+        if any(could_expand_to(volume.name, name) for name in protected.other_databases)
+    }
+    policies = _merge_policies(old, project, kept_names)
+    sources = (*(policy.volume for policy in policies), *protected.sources)
     # The policy of a directory covers what is below it.
     covered = tuple(f"{normalize_volume(source)}/" for source in sources)
     for service in project.services:
         if service.mode.kind in GLOBAL_KINDS | JOB_KINDS:
             continue
-        for mount in find_database_mounts(service.task.container):
+        configured = find_database_mounts(service.task.container)
+        for mount in service.task.container.mounts:
             source = mount.source
+            if mount not in configured and (source not in seen or mount.read_only):
+                continue
             if (
                 not f"{normalize_volume(source)}/".startswith(covered)
                 and find_source_problem(source, volumes.get(source)) is None
             ):
-                name = source if mount.kind is MountKind.BIND else f"{project.name}/{source}"
+                is_path = mount.kind is MountKind.BIND or is_directory_key(source)
+                name = source if is_path else f"{project.name}/{source}"
                 text = f"{name} holds a database and has no backup; {_BACKUP_HINT}"
-                is_deployed = (service.name, source) in known
+                # An earlier deployment may not have known what a node has seen since.
+                is_deployed = (service.name, source) in known if mount in configured else None
                 yield Notice(NoticeKind.NO_BACKUP, name, text, _BACKUP_HINT, is_deployed)
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from dray.clock import Clock, SystemClock
 from dray.compose.changes.diff import diff_replication
 from dray.compose.checks.databases import find_database_mounts
+from dray.deploy.notes import ProtectedSources
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.model import JOB_KINDS, MountKind, ProjectSpec
 from dray.templates.swarm import could_expand_to, has_placeholders
@@ -155,18 +156,22 @@ def _describe_gap(volume: ReplicatedVolume | None) -> str:
     return ""
 
 
-async def fetch_protected_sources(client: Client, project: ProjectSpec) -> list[str]:
-    """Return the volumes and paths that the cluster backs up, if a project has a database."""
-    if not any(any(find_database_mounts(spec.task.container)) for spec in project.services):
-        return []
+async def fetch_protected_sources(client: Client, project: ProjectSpec) -> ProtectedSources:
+    """Return what the cluster backs up and what it does not, if a project may have a database."""
+    containers = (spec.task.container for spec in project.services)
+    if not (project.volumes or any(map(find_database_mounts, containers))):
+        return ProtectedSources()
     try:
-        listed = (await client.list_protected_volumes(project.name)).volumes
+        response = await client.list_protected_volumes(project.name, with_unprotected=True)
     except DrayError:  # advice must not stop a deployment
-        return []
-    names = [volume.name for volume in listed]
+        return ProtectedSources()
+    names = [volume.name for volume in response.volumes]
     per_replica = (spec for spec in project.volumes if has_placeholders(spec.name))
     keys = [spec.key for spec in per_replica if any(could_expand_to(spec.name, n) for n in names)]
-    return [*keys, *(volume.volume for volume in listed)]
+    return ProtectedSources(
+        (*keys, *(volume.volume for volume in response.volumes)),
+        frozenset(volume.name for volume in response.unprotected if volume.has_database),
+    )
 
 
 async def fetch_changed_replication(

@@ -139,6 +139,7 @@ class ProtectedVolume:
         running: The operation that runs on it. None: none, or there is no leader.
         is_suspect: Its newest backup is empty or much smaller than the earlier ones; `warning` has
             the sizes.
+        has_database: Of unprotected data: its node has seen the files of a database in this volume.
     """
 
     project: str
@@ -152,6 +153,7 @@ class ProtectedVolume:
     warning: str = ""
     running: TransferProgress | None = None
     is_suspect: bool = False
+    has_database: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -253,6 +253,8 @@ class StatusReporter:
                     # The last result stays until the next check.
                     with contextlib.suppress(DrayError, TimeoutError):
                         servers = await self._list_second_servers(data)
+                    await _find_named_databases(data, listed)
+                databases |= {name for name, _ in data.database_volumes}
                 marked = (
                     replace(
                         v,
@@ -336,6 +338,13 @@ def has_files(directory: str) -> bool:
     except OSError:  # in doubt, it has files
         return True
     return False
+
+
+async def _find_named_databases(data: DataInspector, volumes: Iterable[NodeVolume]) -> None:
+    named = {(v.name, v.created_unix_s) for v in volumes if parse_anonymous_key(v.key) is None}
+    with contextlib.suppress(DrayError, TimeoutError):  # the next check tries again
+        async with asyncio.timeout(SERVER_CHECK_TIMEOUT_S):
+            await data.find_database_volumes(named)
 
 
 class AnonymousVolumeInspector:

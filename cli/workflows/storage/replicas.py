@@ -142,6 +142,10 @@ async def recover_volume(
                     f"older copies of {name} are on {', '.join(plan.stale_nodes)}; to use one "
                     f"instead: `dray volume failover {name} --from {plan.stale_nodes[0]}`"
                 )
+            context.warn(
+                f"warning: the services of {name} would start empty, without any of their data; "
+                f"if {plan.previous_node} is down and can come back, start it instead"
+            )
             confirm(f"Give up the data of {name} on {plan.previous_node}, and start empty?")
         elif source != plan.previous_node:
             confirm(

@@ -250,6 +250,7 @@ class ProtectedVolume(_message.Message):
     WARNING_FIELD_NUMBER: _builtins.int
     RUNNING_FIELD_NUMBER: _builtins.int
     IS_SUSPECT_FIELD_NUMBER: _builtins.int
+    HAS_DATABASE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Its project."""
     volume: _builtins.str
@@ -266,6 +267,8 @@ class ProtectedVolume(_message.Message):
     """Why its backups protect less than they seem to; empty: they do not."""
     is_suspect: _builtins.bool
     """Its newest backup is empty or much smaller than the earlier ones; `warning` has the sizes."""
+    has_database: _builtins.bool
+    """Of unprotected data: its node has seen the files of a database in this volume."""
     @_builtins.property
     def backups(self) -> Global___RunHistory:
         """Its backups.
@@ -296,10 +299,11 @@ class ProtectedVolume(_message.Message):
         warning: _builtins.str = ...,
         running: Global___TransferProgress | None = ...,
         is_suspect: _builtins.bool = ...,
+        has_database: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "running", b"running", "verifications", b"verifications"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "is_suspect", b"is_suspect", "name", b"name", "node", b"node", "project", b"project", "running", b"running", "schedule", b"schedule", "target", b"target", "verifications", b"verifications", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "has_database", b"has_database", "is_suspect", b"is_suspect", "name", b"name", "node", b"node", "project", b"project", "running", b"running", "schedule", b"schedule", "target", b"target", "verifications", b"verifications", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

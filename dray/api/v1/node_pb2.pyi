@@ -1141,7 +1141,7 @@ class NodeVolume(_message.Message):
     is_dispensable: _builtins.bool
     """Of an anonymous volume: it has no files, or its slot now runs without it. False: it may have data."""
     has_database: _builtins.bool
-    """Of an anonymous volume that is not dispensable: it has the files of a database."""
+    """It has the files of a database, and is not dispensable. Older nodes check only anonymous volumes."""
     is_unreadable: _builtins.bool
     """Its files are in a storage pool that is missing, cannot be mounted, or lacks them."""
     is_adopted: _builtins.bool

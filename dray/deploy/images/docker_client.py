@@ -166,8 +166,8 @@ def build_image(command: BuildCommand, err: TextIO, environment: Mapping[str, st
     print(f"building {command.image} for {command.service}", file=err, flush=True)
     what = f"building {command.image}"
     variables = _BUILD_ENVIRONMENT | dict(environment)
-    if secrets := _find_secret_arguments(command.command, variables):
-        _run_hiding_secrets(command, what, err, variables, secrets)
+    if (secrets := _find_secret_arguments(command.command, variables)) or not err.isatty():
+        _run_filtered(command, what, err, variables, secrets)
     else:
         _run_docker_command(command.command, what, err, command.stdin, variables)
 
@@ -186,14 +186,14 @@ def _find_secret_arguments(words: Sequence[str], environment: Mapping[str, str])
     return {value: text for value, text in masked.items() if len(value) >= _SECRET_LENGTH_MIN}
 
 
-def _run_hiding_secrets(
+def _run_filtered(
     command: BuildCommand,
     action: str,
     err: TextIO,
     environment: Mapping[str, str],
     secrets: Mapping[str, str],
 ) -> None:
-    """Build with filtered output: BuildKit prints each step with its arguments filled in."""
+    """Build without colours, and without the secret arguments that BuildKit prints in each step."""
     _require_docker()
     pattern = re.compile("|".join(map(re.escape, sorted(secrets, key=len, reverse=True))))
     tail = ""
@@ -207,7 +207,8 @@ def _run_hiding_secrets(
             try:
                 for data in process.stdout:
                     line = re.sub(r"\r\n?", "\n", data.decode(errors="replace"))
-                    line = pattern.sub(lambda match: secrets[match[0]], line)
+                    line = re.sub(r"\x1b\[[0-9;]*[A-Za-z]", "", line)
+                    line = pattern.sub(lambda match: secrets[match[0]], line) if secrets else line
                     print(line, end="", file=err, flush=True)
                     tail = (tail + line)[-_ERROR_CHARACTERS_MAX:]
                 status = process.wait()

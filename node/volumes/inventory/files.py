@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 import stat
 import threading
@@ -16,6 +17,7 @@ from typing import Any, Final, TypeVar
 READ_TIMEOUT_S: Final = 1.5
 THREADS_MAX: Final = 256  # those that hang never end
 ENTRIES_MAX: Final = 5_000
+_TOP_ENTRIES_MAX: Final = 8  # a database's volume has few; this runs for each volume every minute
 _WALK_TIMEOUT_S: Final = 0.2
 _DATABASE_DEPTH_MAX: Final = 3  # directories between the mount and the files: `18/docker`
 _DATABASE_BY_FILE: Final = {
@@ -90,6 +92,14 @@ def has_lasting_database(directory: str) -> bool:
     return any(os.path.lexists(f"{directory}/{name}") for name in names) or any(
         os.path.lexists(f"{directory}/{inner}/PG_VERSION") for inner in _POSTGRES_SUBDIRECTORIES
     )
+
+
+def has_database_near_top(directory: str) -> bool:
+    """Like `has_lasting_database`, but also in the first subdirectories, as with `PGDATA`."""
+    with os.scandir(directory) as entries:
+        first = itertools.islice(entries, _TOP_ENTRIES_MAX)
+        inner = [entry.path for entry in first if entry.is_dir(follow_symlinks=False)]
+    return any(map(has_lasting_database, (directory, *inner)))
 
 
 def _walk(path: str, device: int) -> Iterator[tuple[tuple[str, ...], str, os.stat_result]]:

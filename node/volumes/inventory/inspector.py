@@ -27,6 +27,7 @@ from dray.node.volumes.inventory.core import DatabaseUse, describe_rival, find_r
 from dray.node.volumes.inventory.files import (
     Contents,
     PathReader,
+    has_database_near_top,
     has_lasting_database,
     read_contents,
 )
@@ -57,6 +58,8 @@ class DataInspector:
         self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
         self._sharing: tuple[list[str], frozenset[ServerProcess]] = ([], frozenset())
         self._shared_uses: list[DatabaseUse] = []
+        self._volume_directories: dict[tuple[str, float], str] = {}
+        self.database_volumes: set[tuple[str, float]] = set()
 
     async def inspect(self, query: DataQuery) -> DataInventory:
         """Return the volumes and paths of a query that exist."""
@@ -150,6 +153,21 @@ class DataInspector:
             for use in self._shared_uses
             if use.setup.task_id in task_ids and (rival := find_rival(use, self._shared_uses))
         )[:_SECOND_SERVERS_MAX]
+
+    async def find_database_volumes(self, volumes: Collection[tuple[str, float]]) -> None:
+        """Update `database_volumes` from all volumes, each with the time of its creation.
+
+        What an interrupted call has found is kept.
+        """
+        self.database_volumes.intersection_update(volumes)
+        known = {key: path for key, path in self._volume_directories.items() if key in volumes}
+        self._volume_directories = known
+        for key in sorted(set(volumes) - self.database_volumes):
+            if key not in known:
+                place = await self._locate(key[0])
+                known[key] = place[0] if place else ""
+            if known[key] and await self._paths.call(has_database_near_top, known[key]):
+                self.database_volumes.add(key)
 
     async def _mark_served(
         self, uses: Iterable[DatabaseUse], processes: Collection[ServerProcess]

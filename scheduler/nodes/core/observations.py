@@ -176,6 +176,7 @@ class _NodeState:
                 adopted_volumes={
                     n: v.is_releasable for n, v in self.volumes.items() if v.is_adopted
                 },
+                database_volumes=frozenset(n for n, v in self.volumes.items() if v.has_database),
                 kept_volumes=self.kept_volumes,
                 routes=self.routes,
                 ingress_error=self.ingress_error,

@@ -318,12 +318,14 @@ class VolumeCopy:
         node_name: Name of that node; empty: not known.
         generation: Its generation; 0: not known.
         is_made: Its node had reported it, so a report without it shows that it is gone.
+        is_given_up: A user gave it up, and the volume started empty.
     """
 
     node_id: NodeId
     node_name: str = ""
     generation: int = 0
     is_made: bool = False
+    is_given_up: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -1099,6 +1099,7 @@ class VolumeCopy(_message.Message):
     NODE_NAME_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     IS_MADE_FIELD_NUMBER: _builtins.int
+    IS_GIVEN_UP_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
     """Its node."""
     node_name: _builtins.str
@@ -1107,6 +1108,8 @@ class VolumeCopy(_message.Message):
     """Its generation; 0: not known."""
     is_made: _builtins.bool
     """Its node had reported it, so a report without it shows that it is gone."""
+    is_given_up: _builtins.bool
+    """A user gave it up, and the volume started empty."""
     def __init__(
         self,
         *,
@@ -1114,10 +1117,11 @@ class VolumeCopy(_message.Message):
         node_name: _builtins.str = ...,
         generation: _builtins.int = ...,
         is_made: _builtins.bool = ...,
+        is_given_up: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "is_made", b"is_made", "node_id", b"node_id", "node_name", b"node_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "is_given_up", b"is_given_up", "is_made", b"is_made", "node_id", b"node_id", "node_name", b"node_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

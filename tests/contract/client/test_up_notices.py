@@ -7,9 +7,14 @@ from dataclasses import replace
 
 from dray.cli.base.exit_status import ExitCode
 from dray.client import Client
+from dray.deploy.notes import ProtectedSources
 from dray.errors import DeadlineExceeded
 from dray.scheduler.features.projects import writes
 from dray.scheduler.features.risks import feature
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import volume_key
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.interface import Put
 from dray.views import DataEntry, DataInventory, DataWriter, ImageInfo
 from tests.contract.client.commands import OLD_DIGEST, run_command
 from tests.contract.client.rig import cluster, with_nodes
@@ -110,7 +115,7 @@ async def test_a_database_that_has_lost_its_backup_in_the_cluster_is_new(tmp_pat
     protected = ["pg"]
 
     async def fetch(*_):
-        return protected
+        return ProtectedSources(tuple(protected))
 
     monkeypatch.setattr("dray.deploy.deployment.fetch_protected_sources", fetch)
     async with cluster() as made:
@@ -120,6 +125,22 @@ async def test_a_database_that_has_lost_its_backup_in_the_cluster_is_new(tmp_pat
         [line] = await up(made, tmp_path)
         assert "has no backup" in line
         assert await up(made, tmp_path) == []
+
+
+async def test_a_database_that_only_its_node_recognizes_is_reported_once(tmp_path):
+    """Neither the image nor the path shows it."""
+    text = "name: shop\nservices: {db: {image: app, volumes: ['pg:/data']}}\nvolumes: {pg: }"
+    async with cluster() as made:
+        await add_nodes(made)
+        assert await up(made, tmp_path, text=text) == []
+        pin = VolumePin("shop", "shop_pg", node_id(1), 1, True)
+        await made.write(Put(volume_key("shop", "shop_pg"), encode(pin)))
+        node = replace(made.observed.nodes[node_id(1)], database_volumes=frozenset({"shop_pg"}))
+        made.observed = replace(made.observed, nodes={**made.observed.nodes, node_id(1): node})
+        made.lead()
+        [line] = await up(made, tmp_path, text=text)
+        assert "shop/pg holds a database and has no backup" in line
+        assert await up(made, tmp_path, text=text) == []
 
 
 async def test_with_an_older_scheduler_the_deployed_project_tells_what_is_new(
@@ -167,6 +188,8 @@ async def test_a_dry_run_has_one_line_about_outages_and_none_about_depends_on(
         brief = "\n".join(await up(made, tmp_path, "--dry-run"))
         full = "\n".join(await up(made, tmp_path, "--dry-run", "--notes"))
     assert brief.count("the loss of a node would affect") == 1
+    assert "`--dry-run --notes` shows how" in brief
+    assert "this was a dry run" in brief
     assert "is down until" in full
     assert "is down until" not in brief
     assert "waits for" not in brief + full

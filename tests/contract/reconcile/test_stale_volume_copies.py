@@ -20,6 +20,7 @@ from dray.model import (
 )
 from dray.names import RequestId
 from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.features.projects.core.volume_notes import list_volume_problems
 from dray.scheduler.features.volumes.core.recovery import recover_volume
 from dray.scheduler.planning.reconcile import StopTask, reconcile
 from dray.scheduler.planning.reconcile.data.copies import (
@@ -126,6 +127,25 @@ def test_a_second_failover_does_not_resume_on_the_old_copy(source: str) -> None:
     assert nodes_of(world) == {new}
     (pin,) = world.snapshot().volume_pins.values()
     assert (pin.generation, [copy.node_id for copy in pin.stale_copies]) == (2, [node_id(old)])
+
+
+def test_explain_names_the_copy_that_was_given_up_until_its_advice_is_followed() -> None:
+    """The service runs, so nothing else shows that it has started empty."""
+    world = running(service(loss=VolumeLoss.WAIT), nodes=2)
+    old = lose(world)
+    recover(world)
+    settle(world)
+    world.conditions[old] = READY
+    settle(world)
+    [line] = list_volume_problems(world.snapshot(), a_key("db"))
+    assert "started empty" in line
+    assert f"--from n{old}`" in line
+    update(world, service(loss=VolumeLoss.WAIT, replicas=0))
+    settle(world)
+    recover(world, node=f"n{old}")
+    update(world, service(loss=VolumeLoss.WAIT))
+    settle(world)
+    assert (nodes_of(world), list_volume_problems(world.snapshot(), a_key("db"))) == ({old}, [])
 
 
 def test_a_second_failover_starts_empty_on_a_third_node_with_a_warning() -> None:

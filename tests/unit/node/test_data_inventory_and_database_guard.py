@@ -249,3 +249,19 @@ async def test_repeated_reads_of_a_hanging_path_time_out_using_one_thread():
         await asyncio.sleep(0)
     await asyncio.to_thread(threads[0].join)
     assert len(threads) == 1
+
+
+async def test_a_database_in_a_named_volume_is_found_once_it_has_files(tmp_path):
+    """Also in a subdirectory; a volume that is created again is checked again."""
+    engine = Engine(tmp_path)
+    engine.volumes = (StoredVolume("shop_pg"),)
+    inspector, directory = engine.build_inspector(), tmp_path / "engine/volumes/shop_pg/_data/pg"
+    await asyncio.to_thread(directory.mkdir, parents=True)
+    await inspector.find_database_volumes({("shop_pg", 1.0)})
+    assert not inspector.database_volumes
+    await asyncio.to_thread((directory / "PG_VERSION").touch)
+    await inspector.find_database_volumes({("shop_pg", 1.0)})
+    assert inspector.database_volumes == {("shop_pg", 1.0)}
+    await asyncio.to_thread(shutil.rmtree, directory)
+    await inspector.find_database_volumes({("shop_pg", 2.0)})
+    assert not inspector.database_volumes

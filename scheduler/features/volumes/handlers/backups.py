@@ -77,7 +77,8 @@ class VolumeBackupHandlers(VolumeHandlers):
         listed = tuple(islice(volumes, LIST_ITEMS_MAX))
         response = ListProtectedVolumesResponse(volumes=listed)
         if request.with_unprotected:
-            data = describe_unprotected_data(state.snapshot, request.project)
+            nodes = state.leader_state.observed.nodes if state.leader_state else {}
+            data = describe_unprotected_data(state.snapshot, nodes, request.project)
             unprotected = await asyncio.to_thread(lambda: tuple(islice(data, LIST_ITEMS_MAX)))
             response = replace(response, unprotected=unprotected, lists_unprotected=True)
         return HandlerResult(response, state)

@@ -35,9 +35,8 @@ def pin_volume_to_node(
     old = snapshot.volume_pins.get(key)
     if old is None:
         return pin
-    copies = (
-        old.stale_copies if old.is_removed else (*old.stale_copies, current_copy(snapshot, old))
-    )
+    replaced = replace(current_copy(snapshot, old), is_given_up=old.is_given_up and not is_made)
+    copies = old.stale_copies if old.is_removed else (*old.stale_copies, replaced)
     stale = [copy for copy in copies if not _is_copy_on_node(snapshot, copy, node_id)]
     return replace(
         pin,

@@ -70,6 +70,7 @@ class NodeObservation:
         busy_ports: Ports that a service wants, and another program keeps holding.
         unreadable_volumes: Those of `volumes` whose files its storage pool cannot provide.
         adopted_volumes: Those of `volumes` that are adopted, and whether a removal releases each.
+        database_volumes: Those of `volumes` in which it has seen the files of a database.
     """
 
     condition: NodeCondition
@@ -103,6 +104,7 @@ class NodeObservation:
     second_servers: tuple[SecondServer, ...] = ()
     unreadable_volumes: frozenset[str] = frozenset()
     adopted_volumes: Mapping[str, bool] = field(default_factory=dict)
+    database_volumes: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,6 +89,14 @@ def test_build_output_hides_secret_arguments(monkeypatch: pytest.MonkeyPatch) ->
     assert "hunter" not in err.getvalue()
 
 
+def test_build_output_in_a_pipe_has_no_colours(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Docker's classic builder sends them wherever its output goes."""
+    monkeypatch.setattr(docker_client, "has_docker_command", lambda: True)
+    words, err = ("/bin/sh", "-c", r"printf '\033[91mwarning\n\033[0m'"), io.StringIO()
+    docker_client.build_image(BuildCommand("web", "web", words, ""), err, {})
+    assert err.getvalue() == "building web for web\nwarning\n"
+
+
 @pytest.mark.parametrize(
     ("keys", "count"),
     [

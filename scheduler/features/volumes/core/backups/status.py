@@ -9,7 +9,7 @@ from dataclasses import replace
 from dray.compose.checks.backups import normalize_volume
 from dray.model import EventKind, EventLevel, ProjectSpec
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
-from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
+from dray.scheduler.planning.reconcile.data.copies import NodeObservations, pinned_node_name
 from dray.scheduler.planning.reconcile.data.protection import (
     list_backup_policies,
     list_data_sources,
@@ -58,7 +58,9 @@ def describe_protected_volumes(
             yield view
 
 
-def describe_unprotected_data(snapshot: Snapshot, project: str) -> Iterator[ProtectedVolume]:
+def describe_unprotected_data(
+    snapshot: Snapshot, nodes: NodeObservations, project: str
+) -> Iterator[ProtectedVolume]:
     """Yield the data that services mount and no policy backs up, of one project or of all."""
     for name in sorted(snapshot.projects.keys() & ({project} if project else snapshot.projects)):
         policies = list_backup_policies(snapshot, name)
@@ -67,7 +69,11 @@ def describe_unprotected_data(snapshot: Snapshot, project: str) -> Iterator[Prot
             if normalize_volume(data.source) not in covered:
                 pin = snapshot.volume_pins.get(data.key)
                 node = pinned_node_name(snapshot, pin) if pin else ""
-                yield ProtectedVolume(name, data.source, data.key.volume, node)
+                observed = nodes.get(pin.node_id) if pin else None
+                has_database = observed is not None and data.key.volume in observed.database_volumes
+                yield ProtectedVolume(
+                    name, data.source, data.key.volume, node, has_database=has_database
+                )
 
 
 def describe_targets(snapshot: Snapshot) -> Iterator[BackupTarget]:
