@@ -45,7 +45,6 @@ from dray.scheduler.commands.core.rules.checks import (
     check_replica_capacity,
 )
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
-from dray.scheduler.commands.core.rules.directories import check_directories_stay_mounted
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
 from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
 from dray.scheduler.commands.core.rules.replication import check_replication_conflicts
@@ -99,7 +98,6 @@ class ApplyRequest:
         reverted_from: If it undoes an apply, the restored revisions by service; else None.
         source: The files that `spec` was loaded from; None: the stored source stays.
         orphans: The deployed services that those files do not have; empty if unknown.
-        resolves_directories: Local directories are volumes in `spec`, never bind mounts.
     """
 
     spec: ProjectSpec
@@ -111,7 +109,6 @@ class ApplyRequest:
     reverted_from: Mapping[str, int] | None = None
     source: ProjectSource | None = None
     orphans: frozenset[str] = frozenset()
-    resolves_directories: bool = True
 
 
 # --- apply ---
@@ -186,8 +183,6 @@ def apply_project(
     whole = None if wanted.is_partial else spec
     draft = _draft_checked_write(snapshot, call, after, edits, reply_of, whole)
     check_orphan_takeover(snapshot, draft.snapshot_after, project, wanted.orphans & absent)
-    if not wanted.resolves_directories:
-        check_directories_stay_mounted(snapshot, draft.snapshot_after, project)
     return draft if wanted.reverted_from is not None else allow_conversions(snapshot, draft)
 
 

@@ -29,7 +29,10 @@ from dray.scheduler.commands.core.rules.contents import (
     with_relabeled_entries,
     with_stored_secrets,
 )
-from dray.scheduler.commands.core.rules.directories import list_unused_directory_warnings
+from dray.scheduler.commands.core.rules.directories import (
+    check_directories_stay_mounted,
+    list_unused_directory_warnings,
+)
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
 from dray.scheduler.features.images.lost_builds import commit_revert
@@ -163,7 +166,6 @@ class ProjectWriteHandlers(Handlers):
             frozenset(request.removed),
             source=_parse_source(request),
             orphans=frozenset(request.orphans),
-            resolves_directories=request.resolves_directories,
         )
         stored = {} if request.write.dry_run else await self._contents.write_all(contents.puts)
 
@@ -174,7 +176,10 @@ class ProjectWriteHandlers(Handlers):
             )
             if _content_refs_of(snapshot, spec.name) != before or not is_kept:
                 raise _ContentsChangedError("the project's contents have changed")
-            return draft_apply(snapshot, wanted, call)
+            made = draft_apply(snapshot, wanted, call)
+            if not request.resolves_directories:
+                check_directories_stay_mounted(snapshot, made.snapshot_after, spec.name)
+            return made
 
         taken = await self._snapshot_before_apply(request, spec.name, draft)
         result = await self._app.get(InventoryHandlers).commit_with_existing_data(

@@ -23,12 +23,14 @@ from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.interface import Put
 from tests.contract.client.commands import run_command
+from tests.contract.client.rig import cluster, with_nodes
 from tests.contract.client.running_tasks import set_wire_minor
 from tests.support.builders import node_id
 from tests.support.fakes.engine import FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
 
 NAME = make_directory_volume_name("shop", "./conf")
+COMPOSE = "name: shop\nservices: {web: {image: web, volumes: ['./conf:/conf']}}"
 
 
 class Pipe:
@@ -133,3 +135,15 @@ class Rig:
         parts = ProjectParts("shop", volumes=spec.volumes)
         mounts = plan_volumes(spec.services[0].task.container.mounts, parts, "cluster").mounts
         assert await node.directories.prepare_mounts(mounts, parts, is_tenant=False) == mounts
+
+
+@contextlib.asynccontextmanager
+async def two_nodes(root):
+    """Give a rig with a checkout, and a client of the follower."""
+    async with cluster(2) as made, made.client(made.schedulers[1]) as client:
+        await with_nodes(made, 2)
+        rig = Rig(made, root)
+        await rig.write(
+            {"laptop/compose.yaml": COMPOSE, "laptop/conf/a": "1", "laptop/conf/b": "2"}
+        )
+        yield rig, client

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import shutil
 from dataclasses import replace
 
@@ -16,24 +15,9 @@ from dray.scheduler.features.directories import feature
 from dray.scheduler.features.directories.distribution import copy_version
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import DataEntry, DataInventory, DataWriter, DirectoryClaim, ProjectFile
-from tests.contract.client.directory_nodes import NAME, Rig
-from tests.contract.client.rig import cluster, with_nodes
+from tests.contract.client.directory_nodes import COMPOSE, NAME, two_nodes
 from tests.contract.client.running_tasks import set_wire_minor
 from tests.support.builders import node_id
-
-COMPOSE = "name: shop\nservices: {web: {image: web, volumes: ['./conf:/conf']}}"
-
-
-@contextlib.asynccontextmanager
-async def two_nodes(root):
-    """Give a rig with a checkout, and a client of the follower."""
-    async with cluster(2) as made, made.client(made.schedulers[1]) as client:
-        await with_nodes(made, 2)
-        rig = Rig(made, root)
-        await rig.write(
-            {"laptop/compose.yaml": COMPOSE, "laptop/conf/a": "1", "laptop/conf/b": "2"}
-        )
-        yield rig, client
 
 
 @pytest.mark.parametrize("number", [1, 2])

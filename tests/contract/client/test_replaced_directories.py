@@ -11,8 +11,7 @@ from dray.client import Write
 from dray.errors import FailedPrecondition
 from dray.model import BindOptions, Mount, MountKind
 from tests.contract.client.commands import run_command
-from tests.contract.client.directory_nodes import NAME
-from tests.contract.client.test_local_directories import COMPOSE, two_nodes
+from tests.contract.client.directory_nodes import COMPOSE, NAME, two_nodes
 
 
 async def deploy_with_data(rig, client):
