@@ -353,6 +353,7 @@ class Client(
         relabeled_secrets: Sequence[SecretSpec] = (),
         source: ProjectSource | None = None,
         orphans: Sequence[str] = (),
+        resolves_directories: bool = False,
     ) -> views.ApplyProjectResponse:
         """Deploy a project, or with `dry_run` return the plan.
 
@@ -370,10 +371,11 @@ class Client(
             relabeled_configs: With `is_partial`: stored configs that get these labels. A content is
                 optional, and refused if it is not the stored one. From `wire_minor` 9 on.
             relabeled_secrets: The same for secrets.
-            source: The files that `project` was loaded from; None: the stored source stays, and a
-                bind mount may not replace the volume of a local directory of the same name.
+            source: The files that `project` was loaded from; None: the stored source stays.
             orphans: Deployed services that the files no longer have. No other service may take over
                 their volumes while they run.
+            resolves_directories: Bind mounts are paths of the nodes, so one may replace the volume
+                of a local directory of the same name. `source` implies it.
         """
         requests = split_into_apply_requests(project, registry_credentials or {})
         requests[0].remove_absent_services = remove_absent_services
@@ -383,7 +385,7 @@ class Client(
         requests[0].orphans.extend(orphans)
         if source is not None:
             requests[0].source.CopyFrom(to_proto(source, spec_pb2.ProjectSource))
-            requests[0].resolves_directories = True
+        requests[0].resolves_directories = resolves_directories or source is not None
         for config in relabeled_configs:
             requests[0].relabeled_configs.append(to_proto(config, spec_pb2.ConfigSpec))
         for secret in relabeled_secrets:

@@ -466,7 +466,7 @@ async def _keep_containers(client: Client, project: ProjectSpec) -> ProjectSpec:
     project = keep_deployed_services(
         project, (await client.get_project(project.name)).spec or project
     )
-    plan = await client.apply_project(project, Write(dry_run=True))
+    plan = await client.apply_project(project, Write(dry_run=True), resolves_directories=True)
     tasks = (await client.list_tasks(project.name)).tasks
     active = {task.slot.service for task in tasks if not has_ended(task)}
     for change in plan.services:

@@ -106,6 +106,7 @@ class RunDeployment(Deployment):
                     removed=[f"services.{name}" for name in orphans if remove_orphans],
                     registry_credentials=credentials,
                     source=None if self._deployed else self._source,
+                    resolves_directories=True,
                     orphans=orphans,
                 ),
             )
@@ -140,7 +141,11 @@ class RunDeployment(Deployment):
         if held:
             plan = plan_run(project, name, self._deployed, may_update=True)
             preview = await client.apply_project(
-                plan.project, Write(dry_run=True), is_partial=True, registry_credentials=credentials
+                plan.project,
+                Write(dry_run=True),
+                is_partial=True,
+                registry_credentials=credentials,
+                resolves_directories=True,
             )
             for change in preview.services:
                 if change.service in held and change.kind is not ChangeKind.UNCHANGED:

@@ -44,6 +44,7 @@ async def test_an_older_client_cannot_replace_the_volume_by_its_path(tmp_path):
             with_bind(spec, "/conf", "/app/conf", is_created=False),
         ):
             await client.apply_project(meant, Write(dry_run=True))
+        await client.apply_project(old, Write(dry_run=True), resolves_directories=True)
 
         await client.apply_project(replace(old, services=()), remove_absent_services=True)
         with pytest.raises(FailedPrecondition, match="too old"):
