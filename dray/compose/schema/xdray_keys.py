@@ -537,7 +537,8 @@ SERVICE_KEYS: Final = (
         "wait_for_ports",
         XDrayValueKind.BOOLEAN,
         "With false, a task without a health check serves as soon as it starts, and an update "
-        "without an `order` stops the old task first. True by default.",
+        "without an `order` stops the old task first. An idle published port is no problem then. "
+        "True by default.",
     ),
     KeySpec(
         "failover_delay",

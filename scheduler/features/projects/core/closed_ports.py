@@ -27,6 +27,7 @@ from dray.views import SlotState
 
 _EPHEMERAL_PORT_MIN: Final = 32_768  # a port from here on is no sign of a server that has started
 _PORTS_MAX: Final = 16  # so many are hardly all wrong
+_LOOPBACK_ADDRESSES: Final = frozenset({"127.0.0.1", "::1"})
 _FORWARDING_CAPABILITIES: Final = frozenset({"ALL", "NET_ADMIN"})
 
 
@@ -58,16 +59,31 @@ def describe_closed_published_ports(state: ClusterState, key: ServiceKey) -> str
 def has_exited_with_ports(state: ClusterState, key: ServiceKey) -> bool:
     """Return whether a service that publishes ports has ended, as one does that daemonizes."""
     spec = state.snapshot.services[key].spec
-    if not spec.ports or spec.mode.kind in JOB_KINDS or spec.dray.schedule:
+    if (
+        not spec.ports
+        or spec.mode.kind in JOB_KINDS
+        or spec.dray.schedule
+        or spec.dray.skips_port_check
+    ):
         return False
     if {count.state for count in state.count_slots([key])} != {SlotState.COMPLETED}:
         return False
-    # A migration often inherits the ports of its application, and others wait for its end.
     return not any(
-        dependency.service == key.service and dependency.condition is DependencyCondition.COMPLETED
+        _is_one_shot_of(spec, record.spec)
         for other, record in state.snapshot.services.items()
-        if other.project == key.project
-        for dependency in record.spec.depends_on
+        if other.project == key.project and other != key
+    )
+
+
+def _is_one_shot_of(spec: ServiceSpec, other: ServiceSpec) -> bool:
+    """Return whether another service waits for its end, or has passed on its ports to it.
+
+    A migration often inherits all keys of its application, through `extends` or an anchor.
+    """
+    targets = {port.target for port in spec.ports}
+    return targets <= {port.target for port in other.ports} or any(
+        dependency.service == spec.name and dependency.condition is DependencyCondition.COMPLETED
+        for dependency in other.depends_on
     )
 
 
@@ -79,6 +95,8 @@ def _needs_listener(spec: ServiceSpec) -> bool:
     return (
         0 < sum(port.count for port in spec.ports) <= _PORTS_MAX
         and all(port.protocol is PortProtocol.TCP for port in spec.ports)
+        # A debugger's port is usually published on localhost, and idle.
+        and not all(port.host_ip in _LOOPBACK_ADDRESSES for port in spec.ports)
         and spec.task.network_mode is not NetworkMode.HOST
         and not (may_forward or spec.dray.skips_port_check or spec.dray.ingress)
     )

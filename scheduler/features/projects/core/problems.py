@@ -91,8 +91,12 @@ def _list_port_symptoms(
         yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
     elif closed := describe_closed_published_ports(state, key):
         action = suggest("dray up", "after correcting `ports`, or where the server listens")
-        problem = _describe("port", key, "", closed, "does not listen on its port", action)
-        yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
+        skip = NextAction(
+            purpose="if the port is idle on purpose, set x-dray.wait_for_ports: false"
+        )
+        problem = _describe("port", key, "", closed, "does not listen on its port", action, skip)
+        # Some images open a side port, or set up on localhost, minutes before they serve.
+        yield Symptom("port", START_GRACE_S, problem, may_follow_update=True)
 
 
 def _list_update_symptoms(
@@ -156,7 +160,8 @@ def _has_started(task: Task, now_unix_s: float) -> bool:
     report = task.observed
     is_running = task.state is SlotState.RUNNING and not task.is_crash_looping  # its own symptom
     if is_running and report is not None and report.short_runs_s:
-        watch_s = required_stable_uptime_s(report.short_runs_s)
+        # The watch must end well before it would count as a start that takes too long.
+        watch_s = min(required_stable_uptime_s(report.short_runs_s), START_GRACE_S / 2)
         is_watched = watch_s > 0 and now_unix_s < report.started_unix_s + watch_s
         return not is_watched and report.health is not Health.STARTING
     return task.state in _SERVING_STATES

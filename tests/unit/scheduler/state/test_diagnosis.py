@@ -355,6 +355,7 @@ def test_a_service_that_listens_on_none_of_its_published_ports_is_not_healthy():
         "shop/web does not listen on its port",
         "  Cause:   no container listens on port 80; the service listens on 8000",
         "  Next:    dray up  # after correcting `ports`, or where the server listens",
+        "  Or:      if the port is idle on purpose, set x-dray.wait_for_ports: false",
     ]
 
 
@@ -378,6 +379,7 @@ ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",
         {"listening": (), "loopback": (80,), "age_s": 30.0},
         {"age_s": 30.0},
         {"spec": WEB},
+        {"spec": replace(PUBLISHED, ports=(replace(a_port(9229, 9229), host_ip="127.0.0.1"),))},
         {"spec": replace(PUBLISHED, ports=(a_port(80, 8080), a_port(8000, 8000)))},
         {"spec": replace(PUBLISHED, ports=(replace(a_port(53, 53), protocol=PortProtocol.UDP),))},
         {"spec": replace(PUBLISHED, dray=ServiceExtensions(skips_port_check=True))},
@@ -528,3 +530,15 @@ def test_an_older_schedulers_problems_are_shown_but_their_absence_is_not_health(
     lines = StatusView(GetStatusResponse(), NOW_S, diagnosis=derive_diagnosis([problem])).lines()
     assert lines[2:4] == ["  Cause:   run 1 failed", "  Next:    dray logs shop/web"]
     assert derive_diagnosis([]).verdict is Verdict.UNKNOWN
+
+
+def test_a_finished_service_with_the_ports_of_its_application_is_no_problem():
+    """A seed or a migration inherits them from an anchor, and nothing need wait for it."""
+    specs = [replace(PUBLISHED, name="seed"), PUBLISHED]
+    tasks = [a_task(1, a_slot(1)), a_task(2, a_slot(1, service="seed"))]
+    snapshot = a_snapshot(map(a_record, specs), {1: tasks})
+    done = replace(RUNNING, task_id=task_id(2), state=AttemptState.COMPLETED)
+    memory = LeaderState(
+        ObservedState({node_id(1): READY}, {task_id(1): RUNNING, task_id(2): done})
+    )
+    assert not run_diagnosis(ClusterState(snapshot, TaskIndex(snapshot), memory, NOW_S)).problems
