@@ -166,7 +166,9 @@ class DataInspector:
             if key not in known:
                 place = await self._locate(key[0])
                 known[key] = place[0] if place else ""
-            if known[key] and await self._paths.call(has_database_near_top, known[key]):
+            if not known[key]:
+                continue
+            if await self._paths.call(has_database_near_top, known[key]):
                 self.database_volumes.add(key)
 
     async def _mark_served(
