@@ -51,7 +51,7 @@ BRIDGE: Final = "floor"
 OVERLAY: Final = "stack"
 RUNS_AT_ONCE: Final = 8  # of `docker run` and `docker rm`
 LIMIT_S: Final = 300.0
-SWARM_START_S: Final = 60.0
+SWARM_START_S: Final = 240.0  # after its leader's reboot, a Swarm can lack one for over a minute
 IDLE_PERCENT_MAX: Final = 25.0  # of all processors; daemons of five hosts are never quite idle
 # Ends at once on SIGTERM, so that going down is not what takes the time.
 COMMAND: Final = ("sh", "-c", "trap 'exit 0' TERM; sleep 100000 & wait")

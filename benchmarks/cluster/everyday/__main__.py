@@ -46,7 +46,7 @@ from benchmarks.cluster.everyday.results import Turn, merged, summarised, table
 from benchmarks.support.provenance import about
 from tests.e2e.cluster import Cluster
 from tests.e2e.secure_cluster import formed_cluster
-from tests.lab import Lab
+from tests.lab import Lab, LabError
 from tests.lab.etcd import EtcdCluster
 from tests.lab.releases import SUITES
 
@@ -147,6 +147,7 @@ def main() -> None:
     told = about("everyday")
     keep = keeper(given.into, told)
     found: list[Turn] = []
+    problem = None
     # What was measured until then counts.
     with (
         contextlib.suppress(KeyboardInterrupt),
@@ -158,12 +159,16 @@ def main() -> None:
         ) as ways,
     ):
         told["engine"] = next(iter(ways.values())).hosts[0].docker.version()["Version"]
-        for turn in measure(ways, given.only, given.deploy, given.turns, str(told["commit"])):
-            found.append(turn)
-            print(json.dumps(turn.as_json()), file=sys.stderr, flush=True)
-            if given.into is not None:
-                keep(found)
+        try:
+            for turn in measure(ways, given.only, given.deploy, given.turns, str(told["commit"])):
+                found.append(turn)
+                print(json.dumps(turn.as_json()), file=sys.stderr, flush=True)
+                if given.into is not None:
+                    keep(found)
+        except LabError as error:
+            problem = f"the turns are incomplete: {error}"
     print(keep(found), end="")
+    sys.exit(problem)
 
 
 if __name__ == "__main__":
