@@ -1,7 +1,7 @@
 """What runs containers on the hosts: dray, a Docker Swarm, or the engines alone.
 
 Only one of them is there at a time. Each runs the same two services: `web` with many replicas, and
-`one` with one, which says who it is: a new start is somebody else. dray and the Swarm get the
+`one` with one, which prints an id that changes with each start. dray and the Swarm get the
 same Compose file, which has no health check, no `update_config` and no placement rule.
 """
 
