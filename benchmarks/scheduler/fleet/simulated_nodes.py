@@ -47,6 +47,7 @@ from dray.model import (
 from dray.node.agent.core.assignment import AssignmentContext, validate_assignment
 from dray.node.agent.core.peers import SUBNET_FACT_NAME, encode_subnet_fact
 from dray.node.agent.core.published_endpoints import build_endpoint
+from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.null_adapters import NullDiscovery
 from dray.node.certificate.files import CertificateStore
@@ -231,12 +232,22 @@ class SimulatedNode:
     def _encode_endpoints(self, tasks) -> bytes:
         slot, parts = tasks[0].slot, self._parts[tasks[0].slot.project]
         endpoints = (
-            build_endpoint(task, self._get_spec(task), parts, self._reports[task.task_id], "")
+            build_endpoint(task, self._get_spec(task), parts, self._build_state(task), "")
             for task in sorted(tasks, key=lambda task: (task.slot, task.task_id))
         )
         vip = next(entry.vip for entry in parts.service_addresses if entry.service == slot.service)
         revision = max(task.service_revision for task in tasks)
         return encode_service_facts(ServiceFacts(revision, vip, endpoints=tuple(endpoints)))
+
+    def _build_state(self, task) -> TaskState:
+        report = self._reports[task.task_id]
+        return TaskState(
+            task.task_id,
+            task.slot,
+            state=report.state,
+            container_id=report.container_id,
+            address=report.address,
+        )
 
     def _stop(self, task_id, *, is_forgotten: bool) -> None:
         if image := self._image_by_running_task.pop(task_id, ""):
