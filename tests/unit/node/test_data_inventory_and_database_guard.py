@@ -17,9 +17,19 @@ from dray.node.volumes.inventory import files
 from dray.node.volumes.inventory.files import PathReader, read_contents
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.views import DataQuery, DataWriter, StorageAnswer, StoredVolume
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 DATA = "/var/lib/postgresql/data"
 COMPOSED = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
+
+
+@pytest.fixture(autouse=True)
+def _long_timeouts(monkeypatch):
+    """The inspector leaves out what it cannot read within 0.2 to 1.5 s."""
+    module = "dray.node.volumes.inventory.inspector"
+    monkeypatch.setattr(files, "_WALK_TIMEOUT_S", HANG_TIMEOUT_S)
+    monkeypatch.setattr(f"{module}._ORPHANS_TIMEOUT_S", HANG_TIMEOUT_S)
+    monkeypatch.setattr(f"{module}.PathReader", lambda: PathReader(HANG_TIMEOUT_S))
 
 
 def label_task(project="shop", service="db", task="other"):

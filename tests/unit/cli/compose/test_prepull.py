@@ -180,7 +180,8 @@ async def test_a_lost_node_or_a_timeout_during_prepull_does_not_fail_the_deploym
     answer: DrayError | str, told: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The image is then fetched when its task begins, as ever."""
-    monkeypatch.setattr("dray.deploy.images.prepull.PREPULL_TIMEOUT_S", 0.05)
+    if answer == "slow":
+        monkeypatch.setattr("dray.deploy.images.prepull.PREPULL_TIMEOUT_S", 0.05)
     said = await fetch(Nodes("n1", answers={"n1": answer}))
     _, _, rest = said.partition("\n")
     assert rest.startswith(told)

@@ -62,8 +62,12 @@ async def test_a_secret_is_exported_through_a_temporary_service() -> None:
     ],
     ids=["cat", "exec", "rejected", "never"],
 )
-async def test_a_failed_secret_export_leaves_no_service_or_image(answers: dict[str, Any]) -> None:
+async def test_a_failed_secret_export_leaves_no_service_or_image(
+    answers: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Neither the service nor its image."""
+    # Fewer polls: the clock is virtual, but each one is an HTTP request.
+    monkeypatch.setattr("dray.cli.workflows.swarm.secret_extraction._POLL_INTERVAL_S", 10.0)
     engine = FakeEngine(**answers)
     with pytest.raises(Exception, match=r"secret|refuses"):
         await hand_over(engine)

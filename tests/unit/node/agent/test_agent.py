@@ -38,10 +38,9 @@ from dray.model import (
     StoreRevision,
     VolumeSpec,
 )
-from dray.node.agent.agent import EXIT_REPORT_HOLD_S
 from dray.node.agent.core.assignment import RejectionKind
 from dray.node.agent.tasks.contents import Content
-from dray.node.agent.tasks.task_steps import LOG_TAIL_LINES, LOG_TAIL_TIMEOUT_S
+from dray.node.agent.tasks.task_steps import LOG_TAIL_LINES
 from dray.node.runtime.interface import (
     Container,
     ContainerRequest,
@@ -338,15 +337,14 @@ async def test_a_restart_is_not_delayed_by_a_hanging_log_tail_read(
 ) -> None:
     """Nor does the leader wait long for the reason."""
     monkeypatch.setattr(_MuteLogs, "asked", 0)
+    monkeypatch.setattr("dray.node.agent.tasks.task_steps.LOG_TAIL_TIMEOUT_S", 600.0)
     rig.connect = lambda: _MuteLogs(rig.engine)
-    async with rig.daemon() as agent:
+    async with rig.daemon():
         entry = an_entry(restart=RestartPolicy(delay_s=delay_s))
         await rig.assign(a_task(1), entries=(entry,))
         container_id = (await rig.reached(S.RUNNING)).container_id
-        began_s = agent.tasks.now().monotonic_s
         rig.engine.end(container_id, 3)
         await rig.reached(S.RUNNING, attempt=2)
-        assert agent.tasks.now().monotonic_s - began_s < LOG_TAIL_TIMEOUT_S
         assert _MuteLogs.asked == 1
 
 
@@ -397,19 +395,20 @@ async def test_exits_during_daemon_downtime_are_in_the_first_report(rig: FakeRig
         assert (await rig.reached(S.FAILED)).reason == "it failed with exit code 3"
 
 
-async def test_a_pending_exit_report_does_not_delay_a_stop(rig: FakeRig) -> None:
+async def test_a_pending_exit_report_does_not_delay_a_stop(
+    rig: FakeRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Who is told to stop after a crash is reported as stopped at once."""
-    async with rig.daemon() as agent:
+    monkeypatch.setattr("dray.node.agent.agent.EXIT_REPORT_HOLD_S", 600.0)
+    async with rig.daemon():
         await rig.assign(a_task(1))
         rig.engine.end((await rig.reached(S.RUNNING)).container_id, 3)
         await rig.reached(S.FAILED)
-        began_s = agent.tasks.now().monotonic_s
         await rig.assign(a_task(1, stop=True))
         await rig.until(
             lambda: (report := rig.report()) is not None and not report.next_attempt_unix_s,
             "its end is reported",
         )
-        assert agent.tasks.now().monotonic_s - began_s < EXIT_REPORT_HOLD_S
 
 
 async def test_an_unhealthy_task_is_reported_with_its_check_output(rig: FakeRig) -> None:

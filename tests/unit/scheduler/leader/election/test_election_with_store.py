@@ -32,13 +32,32 @@ from tests.support.fakes.store import CommitFault, MemoryData, MemoryStore
 
 CLOCK = SystemClock()
 LOG = get_logger(__name__)
+SHORT_TTL_S = 2
+LONG_TTL_S = 600  # outlasts a test, however long its process stalls
+
+
+class SteppedClock(SystemClock):
+    """Sleeps in real time, but its monotonic time moves only when a test sets it."""
+
+    now_s = 1_000.0
+
+    def monotonic_s(self) -> float:
+        """Return the time that was set."""
+        return self.now_s
 
 
 class Member:
     """One scheduler's election, and what it led."""
 
     def __init__(
-        self, data: MemoryData, folder: Path, number: int, keeper: LeaseKeeper | None = None
+        self,
+        data: MemoryData,
+        folder: Path,
+        number: int,
+        *,
+        ttl_s: int = LONG_TTL_S,
+        clock: SystemClock = CLOCK,
+        keeper: LeaseKeeper | None = None,
     ) -> None:
         self.store = MemoryStore(data)
         self.mirror = StoreCache(self.store, clock=CLOCK, rng=random.Random(number), log=LOG)
@@ -49,8 +68,8 @@ class Member:
             store=self.store,
             mirror=self.mirror,
             memory=self.memory,
-            ttl_s=2,
-            clock=CLOCK,
+            ttl_s=ttl_s,
+            clock=clock,
             log=LOG,
             keeper=keeper,
         )
@@ -83,17 +102,23 @@ class Member:
 
 
 @pytest.fixture
-def data() -> MemoryData:
+def clock(request: pytest.FixtureRequest) -> SystemClock:
+    """Return the clock of the store and its leases; a parameter names another class."""
+    return getattr(request, "param", SystemClock)()
+
+
+@pytest.fixture
+def data(clock: SystemClock) -> MemoryData:
     """Return what a store with a cluster holds."""
-    found = MemoryData(CLOCK.monotonic_s)
+    found = MemoryData(clock.monotonic_s)
     found.commit(Txn((), (Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),)))
     return found
 
 
 @pytest.fixture
-def member(data: MemoryData, tmp_path: Path) -> Iterator[Member]:
-    """Lend a scheduler's election."""
-    lent = Member(data, tmp_path, 1)
+def member(data: MemoryData, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Member]:
+    """Lend a scheduler's election; a parameter is the TTL of its lease."""
+    lent = Member(data, tmp_path, 1, ttl_s=getattr(request, "param", LONG_TTL_S))
     yield lent
     lent.memory.close()
 
@@ -165,6 +190,7 @@ async def test_a_term_starts_despite_a_lost_campaign_response(
     await failing
 
 
+@pytest.mark.parametrize("member", [SHORT_TTL_S], indirect=True)
 async def test_a_disk_stall_longer_than_the_lease_still_results_in_one_running_term(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -274,33 +300,35 @@ def test_id_and_highest_epoch_survive_a_restart(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def keeper(data: MemoryData) -> LeaseKeeper:
+def keeper(data: MemoryData, clock: SystemClock) -> LeaseKeeper:
     """Return what keeps a lease; it does not run yet."""
-    return LeaseKeeper(lambda: MemoryStore(data), ttl_s=2, clock=CLOCK, log=LOG)
+    return LeaseKeeper(lambda: MemoryStore(data), ttl_s=SHORT_TTL_S, clock=clock, log=LOG)
 
 
 @pytest.fixture
-def busy(data: MemoryData, tmp_path: Path, keeper: LeaseKeeper) -> Iterator[Member]:
+def busy(
+    data: MemoryData, tmp_path: Path, clock: SystemClock, keeper: LeaseKeeper
+) -> Iterator[Member]:
     """Lend the election of a scheduler whose lease is kept."""
-    lent = Member(data, tmp_path, 3, keeper)
+    lent = Member(data, tmp_path, 3, ttl_s=SHORT_TTL_S, clock=clock, keeper=keeper)
     yield lent
     lent.memory.close()
 
 
+@pytest.mark.parametrize("clock", [SteppedClock], indirect=True)
 async def test_a_leader_with_a_blocked_event_loop_keeps_its_lease(
-    data: MemoryData, busy: Member, keeper: LeaseKeeper
+    data: MemoryData, busy: Member, clock: SteppedClock, keeper: LeaseKeeper
 ) -> None:
     """The event loop is held up for longer than the lease lasts: the term goes on."""
     async with keeper.run_in_thread(), busy.running() as member:
         term = await member.terms.get()
-        end_s = CLOCK.monotonic_s() + 2.5
-        while CLOCK.monotonic_s() < end_s:
-            sum(range(1_000))  # holds the loop, and shares the interpreter
-        await member.mirror.wait_revision(member.mirror.revision)
-        for _ in range(10):
-            await asyncio.sleep(0.01)  # whatever came meanwhile is handled
+        for _ in range(2):
+            clock.now_s += 0.6 * SHORT_TTL_S
+            while keeper._held_lease.sent_at_s < clock.now_s:
+                sum(range(1_000))  # holds the loop, and shares the interpreter
+        await until(lambda: term.valid_until_s() > clock.now_s, HANG_TIMEOUT_S)
         assert member.election.is_leading
-        assert term.valid_until_s() > CLOCK.monotonic_s()
+        data.expire_leases()
         item = data.item(keys.LEADER_KEY)
         assert item is not None
         assert item.create_revision == term.epoch.create_revision
