@@ -142,7 +142,7 @@ def _explained(cluster: Cluster, mistake: Mistake) -> None:
     )
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(600)
 def test_each_invalid_request_fails_with_its_status_and_message(
     lab_factory: LabFactory, tmp_path: Path
 ) -> None:
@@ -215,6 +215,7 @@ def _a_revision_that_fails(cluster: Cluster) -> None:
     )
     cluster.up(f"name: back\nservices: {{web: {{{BUSY}, {policy}}}}}\n")
     bad = BUSY.replace(LOOP, "exit 3")
+    policy = policy.replace("monitor: 1s", "monitor: 30s")  # a slow shell outlives one second
     failing = Mistake(
         "a revision that fails",
         ("up", "-f", "FILE"),

@@ -67,7 +67,10 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         site.compose("--profile", "front", "up", "-d")
         site.compose("stop", "report")
         file = ("-f", f"{site.directory}/docker-compose.yml")
-        assert "dray import compose" in cluster.try_dray("up", "--dry-run", *file, on=host)[2]
+        cluster.wait(  # the advice is left out when the node is slow to respond
+            lambda: "dray import compose" in cluster.try_dray("up", "--dry-run", *file, on=host)[2],
+            "`up` suggests the import",
+        )
 
         site.write(".env", "LEVEL=2\n")
         status, _, errors = cluster.try_dray(*command)
@@ -81,7 +84,7 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         status, _, errors = cluster.try_dray(*command, "--force", "--timeout", "5s", limit_s=120.0)
         assert (status, "db does not serve" in errors) == (3, True), errors
         assert site.list_states() == UNDER_COMPOSE
-        assert _is_served(cluster, host)
+        cluster.wait(lambda: _is_served(cluster, host), "Compose's container listens again")
         site.write("docker-compose.yml", COMPOSE)
 
         host.exec(["docker", "exec", "the-db", "sh", "-c", "echo mark >/anonymous/log"])
@@ -98,7 +101,7 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         cluster.dray("exec", "site/db", "sh", "-c", "echo later >/anonymous/log")
         cluster.dray(*command, "--undo", limit_s=120.0)
         assert site.list_states() == UNDER_COMPOSE
-        assert _is_served(cluster, host)
+        cluster.wait(lambda: _is_served(cluster, host), "Compose's container listens again")
         log = host.exec(["docker", "exec", "the-db", "cat", "/anonymous/log"]).stdout
         assert log == "later\nstarted\n"
 

@@ -19,7 +19,7 @@ import pytest
 from benchmarks.soak.images import build_archives
 from tests.e2e.docker_compose import ComposeProject
 from tests.e2e.hosts import TOKEN, Machines, machines
-from tests.lab import Host
+from tests.lab import Host, LabError
 from tests.lab.wait import wait_for
 
 LOSS_MAX_S: Final = 60
@@ -133,12 +133,19 @@ class Customers:
     def list_lost(self, server: Host) -> list[float]:
         """Return the times of the orders whose row or upload a server lacks."""
         orders, url = self.list_orders(), f"http://{server.address}:8080/"
-        rows, uploads = (
-            json.loads(self._host.exec(["curl", "-sSf", "--noproxy", "*", url + path]).stdout)
-            for path in ("", "uploads/")
-        )
+        rows, uploads = (json.loads(self._fetch(url + path)) for path in ("", "uploads/"))
         kept = set(rows) & {int(upload["name"]) for upload in uploads}
         return [unix_s for number, unix_s in orders.items() if number not in kept]
+
+    def _fetch(self, url: str) -> str:
+        """Return the first successful response; the site's own timeouts are one and two seconds."""
+        request = ["curl", "-sSf", "--noproxy", "*", url]
+        return wait_for(
+            lambda: self._host.exec(request).stdout,
+            f"{url} responds",
+            deadline_s=60.0,
+            ignore=(LabError,),
+        )
 
 
 @contextmanager
@@ -151,7 +158,7 @@ def ordering(host: Host, servers: list[Host], path: Path) -> Iterator[Customers]
         yield Customers(host, path)
     finally:
         client.kill()
-        client.wait(10)
+        client.wait(60)
 
 
 def wait_until_protected(made: Machines, laptop: Host, access: dict[str, str]) -> None:

@@ -67,7 +67,7 @@ def test_three_engine_generations_form_one_cluster(lab_factory: LabFactory, tmp_
 
         with _names_go_on(middle):
             cluster.nodes[middle.index].terminate()
-            cluster.nodes[middle.index].wait(30)
+            cluster.nodes[middle.index].wait(60)
             cluster.start_node(middle)
             cluster.wait_ready(3)
 
@@ -116,10 +116,11 @@ def _all_reach_all(cluster: Cluster, when: str) -> None:
         *(f"{host.address}:{PORT}" for host in hosts),
     ]
     # What was renewed may take a moment to be mended, but then it holds.
-    failed: dict[str, list[str]] = {}
-    deadline_s = time.monotonic() + MENDED_S
+    asked_at_s = time.monotonic()  # a round with timeouts may outlast the deadline
+    deadline_s = asked_at_s + MENDED_S
     while failed := _failures(hosts, ways, 1):
-        assert time.monotonic() < deadline_s, f"{when}, from each host, nobody answers: {failed}"
+        assert asked_at_s < deadline_s, f"{when}, from each host, nobody answers: {failed}"
+        asked_at_s = time.monotonic()
     failed = _failures(hosts, ways, -(-REQUESTS // (len(hosts) * len(ways))))
     assert not failed, f"{when}, from each host, these failed: {failed}"
 

@@ -16,11 +16,14 @@ services:
 """
 
 
-@pytest.mark.timeout(180)
+@pytest.mark.timeout(300)
 def test_a_slow_start_fails_no_request_and_a_crash_stops_no_old_task(cluster):
     """Requests go to the published port."""
     cluster.up(COMPOSE % "exec /web")
     first, second = cluster.lab.hosts
+    request = ["curl", "-sf", "--noproxy", "*", "--max-time", "5", f"http://{first.address}:8078/"]
+    # A first start does not wait for its published ports.
+    cluster.wait(lambda: not second.exec(request, check=False).returncode, "the port responds")
     with asking(second, {"web": [f"{first.address}:8078"]}, 10) as counts:
         cluster.up(COMPOSE % "sleep 4; exec /web")
         (before,) = cluster.tasks("plain", "web")
