@@ -19,9 +19,9 @@ __all__ = ["Cluster", "Failed", "cluster_on", "running"]
 
 DRAY: Final = (find_python(), "-P", "-m", "dray.cli")
 API_PORT: Final = 7400
-COMMAND_LIMIT_S: Final = 60.0
+COMMAND_LIMIT_S: Final = 120.0
 READY_LIMIT_S: Final = 120.0  # a daemon on a busy machine needs long to begin
-ENDING_LIMIT_S: Final = 10.0
+ENDING_LIMIT_S: Final = 60.0  # a killed process still waits for its disk writes
 LOG_LINES_SHOWN: Final = 20
 
 

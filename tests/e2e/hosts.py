@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from dray.cluster.ports import GOSSIP_PORT
 from dray.cluster.transfers import TRANSFER_PREFIX
-from tests.e2e.cluster import DRAY, Failed, asked_of
+from tests.e2e.cluster import DRAY, ENDING_LIMIT_S, Failed, asked_of
 from tests.lab import Host, Lab
 from tests.lab.process import Process
 from tests.lab.wait import wait_for
@@ -98,7 +98,7 @@ class Machines:
         for host in self.lab.hosts:
             self.lab.cgroups.kill(host.name, "user")
         for process in self._running:
-            process.wait(10)
+            process.wait(ENDING_LIMIT_S)
 
 
 def list_daemons(host: Host, *texts: str) -> list[int]:

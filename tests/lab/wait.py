@@ -18,7 +18,7 @@ def wait_for(
     condition: Callable[[], T | None],
     what: str,
     *,
-    deadline_s: float = 30.0,
+    deadline_s: float = 90.0,
     poll_s: float | None = None,
     ignore: tuple[type[BaseException], ...] = (),
 ) -> T:

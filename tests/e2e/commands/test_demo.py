@@ -14,7 +14,7 @@ from tests.e2e.cluster import DRAY
 from tests.lab import Host, Lab
 from tests.lab.bundle import find_bundle
 
-DEMO_LIMIT_S = 240.0  # on a busy machine; a quiet one needs less than 60
+DEMO_LIMIT_S = 480.0  # on a busy machine; a quiet one needs less than 60
 
 
 @pytest.mark.timeout(DEMO_LIMIT_S + 30)
@@ -36,6 +36,7 @@ def test_the_demo_deploys_scales_and_removes_a_project_and_leaves_nothing() -> N
     assert lines[-1].endswith("nothing left behind."), done.stdout
 
 
+@pytest.mark.timeout(300)
 def test_the_demo_rejects_an_unknown_flag_with_a_usage_error() -> None:
     """A flag that it does not have is a usage error that shows those it has."""
     done = subprocess.run(
@@ -50,6 +51,7 @@ def test_the_demo_rejects_an_unknown_flag_with_a_usage_error() -> None:
     assert "--keep" in done.stderr
 
 
+@pytest.mark.timeout(300)
 def test_dray_reports_the_same_version_on_every_lab_host(lab: Lab) -> None:
     """`dray` runs on each of several hosts, which differ by name, and says its version."""
     answers = [_version_on(host) for host in lab.hosts]

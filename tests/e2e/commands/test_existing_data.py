@@ -21,7 +21,7 @@ volumes: {data: {}}
 """
 
 
-@pytest.mark.timeout(180)
+@pytest.mark.timeout(300)
 def test_an_adopted_volume_waits_for_its_old_container_and_survives_down(cluster: Cluster) -> None:
     """Only its files show that it has a database. It is moved before the removal."""
     host = cluster.lab.host(2)

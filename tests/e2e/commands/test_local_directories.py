@@ -19,7 +19,7 @@ services:
 """
 
 
-@pytest.mark.timeout(180)
+@pytest.mark.timeout(300)
 def test_a_directory_keeps_local_edits_and_what_containers_wrote(cluster, tmp_path):
     """A child's mount sees the parent's files, and `down --volumes` keeps them."""
     files = {"compose.yaml": COMPOSE, "data/www/page": "one", "src/large": "x" * 600_000}

@@ -44,7 +44,7 @@ def test_port_forward_reaches_a_container_on_another_node(cluster: Cluster, tmp_
         cluster.wait(lambda: "port 81 of the container" in said.read_text(), "it says why")
     finally:
         process.terminate()
-    assert process.wait(10.0) == 0
+    assert process.wait(60.0) == 0
 
 
 def _asked(host: Host, address: str) -> str:

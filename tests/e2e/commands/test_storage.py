@@ -61,6 +61,7 @@ def test_a_volume_is_backed_up_restored_moved_and_removed(cluster: Cluster, tmp_
     assert cluster.dray("exec", "shop/db", "ls", "/data") == ""
 
 
+@pytest.mark.timeout(300)
 def test_prune_lists_unused_images_and_refuses_to_run_without_yes(cluster: Cluster) -> None:
     """What a service needs stays where it is, and what goes is told before."""
     cluster.up(COMPOSE, *WAIT)

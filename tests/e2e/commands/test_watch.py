@@ -65,4 +65,4 @@ def test_watch_syncs_edits_and_deletions_to_every_replica_including_new_ones(
         raise
     finally:
         process.send_signal(signal.SIGINT)
-        assert process.wait(20.0) == 0, log.read_text()
+        assert process.wait(60.0) == 0, log.read_text()

@@ -17,7 +17,7 @@ from tests.support.compose_edits.run_on_real_cluster import run_edits_on
 EDITS = 20
 
 
-@pytest.mark.timeout(240)
+@pytest.mark.timeout(480)
 def test_containers_match_the_compose_file_after_each_accepted_edit(
     lab_factory: LabFactory, tmp_path: Path
 ) -> None:

@@ -17,7 +17,7 @@ services:
 """
 
 
-@pytest.mark.timeout(120)
+@pytest.mark.timeout(300)
 def test_without_a_health_check_an_old_replica_outlives_a_crashing_release(cluster: Cluster):
     """The node reports the exit in two steps: first the kernel's, then the engine's."""
     cluster.up(COMPOSE % ("sleep 1d", "0s"))

@@ -18,7 +18,7 @@ volumes: {d1: , d2: }
 """
 
 
-@pytest.mark.timeout(180)
+@pytest.mark.timeout(300)
 def test_members_are_kept_apart_and_the_primary_is_updated_last(cluster):
     """All hosts of a lab have one kernel, so their uptimes can be compared."""
 

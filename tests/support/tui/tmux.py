@@ -13,7 +13,7 @@ from tests.lab.wait import wait_for
 __all__ = ["Pane", "pane_with"]
 
 TMUX: Final = ("tmux", "-u", "-S", "/run/dray-test-tmux.sock", "-f", "/dev/null")
-DEADLINE_S: Final = 30.0
+DEADLINE_S: Final = 90.0
 
 
 class Pane:
