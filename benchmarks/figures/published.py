@@ -62,12 +62,14 @@ EVERYDAY: Final = Benchmark(
     "everyday",
     "Docker Swarm",
     "cluster.everyday --release sid --ways encrypted swarm --deploy 20 --turns 3",
-    17,
+    19,
     "dray and Docker Swarm take three turns on the same five hosts, of which three are managers. "
     "Both get one plain Compose file with 10 replicas, and keep their defaults: dray encrypts "
     "traffic and starts a new replica before it stops the old one, and Swarm does neither. "
     "The kernel lacks WireGuard and IP_VS, so dray uses the slower wireguard-go, and Swarm uses "
-    "DNS round robin. Swarm restarts a container after its default delay of 5 s.",
+    "DNS round robin. Swarm restarts a container after its default delay of 5 s. "
+    "dray does its update's work in a third of the time, so its requests compete more for the two "
+    "cores, and their p99 latency varies severalfold between turns.",
     (
         *(
             compare_with_swarm(*row, is_in_readme=True)
@@ -241,7 +243,8 @@ FLEET: Final = Benchmark(
     "Each size runs once, with 40 tasks per node, through a deployment and a leader change. Three "
     "managers and five nodes are real; the other nodes and all containers are "
     "[simulated](../../docs/reference/sizing.md#what-was-real-and-what-was-simulated). "
-    "CPU times vary by a factor of two between runs.",
+    "CPU times vary by a factor of two between runs. One service has 2,000 replicas and the others "
+    "have 20, so a node among 50 runs one service, and a node among 500 many.",
     (
         compare_fleets("the leader's memory, at most", "MiB", pick_highest("leader_mib")),
         compare_fleets("etcd's memory, at most", "MiB", pick_highest("etcd_mib")),
@@ -256,6 +259,7 @@ FLEET: Final = Benchmark(
         compare_fleets(
             "the leader's CPU time to deploy all tasks", "s", pick("deploy", "leader_cpu_s")
         ),
+        compare_fleets("a new leader's CPU time to take over", "s", pick("leader", "leader_cpu_s")),
     ),
     baseline="50 nodes",
     subject="500 nodes",
@@ -265,8 +269,8 @@ LEADER_CHANGE: Final = Benchmark(
     "Leader change",
     "scheduler.fleet.leader_change_cost",
     1.5,
-    "The real scheduler takes over simulated nodes with 40 tasks each, in one process and without "
-    "etcd, gRPC or TLS, which add to the time in a real cluster.",
+    "The real scheduler takes over simulated nodes that run 40 tasks and equally many services at "
+    "both sizes. It runs in one process, without etcd, gRPC or TLS, which add to the time.",
     (
         Figure(
             "a new leader's CPU time until it has planned with all nodes' reports",
@@ -280,9 +284,9 @@ LEADER_CHANGE: Final = Benchmark(
     is_routine=False,
 )
 ENDPOINT_LEARNING: Final = Benchmark(
-    "endpoint_learning_cost",
+    "endpoint_learning_join",
     "Learning endpoints",
-    "node.endpoint_learning_cost",
+    "node.endpoint_learning_cost --only join",
     3,
     "One node with real gossip, DNS and nftables joins simulated peers.",
     (

@@ -7,6 +7,9 @@
 `accuracy` cuts the power of each node and zone of simulated clusters. `speed` runs one etcd, one
 scheduler and nodes that only speak the protocol, in three zones. It scales a service repeatedly,
 with and without a running prediction, and times each change until a node has its task.
+
+The simulation has no images, replicated volumes or host names. The rules for races after a
+preemption came from misses on seeds 16, 243 and 453, so other seeds may show another such race.
 """
 
 from __future__ import annotations

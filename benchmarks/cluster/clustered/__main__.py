@@ -7,6 +7,10 @@ on three new nodes; cases joined by `+` share them. The case `example` is exampl
 Prints JSON, and keeps logs in .dev/clustered. Returns 1 if a command fails, a planned step stops
 two members of a set at once, the software is not whole after a step, or an acknowledged write is
 lost. Sentinel may lose writes, because Redis replicates asynchronously.
+
+A client on each node writes about three times a second. A power cut keeps the page cache, so it
+tests replication and failover, not `fsync`. The Redis Cluster has no replicas and RabbitMQ has two
+brokers, so both stop while a member is away; `drain --wait` warns only of the second.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ ones first, until one fails or the budget is spent. No source file is changed.
 
 Read each survivor, and add a test for the rule that it breaks. A survivor may be false: a test
 beyond the budget or outside the group's directories may kill it, and values that were computed
-during imports are not mutated. Runs of whole groups are saved in results/mutations.json.
+during imports are not mutated. Runs of whole groups are saved in .dev/mutations.json.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ NOT_MUTATED: Final = (
     "docstrings, annotations, decorators, enum values, assertions, and the wording of messages "
     "(arguments of raised errors, f-strings, strings of several words)"
 )
-RESULTS: Final = TOP / "benchmarks" / "results" / "mutations.json"
+RESULTS: Final = TOP / ".dev" / "mutations.json"
 KILLED_SHARE_MIN: Final = 0.9
 
 

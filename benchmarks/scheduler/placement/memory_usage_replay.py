@@ -8,6 +8,8 @@ random order and before anything is measured, on nodes of 200 %. The first day i
 
 A node counts as over its memory for a whole sample if it is when the sample begins, although dray
 moves a task within that time. Nothing is killed, and a moved task uses as much as before.
+Means over five minutes hide short peaks. With services that cannot move, a few unlucky orders
+dominate the mean, so use many. Google's cluster-data of May 2011 is a suitable trace.
 """
 
 from __future__ import annotations
