@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -22,12 +21,10 @@ def listen_on_unix_socket(path: Path) -> Iterator[socket.socket]:
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             _remove_stale_socket(path)
-            old_umask = os.umask(0o177)
-            try:
-                listener.bind(str(path))
-                listener.listen()
-            finally:
-                os.umask(old_umask)
+            listener.bind(str(path))
+            # Nobody can connect before `listen`. A umask would also apply to other threads.
+            path.chmod(0o600)
+            listener.listen()
         except OSError as error:
             reason = error.strerror or str(error)
             raise FailedPrecondition(
