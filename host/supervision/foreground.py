@@ -48,13 +48,14 @@ async def run_daemons(layout: HostLayout, report: Callable[[str], None]) -> None
                 return await supervisor.describe_failure(name)
         return ""
 
-    if not await asyncio.to_thread(lambda: any(daemon.is_enabled() for daemon in daemons)):
-        report(NOT_IN_CLUSTER_MESSAGE)
+    is_in_cluster = await asyncio.to_thread(lambda: any(daemon.is_enabled() for daemon in daemons))
     try:
         async with (
             open_control_socket(control_socket_path(layout)) as server,
             asyncio.TaskGroup() as group,
         ):
+            if not is_in_cluster:  # only now, since the suggested commands look for the socket
+                report(NOT_IN_CLUSTER_MESSAGE)
             group.create_task(supervisor.run_forever(), name="supervisor")
             group.create_task(serve_control_requests(server, handle_request), name="control")
     except ExceptionGroup as errors:

@@ -8,6 +8,7 @@ import os
 import random
 import shutil
 import signal
+import socket
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -21,13 +22,14 @@ from dray.host.supervision.control import (
     serve_control_requests,
 )
 from dray.host.supervision.daemons import DAEMON_STOP_ORDER, Daemon, Program
+from dray.host.supervision.foreground import run_daemons
 from dray.host.supervision.processes import DRAY
 from dray.host.supervision.services import ForegroundServiceManager, control_socket_path
 from dray.host.supervision.supervisor import ProcessSupervisor
 from dray.retry import Backoff
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 NO_RELEASE = Path("/nonexistent/bin/python")
-LIMIT_S = 30.0
 QUICK = Backoff(first_s=0.01, max_s=0.02)
 # Stands for etcd: tells of its start and end, with its process id.
 WAITS = """#!{python}
@@ -77,7 +79,7 @@ class Machine:
             yield process
         finally:
             process.send_signal(signal.SIGINT)
-            async with asyncio.timeout(LIMIT_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 assert await process.wait() == 0
 
     async def events(self, count: int) -> list[str]:
@@ -93,7 +95,7 @@ def machine(tmp_path: Path) -> Machine:
 
 async def lines(path: Path, count: int) -> list[str]:
     """Return the lines of a file once there are so many."""
-    async with asyncio.timeout(LIMIT_S):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         while len(found := await asyncio.to_thread(_read, path)) < count:
             await asyncio.sleep(0.01)
     return found
@@ -112,6 +114,22 @@ async def test_a_daemon_starts_once_it_has_settings(machine: Machine) -> None:
         assert await machine.events(1) == ["start"]
     assert await machine.events(2) == ["start", "end"]
     assert "containers keep running" in (await lines(machine.said, 1))[-1]
+
+
+async def test_the_control_socket_is_open_before_the_first_message(machine: Machine) -> None:
+    """A script may run `dray init` as soon as the message suggests it."""
+
+    class Connected(Exception):
+        pass
+
+    def connect(_message: str) -> None:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
+            connection.setblocking(False)
+            connection.connect(str(control_socket_path(machine.layout)))
+        raise Connected
+
+    with pytest.raises(Connected):
+        await run_daemons(machine.layout, connect)
 
 
 async def test_a_daemon_starts_after_the_data_directory_was_removed(machine: Machine) -> None:
@@ -177,7 +195,7 @@ async def test_the_supervisor_survives_requests_for_daemons_it_does_not_know(
         await lines(machine.said, 1)
         assert await send_control_request(path, "restart of-tomorrow") == ""
         await machine.services.restart("docker-api")
-        async with asyncio.timeout(LIMIT_S):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while not await asyncio.to_thread(
                 (machine.layout.root / "run/dray/docker.sock").exists
             ):
@@ -263,12 +281,11 @@ async def test_an_on_demand_daemon_starts_on_a_connection(tmp_path: Path) -> Non
     daemon = Daemon("api", (str(program),), program, NO_RELEASE, activation_sockets=(path,))
     supervisor = ProcessSupervisor([daemon], tmp_path, said.append, random.Random(1), QUICK)
     following = asyncio.create_task(supervisor.run_forever())
-    async with asyncio.timeout(LIMIT_S):
-        while not await asyncio.to_thread(path.exists):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
+        while await supervisor.describe_failure("api"):  # until it listens
             await asyncio.sleep(0.01)
         made = (await asyncio.to_thread(path.stat)).st_ino
         assert not said
-        assert await supervisor.describe_failure("api") == ""
         first = await ask()
         assert first.isdigit()
         await supervisor.restart("api")
@@ -286,7 +303,7 @@ async def test_a_daemon_whose_program_is_missing_is_retried_and_reported(tmp_pat
     daemon = Daemon("etcd", ("no-such-etcd",), tmp_path, NO_RELEASE)
     supervisor = ProcessSupervisor([daemon], tmp_path, said.append, random.Random(1), QUICK)
     following = asyncio.create_task(supervisor.run_forever())
-    async with asyncio.timeout(LIMIT_S):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         while sum("no-such-etcd" in line for line in said) < 2:
             await asyncio.sleep(0.01)
     assert "no-such-etcd" in await supervisor.describe_failure("etcd")
@@ -303,7 +320,7 @@ async def test_after_a_trial_command_crashes_the_regular_command_is_started(tmp_
     try:
         pid = await supervisor.restart_on_trial("node", "false")
         assert pid > 0
-        async with asyncio.timeout(LIMIT_S):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while not any("exited with status 1" in line for line in said[:-1]):
                 await asyncio.sleep(0.01)
         assert said[-1].split() == ["node", "started"]
