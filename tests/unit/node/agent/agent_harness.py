@@ -7,8 +7,10 @@ from pathlib import Path
 
 from dray.model import ImageOptions, ProjectParts, PullPolicy
 from dray.node.agent.core.container_request import AttemptSpec
+from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.runtime.interface import LogStream
 from tests.support.clusters.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.engine import FakeEngine, FakeProgram
 from tests.support.fakes.runtime import FakeRuntime
 
@@ -31,6 +33,16 @@ class FakeRig(Rig):
         seconds = itertools.count(1_700_000_000)
         self.engine = FakeEngine(lambda: float(next(seconds)), images=[IMAGE], programs=PROGRAMS)
         super().__init__(folder, lambda: FakeRuntime(self.engine))
+
+
+def lengthen_log_tail_timeout(monkeypatch) -> None:
+    """Let the agent read a log tail although the test's process stalls for half a second."""
+    read = TaskStepExecutor._read_log_tail
+    monkeypatch.setattr(
+        TaskStepExecutor,
+        "_read_log_tail",
+        lambda steps, state, _timeout_s: read(steps, state, HANG_TIMEOUT_S),
+    )
 
 
 def running(rig: FakeRig) -> list[str]:

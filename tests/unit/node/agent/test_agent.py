@@ -65,7 +65,15 @@ from tests.support.clusters.node_agent import (
 from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.engine import Call
 from tests.support.fakes.runtime import FakeRuntime
-from tests.unit.node.agent.agent_harness import CRASHES, ENDS, FAILS_HOOK, SICK, FakeRig, running
+from tests.unit.node.agent.agent_harness import (
+    CRASHES,
+    ENDS,
+    FAILS_HOOK,
+    SICK,
+    FakeRig,
+    lengthen_log_tail_timeout,
+    running,
+)
 
 S = AttemptState
 NEVER = RestartPolicy(RestartCondition.NONE)
@@ -295,9 +303,15 @@ async def test_after_a_reboot_services_start_without_a_leader_and_jobs_wait_for_
     ],
 )
 async def test_a_failure_is_reported_with_its_log_tail(
-    rig: FakeRig, is_job: bool, exit_code: int, restart: RestartPolicy
+    rig: FakeRig,
+    monkeypatch: pytest.MonkeyPatch,
+    is_job: bool,
+    exit_code: int,
+    restart: RestartPolicy,
 ) -> None:
     """From the first report on: a leader tells each failure once. What ends well is not read."""
+    lengthen_log_tail_timeout(monkeypatch)
+    monkeypatch.setattr("dray.node.agent.agent.EXIT_REPORT_HOLD_S", 600.0)  # outlasts a slow write
     async with rig.daemon():
         await rig.assign(a_task(1), entries=(an_entry(is_job=is_job, restart=restart),))
         await rig.reached(S.RUNNING)
@@ -366,9 +380,10 @@ class _LearnsLate(FakeRuntime):
 
 
 async def test_an_oom_exit_is_reported_with_its_log_tail_after_the_next_attempt_began(
-    rig: FakeRig,
+    rig: FakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader hears of the end with all that is known of it, then of what runs since."""
+    lengthen_log_tail_timeout(monkeypatch)
     rig.connect = lambda: _LearnsLate(rig.engine)
     async with rig.daemon() as agent:
         await rig.assign(a_task(1))

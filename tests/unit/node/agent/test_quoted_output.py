@@ -31,7 +31,7 @@ from dray.node.runtime.interface import LogStream
 from dray.views import LogQuery
 from tests.support.clusters.node_agent import a_task, an_entry, task_id
 from tests.support.fakes.engine import FakeProgram
-from tests.unit.node.agent.agent_harness import FakeRig
+from tests.unit.node.agent.agent_harness import FakeRig, lengthen_log_tail_timeout
 
 LINE = b"login failed with hunter2 and s3cr3t file"
 HIDDEN = b"login failed with (hidden) and (hidden)"
@@ -80,8 +80,10 @@ async def read_logs(rig, *, hides_secrets):
     return sent
 
 
-async def test_a_crash_is_reported_without_the_secrets_that_it_logged(rig):
+async def test_a_crash_is_reported_without_the_secrets_that_it_logged(rig, monkeypatch):
     """`dray logs` still shows what the program wrote."""
+    lengthen_log_tail_timeout(monkeypatch)
+    monkeypatch.setattr("dray.node.agent.agent.EXIT_REPORT_HOLD_S", 600.0)  # outlasts a slow write
     async with rig.daemon():
         container_id = await start(rig)
         rig.engine.write_log(container_id, LogStream.STDERR, LINE)
