@@ -4,7 +4,7 @@
 
 Two parts that test real daemons run at a time; more would make them miss their deadlines on two
 cores. They often wait, so two others run beside them, at a lower priority unless they need root.
-The soak test starts when all that need root have ended. What a layer starts and does not end is
+The soak test starts when the other tests have ended. What a layer starts and does not end is
 ended here and fails the run. A layer that runs no test fails, and so does a skipped test that
 `[tool.dray.skips]` of pyproject.toml does not list.
 """
@@ -222,7 +222,10 @@ LAYERS: Final = (
         limit_s=1200,
         needs_root=True,
         has_labs=True,
-        after=("contract", "compatibility", "integration", "e2e"),  # it needs most of the CPU
+        after=(  # it needs most of the CPU
+            *("types", "conventions", "unit", "property", "simulation"),
+            *("contract", "compatibility", "integration", "e2e"),
+        ),
     ),
     Layer(
         "builds",
@@ -413,7 +416,7 @@ def _framed(outcome: Outcome) -> str:
 
 
 def _start_order(layer: Layer) -> tuple[bool, bool, float]:
-    """Sort layers that wait for others last, and those for which the soak test waits first."""
+    """Sort layers that wait for others last, and those that need root first."""
     return bool(layer.after), not layer.needs_root, -layer.usual_s
 
 

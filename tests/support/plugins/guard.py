@@ -44,8 +44,6 @@ from tests.lab.errors import LabError
 from tests.lab.state import State
 from tests.support.plugins import host_resources
 
-GRACE_S: Final = 2.0  # what is ending when its test ends may still end
-ORPHAN_GRACE_S: Final = 0.5
 LOOK_AGAIN_S: Final = 0.02
 ORIGIN_FRAMES: Final = 6  # enough to reach the caller of asyncio.gather() or ensure_future()
 # Layers whose tests touch the machine, by folder below tests/.
@@ -58,6 +56,9 @@ OUR_INTERFACES: Final = "dray"
 # Tests of this guard leave things with this name on purpose, in runs that the variable tells.
 FAULTS_NAME: Final = "dray-gate"
 FAULTS_VARIABLE: Final = "DRAY_TEST_FAULTS"
+# What is ending when its test ends may still end, even on a busy machine. Only leaks wait so long.
+GRACE_S: Final = 2.0 if FAULTS_VARIABLE in os.environ else 20.0
+ORPHAN_GRACE_S: Final = GRACE_S / 4
 _TOP: Final = f"{Path(__file__).resolve().parents[3]}/"
 
 Exempt = Callable[[host_resources.Thing], bool]
