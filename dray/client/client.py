@@ -588,14 +588,20 @@ class Client(
         service: str,
         options: views.RunOptions | None = None,
         write: Write = DEFAULT_WRITE,
+        *,
+        resolves_directories: bool = False,
     ) -> views.RunServiceResponse:
-        """Run a job now, or a one-off command in a new container of a service."""
+        """Run a job now, or a one-off command in a new container of a service.
+
+        `resolves_directories` is that of `apply_project`, for `options.spec`.
+        """
         if options is not None and options.spec is not None:  # older schedulers accept only that
             options = dataclasses.replace(options, spec=options.spec.with_explicit_updates())
         request = cluster_pb2.RunServiceRequest(
             project=project,
             service=service,
             options=to_proto(options or views.RunOptions(), cluster_pb2.RunOptions),
+            resolves_directories=resolves_directories,
         )
         return await self._call_write(request, write, views.RunServiceResponse)
 

@@ -42,7 +42,9 @@ async def execute_run(
         if signal.getsignal(number) is not signal.SIG_IGN:  # respect `nohup`
             asyncio.get_running_loop().add_signal_handler(number, main.cancel)
     async with open_client(context) as client:
-        creating = asyncio.create_task(client.run_service(run.project, run.spec.name, options))
+        creating = asyncio.create_task(
+            client.run_service(run.project, run.spec.name, options, resolves_directories=True)
+        )
         try:
             session = _RunSession(client, context, run, options, await asyncio.shield(creating))
             if is_detached:

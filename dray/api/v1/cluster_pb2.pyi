@@ -2885,10 +2885,13 @@ class RunServiceRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     SERVICE_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
+    RESOLVES_DIRECTORIES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     service: _builtins.str
     """The job or service."""
+    resolves_directories: _builtins.bool
+    """As in `ApplyProjectRequest`, for `options.spec`. An older scheduler ignores it."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2909,10 +2912,11 @@ class RunServiceRequest(_message.Message):
         project: _builtins.str = ...,
         service: _builtins.str = ...,
         options: Global___RunOptions | None = ...,
+        resolves_directories: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "options", b"options", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "options", b"options", "project", b"project", "service", b"service", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "options", b"options", "project", b"project", "resolves_directories", b"resolves_directories", "service", b"service", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

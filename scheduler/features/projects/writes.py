@@ -31,6 +31,7 @@ from dray.scheduler.commands.core.rules.contents import (
 )
 from dray.scheduler.commands.core.rules.directories import (
     check_directories_stay_mounted,
+    check_run_mounts_directories,
     list_unused_directory_warnings,
 )
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
@@ -302,7 +303,10 @@ class ProjectWriteHandlers(Handlers):
         options = from_proto(request.options, RunOptions, name="options")
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return runs.run_service(snapshot, request.project, request.service, options, call)
+            made = runs.run_service(snapshot, request.project, request.service, options, call)
+            if options.spec is not None and not request.resolves_directories:
+                check_run_mounts_directories(snapshot, request.project, options.spec)
+            return made
 
         return await self._app.get(InventoryHandlers).commit_with_existing_data(
             request, draft, is_large=options.spec is not None or self._needs_thread(request.project)

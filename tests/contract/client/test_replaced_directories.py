@@ -9,9 +9,15 @@ import pytest
 
 from dray.client import Write
 from dray.errors import FailedPrecondition
-from dray.model import BindOptions, Mount, MountKind
+from dray.model import BindOptions, ConstraintOp, Mount, MountKind, Placement, PlacementConstraint
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import volume_key
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.interface import Put
+from dray.views import RunOptions
 from tests.contract.client.commands import run_command
 from tests.contract.client.directory_nodes import COMPOSE, NAME, two_nodes
+from tests.support.builders import a_task, node_id
 
 
 async def deploy_with_data(rig, client):
@@ -86,3 +92,97 @@ async def test_a_renamed_directory_gets_advice_that_a_file_can_follow(tmp_path):
         await rig.write({"laptop/compose.yaml": COMPOSE})
         assert "starts empty" not in (await rig.up())[1]
         assert (await client.get_project("shop")).spec.volumes == spec.volumes
+
+
+async def run_spec(client, service, **changes):
+    """Start a run as a client does that knows no local directories."""
+    service = replace(service, **changes)
+    return await client.run_service("shop", service.name, RunOptions(spec=service))
+
+
+async def test_an_older_clients_run_gets_the_data_or_a_refusal(tmp_path):
+    """Also a service that is not deployed, such as one with a profile; other paths are meant."""
+    async with two_nodes(tmp_path) as (rig, client):
+        spec = await deploy_with_data(rig, client)
+        for name, source, target in (
+            ("web", "/ci/build/conf", "/conf"),
+            ("web", "/ci/shop/conf/tls", "/tls"),
+            ("dump", "/ci/build/conf", "/source"),
+        ):
+            [service] = with_bind(spec, source, target).services
+            with pytest.raises(FailedPrecondition, match=rf"too old to deploy \./conf.*{NAME}"):
+                await run_spec(client, service, name=name)
+        # The run's dependencies are deployed.
+        dependency = replace(spec, services=(replace(service, name="dump"),))
+        with pytest.raises(FailedPrecondition, match="dump would start without its data"):
+            await client.apply_project(dependency, is_partial=True)
+        assert len(rig.made.first.mirror.snapshot.services) == 1
+
+        assert (await client.run_service("shop", "web")).number == 1
+        for number, meant in enumerate(
+            (
+                spec,
+                with_bind(spec, "/srv/other"),
+                with_bind(spec, "/mnt/backup/conf", "/backup"),
+                with_bind(spec, "/srv/conf", is_created=False),
+            ),
+            start=2,
+        ):
+            assert (await run_spec(client, meant.services[0])).number == number
+
+
+async def test_an_older_client_runs_on_a_directory_in_place_if_only_its_node_is_allowed(tmp_path):
+    """There the path is the volume; any other node would create it empty."""
+    async with two_nodes(tmp_path) as (rig, client):
+        spec = await deploy_with_data(rig, client)
+        pin = VolumePin("shop", NAME, node_id(1), 1, True, host_path="/srv/shop/conf")
+        await rig.made.write(Put(volume_key("shop", NAME), encode(pin)))
+        on_n1 = Placement((PlacementConstraint("node.hostname", ConstraintOp.EQUAL, "n1"),))
+        [here], [elsewhere] = (with_bind(spec, p).services for p in (pin.host_path, "/ci/conf"))
+        for refused in (here, replace(elsewhere, placement=on_n1)):
+            with pytest.raises(FailedPrecondition, match="too old"):
+                await run_spec(client, refused)
+        assert (await run_spec(client, here, placement=on_n1)).run == "web-run-1"
+
+
+HOST_PATHS = """
+name: shop
+services:
+  web: {image: web, volumes: ['/srv/conf:/conf']}
+  cache: {image: web, volumes: ['/srv/cache/conf:/conf']}
+  dump:
+    image: web
+    volumes: ['/srv/dump/conf:/conf']
+    depends_on:
+      web: {condition: service_started, required: false}
+      cache: {condition: service_started, required: false}
+"""
+
+
+@pytest.mark.parametrize(
+    ("words", "created"),
+    [(("run", "-d", "dump"), "dump-run-1"), (("up", "-d", "--no-recreate"), "dump")],
+    ids=["run", "no-recreate"],
+)
+async def test_this_client_may_mount_host_paths_of_the_same_name(
+    tmp_path, monkeypatch, words, created
+):
+    """Each of its calls, also a preview, would be refused without `resolves_directories`."""
+
+    async def detach(_):
+        return 0
+
+    # The command runs in a thread, and no node starts the run.
+    monkeypatch.setattr("dray.cli.workflows.run.session._STOP_SIGNALS", ())
+    monkeypatch.setattr("dray.cli.workflows.run.session._RunSession.detach", detach)
+    async with two_nodes(tmp_path) as (rig, client):
+        await deploy_with_data(rig, client)
+        await rig.made.assign({1: [a_task(1)]})
+        # A service that is not recreated needs its volume in the file.
+        text = HOST_PATHS if words[0] == "run" else HOST_PATHS.replace("/srv/conf", "./conf")
+        await rig.write({"laptop/compose.yaml": text})
+        file = str(tmp_path / "laptop/compose.yaml")
+        status, _, messages = await run_command(rig.made, words[0], "-f", file, *words[1:])
+        assert status == 0, messages
+        names = {key.service for key in rig.made.first.mirror.snapshot.services}
+        assert names == {"web", "cache", created}

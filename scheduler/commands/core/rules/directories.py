@@ -16,7 +16,8 @@ from dray.cluster.directories import (
     may_be_directory_volume,
 )
 from dray.errors import FailedPrecondition
-from dray.model import ContainerSpec, Mount, MountKind, ServiceRecord, is_everywhere
+from dray.model import ContainerSpec, Mount, MountKind, ServiceRecord, ServiceSpec, is_everywhere
+from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.reconcile.data.users import list_data_mounts, list_services
 from dray.scheduler.state.core.lookup import services_of
@@ -33,20 +34,43 @@ def check_directories_stay_mounted(before: Snapshot, after: Snapshot, project: s
     Keeping the volume instead would report success without the edits that were not sent.
     """
     old, pins = services_of(before, project), _list_directory_pins(before, project)
+    known = _list_sources(old.values()) if pins else set()
     for name, record in sorted(services_of(after, project).items()) if pins else ():
         container = record.spec.task.container
-        known = old[name].spec.task.container.mounts if name in old else ()
-        added = [mount for mount in container.mounts if not _has_source(known, mount)]
+        added = [mount for mount in container.mounts if mount.source not in known]
         replaced = _list_replaced(before, pins, old[name], container) if name in old else ()
-        for key, pin in (*replaced, *_list_unused(after, pins, added)):
-            raise FailedPrecondition(
-                f"this client is too old to deploy {key}, or does not send local directories: "
-                f"{name} would start without its data, which is in volume {pin.volume} on "
-                f"{pinned_node_name(before, pin)}; nothing was changed",
-                hint="upgrade dray on this computer, and run `dray up`; to mount an existing path "
-                "of the node instead, set `bind.create_host_path: false`",
-                context={"field": f"services.{name}.volumes"},
-            )
+        shared = _list_shared(pins, added, is_new_service=name not in old)
+        missed = (item for item in shared if not _is_in_place(before, item[1], record.spec))
+        for key, pin in (*replaced, *_list_unused(after, pins, added), *missed):
+            raise _build_refusal(before, name, key, pin, "run `dray up`")
+
+
+def check_run_mounts_directories(snapshot: Snapshot, project: str, spec: ServiceSpec) -> None:
+    """Refuse a run of a caller's spec that has unresolved local paths in place of their volumes."""
+    if not (pins := _list_directory_pins(snapshot, project)):
+        return
+    services, container = services_of(snapshot, project), spec.task.container
+    old, known = services.get(spec.name), _list_sources(services.values())
+    added = [mount for mount in container.mounts if mount.source not in known]
+    replaced = _list_replaced(snapshot, pins, old, container) if old else ()
+    shared = _list_shared(pins, added, is_new_service=old is None)
+    for key, pin in (*replaced, *_list_unused(snapshot, pins, added), *shared):
+        if not _is_in_place(snapshot, pin, spec):
+            deployed = f", or use `dray run {project}/{spec.name}`" if old else ""
+            raise _build_refusal(snapshot, spec.name, key, pin, f"try again{deployed}")
+
+
+def _build_refusal(
+    snapshot: Snapshot, service: str, key: str, pin: VolumePin, step: str
+) -> FailedPrecondition:
+    return FailedPrecondition(
+        f"this client is too old to deploy {key}, or does not send local directories: "
+        f"{service} would start without its data, which is in volume {pin.volume} on "
+        f"{pinned_node_name(snapshot, pin)}; nothing was changed",
+        hint=f"upgrade dray on this computer, and {step}; to mount an existing path "
+        "of the node instead, set `bind.create_host_path: false`",
+        context={"field": f"services.{service}.volumes"},
+    )
 
 
 def list_unused_directory_warnings(
@@ -77,8 +101,8 @@ def _list_directory_pins(snapshot: Snapshot, project: str) -> dict[str, VolumePi
     }
 
 
-def _has_source(mounts: Iterable[Mount], mount: Mount) -> bool:
-    return any(other.source == mount.source for other in mounts)
+def _list_sources(records: Iterable[ServiceRecord]) -> set[str]:
+    return {mount.source for record in records for mount in record.spec.task.container.mounts}
 
 
 def _may_be_local_path(mount: Mount) -> bool:
@@ -119,12 +143,49 @@ def _list_unused(
     snapshot: Snapshot, pins: dict[str, VolumePin], mounts: Iterable[Mount]
 ) -> Iterator[tuple[str, VolumePin]]:
     """Yield the directories that these mounts' paths end in, if no service has their volumes."""
+    for mount in filter(_may_be_local_path, mounts):
+        for key, pin in _match_pins(pins, _list_tails(mount.source)):
+            if not list_services(snapshot, VolumeKey(pin.project, pin.volume)):
+                yield key, pin
+
+
+def _list_shared(
+    pins: dict[str, VolumePin], mounts: Iterable[Mount], *, is_new_service: bool
+) -> Iterator[tuple[str, VolumePin]]:
+    """Yield the directories that these mounts seem to mean, even if other services have them.
+
+    A deployed service may well add `/mnt/backup/data`, so its path must be below a directory with
+    the project's name, as a checkout usually is.
+    """
     project = next(iter(pins.values())).project
     for mount in filter(_may_be_local_path, mounts):
-        parts = posixpath.normpath(mount.source).split("/")[1:][-_KEY_PARTS_MAX:]
-        tails = ("/".join(parts[start:]) for start in range(len(parts)))
-        for key in (prefix + tail for tail in tails for prefix in _KEY_PREFIXES):
-            for is_file in (False, True):
-                name = make_directory_volume_name(project, key, is_file=is_file)
-                if name in pins and not list_services(snapshot, VolumeKey(project, name)):
-                    yield key, pins[name]
+        _, checkout, inside = posixpath.normpath(mount.source).rpartition(f"/{project}/")
+        parts = inside.split("/")[:_KEY_PARTS_MAX] if checkout else []
+        heads = ["/".join(parts[: end + 1]) for end in range(len(parts))]
+        yield from _match_pins(pins, heads + (_list_tails(mount.source) if is_new_service else []))
+
+
+def _list_tails(path: str) -> list[str]:
+    parts = posixpath.normpath(path).split("/")[1:][-_KEY_PARTS_MAX:]
+    return ["/".join(parts[start:]) for start in range(len(parts))]
+
+
+def _match_pins(
+    pins: dict[str, VolumePin], relative_paths: Iterable[str]
+) -> Iterator[tuple[str, VolumePin]]:
+    """Yield the directories that have one of these paths, in the checkout or above it."""
+    project = next(iter(pins.values())).project
+    for key in (prefix + path for path in relative_paths for prefix in _KEY_PREFIXES):
+        for is_file in (False, True):
+            if pin := pins.get(make_directory_volume_name(project, key, is_file=is_file)):
+                yield key, pin
+
+
+def _is_in_place(snapshot: Snapshot, pin: VolumePin, spec: ServiceSpec) -> bool:
+    """Return whether a service mounts the very directory of a volume, and can run only there."""
+    if not pin.host_path or pin.replication is not None:  # replication has copied it elsewhere
+        return False
+    mounts = filter(_may_be_local_path, spec.task.container.mounts)
+    paths, top = (f"{posixpath.normpath(mount.source)}/" for mount in mounts), f"{pin.host_path}/"
+    nodes = [node.node_id for node in snapshot.nodes.values() if may_be_eligible(spec, node)]
+    return nodes == [pin.node_id] and any(p.startswith(top) or top.startswith(p) for p in paths)
