@@ -9,6 +9,7 @@ from typing import Final
 from dray.scheduler.application.feature import Feature
 from dray.scheduler.features.projects.compose.deployer import ComposeDeployer
 from dray.scheduler.features.projects.core.problems import find_newest_runs, list_service_symptoms
+from dray.scheduler.features.projects.core.volume_notes import list_given_up_symptoms
 from dray.scheduler.features.projects.explain import ExplainHandler
 from dray.scheduler.features.projects.jobs import JobHandlers
 from dray.scheduler.features.projects.large_projects import LargeProjectHandlers
@@ -22,10 +23,12 @@ from dray.views import EtcdStatus
 
 def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
     runs = find_newest_runs(state)
-    return {
+    services: Checks = {
         f"{key.project}/{key.service}": partial(list_service_symptoms, state, key, runs)
         for key in state.snapshot.services
     }
+    given_up = partial(list_given_up_symptoms, state.snapshot, state.now_unix_s)
+    return {**services, "given-up volumes": given_up}
 
 
 PROJECTS: Final = Feature(

@@ -20,6 +20,8 @@ from dray.model import (
     Fault,
     FaultKind,
     Health,
+    Mount,
+    MountKind,
     NodeCondition,
     PortProtocol,
     RevisionOutcome,
@@ -38,7 +40,8 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.alert_records import ProblemLog
-from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.core.records import RolloutVerdict, VolumeCopy, VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import (
     EtcdStatus,
     ExplainServiceResponse,
@@ -82,6 +85,7 @@ RESTARTED = replace(RUNNING, attempt=2, restarts_total=1, short_runs_s=(1.0,))
 PULLING = replace(RUNNING, state=AttemptState.PULLING)
 WEB = a_service(replicas=1, image="web:2")
 PUBLISHED = a_service(replicas=1, ports=(a_port(80, 8080),))
+GIVEN_UP = VolumeCopy(node_id(2), "n2", 1, is_made=True, is_given_up=True)
 
 
 def build_state(report=RUNNING, node=READY, *, spec=WEB, before=None, rollout=None, **memory):
@@ -542,3 +546,38 @@ def test_a_finished_service_with_the_ports_of_its_application_is_no_problem():
         ObservedState({node_id(1): READY}, {task_id(1): RUNNING, task_id(2): done})
     )
     assert not run_diagnosis(ClusterState(snapshot, TaskIndex(snapshot), memory, NOW_S)).problems
+
+
+@pytest.mark.parametrize(
+    ("volume", "age_s", "copy", "is_reported"),
+    [
+        ("shop_data", 1e7, GIVEN_UP, True),
+        ("/srv/db", 60, GIVEN_UP, True),
+        ("/srv/db", 1e7, GIVEN_UP, False),
+        ("shop_data", 60, replace(GIVEN_UP, is_given_up=False), False),
+        ("shop_data", 60, replace(GIVEN_UP, node_id=node_id(9), node_name="n9"), False),
+    ],
+    ids=["volume", "path", "path, long ago", "replaced by a replica", "node removed"],
+)
+def test_status_reports_a_volume_that_started_empty_while_its_data_remains(
+    volume, age_s, copy, is_reported
+):
+    """The service runs, so nothing else is wrong."""
+    kind, source = (MountKind.BIND, volume) if volume[0] == "/" else (MountKind.VOLUME, "data")
+    container = replace(WEB.task.container, mounts=(Mount(kind, source, "/data"),))
+    state = build_state(spec=a_service(container=container))
+    pin = VolumePin("shop", volume, node_id(1), NOW_S - age_s, stale_copies=(copy,))
+    snapshot = replace(
+        state.snapshot,
+        nodes={node_id(number): a_node(number) for number in (1, 2)},
+        volume_pins={VolumeKey("shop", volume): pin},
+    )
+    observed = state.leader_state.observed
+    nodes = {**observed.nodes, node_id(2): replace(READY, info=an_info(2))}
+    memory = LeaderState(replace(observed, nodes=nodes))
+    diagnosis = run_diagnosis(ClusterState(snapshot, state.task_index, memory, NOW_S))
+    assert diagnosis.verdict is (Verdict.FAILING if is_reported else Verdict.HEALTHY)
+    text = "\n".join(StatusView(GetStatusResponse(), NOW_S, diagnosis=diagnosis).lines())
+    for part in ("started empty", "stale copy on n2", "dray explain shop/web"):
+        assert (part in text) == is_reported
+    assert ("dray volume rm" in text) == (is_reported and kind is MountKind.VOLUME)
