@@ -15,6 +15,7 @@ from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.application.feature import Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.preview import truncate_slots
+from dray.scheduler.features.projects.core.causes import list_repeated_reasons
 from dray.scheduler.features.projects.core.problems import find_newest_runs, list_service_symptoms
 from dray.scheduler.features.projects.core.set_notes import list_set_problems
 from dray.scheduler.features.projects.core.volume_notes import list_volume_problems
@@ -71,7 +72,9 @@ class ExplainHandler(Handlers):
         shared_nodes = list_set_problems(state, key, self._environment.ids)
         unprotected = list_volume_problems(state.snapshot, key)
         notes = (*describe_failing_routes(state, key), *shared_nodes, *unprotected)
-        service = replace(service, problems=(*service.problems, *notes))
+        repeated = list_repeated_reasons(state, key, tasks)
+        kept = (text for text in service.problems if text not in repeated)
+        service = replace(service, problems=(*kept, *notes))
         planned = await self._app.previews.preview_plan(state.leader_state, state.snapshot, key)
         pending = planned.unplaced or _pending_explanations(tasks)
         troubled = [task for task in tasks if _is_failing(task)][:RESTARTING_TASKS_MAX]

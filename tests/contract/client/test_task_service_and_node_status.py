@@ -637,3 +637,18 @@ async def test_an_undecodable_service_is_reported_and_blocks_writes_to_its_proje
                 await call
         await client.apply_project(project_of(a_service("web"), name="other"))
         assert (await client.get_service("other", "web")).service is not None
+
+
+async def test_explain_does_not_repeat_that_the_node_of_a_lost_volume_is_down() -> None:
+    """Another node that is down is still named."""
+    async with cluster() as made, made.client() as client:
+        await three_replicas(made, client)
+        down = NodeObservation(NodeCondition.DOWN, 5.0)
+        made.observed = replace(made.observed, nodes={node_id(1): down, node_id(2): down})
+        volume = reasons.AbsentVolume("shop/data", "n1", reasons.Absence.NODE_DOWN)
+        lost = reasons.VolumeLost("web", volume, (), "", None, "", False, False)
+        made.lead(planning_notes={"shop/web": (lost,)})
+        service = (await client.explain_service("shop", "web")).service
+        assert service is not None
+        assert "shop/data, which is on n1 (down)" in service.problems[0]
+        assert [text for text in service.problems if text.startswith("node")] == ["node n2 is down"]

@@ -90,6 +90,13 @@ def find_update_obstacle(state: ClusterState, key: ServiceKey) -> Cause | None:
     return None if cause is None or cause.activity else cause
 
 
+def list_repeated_reasons(state: ClusterState, key: ServiceKey, tasks: Sequence[Task]) -> set[str]:
+    """Return the reasons of tasks that only repeat that the node of a lost volume is down."""
+    notes = _get_notes(state, key)
+    nodes = {note.volume.node for note in notes if isinstance(note, reasons.VolumeLost)}
+    return {t.reason for t in tasks if t.state is SlotState.UNKNOWN and t.node_name in nodes}
+
+
 def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
     text = task.reason or task.state.name.lower()
     if task.state is SlotState.UNKNOWN:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from dray.cluster.memory import MIB, format_memory
 from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
-from dray.names import slot_name
+from dray.names import NodeId, slot_name
+from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.placement.needs import MARGIN, WARM_UP_S
 from dray.scheduler.planning.placement.result import NODE_CHOICE_FIELD, NodeChoice
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -24,7 +26,8 @@ _CPU_GAP_MIN_MILLIS: Final = 500
 
 def explain_nodes(snapshot: Snapshot, key: ServiceKey, tasks: Sequence[Task]) -> Iterator[str]:
     """Yield why tasks got their nodes, as far as the events of their creation are still kept."""
-    if snapshot.services[key].spec.mode.kind in GLOBAL_KINDS:
+    spec = snapshot.services[key].spec
+    if spec.mode.kind in GLOBAL_KINDS:
         return
     shown = [task for task in tasks if task.task_id and not task.is_stopping][:EXPLAINED_TASKS_MAX]
     prefix = f"{key.project}/{key.service}"
@@ -34,10 +37,24 @@ def explain_nodes(snapshot: Snapshot, key: ServiceKey, tasks: Sequence[Task]) ->
         for event in events
         if event.subject.startswith(prefix) and NODE_CHOICE_FIELD in (fields := dict(event.fields))
     }
+    nodes = snapshot.nodes.values() if spec.placement.constraints else ()
+    allowed = {node.node_id for node in nodes if may_be_eligible(spec, replace(node, taints=()))}
     for task in shown:
         if choice := choices.get(task.task_id):
             name = slot_name(key.service, task.slot.slot)
-            yield f"{name} was placed on {task.node_name or 'a removed node'}: {choice.value}"
+            reason = _describe_choice(choice, task.node_id, allowed, len(nodes))
+            yield f"{name} was placed on {task.node_name or 'a removed node'}: {reason}"
+
+
+def _describe_choice(
+    choice: NodeChoice, node_id: NodeId | None, allowed: set[NodeId], node_count: int
+) -> str:
+    """Return a choice's phrase, with the constraints if they exclude some of the nodes."""
+    if node_id not in allowed or len(allowed) == node_count or choice is NodeChoice.ONLY_NODE:
+        return choice.value
+    if len(allowed) == 1 and choice is not NodeChoice.NO_ROOM:
+        return "its constraints allow no other node"
+    return f"its constraints allow {len(allowed)} of {node_count} nodes; {choice.value}"
 
 
 def advise_on_resources(spec: ServiceSpec, usage: UsageRecord | None) -> Iterator[str]:
