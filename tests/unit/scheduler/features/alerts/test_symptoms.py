@@ -285,3 +285,12 @@ def test_a_sync_that_fails_or_lags_is_a_problem(changes, expected):
     """Unless a user has paused it."""
     sync = SyncRecord("shop", SyncSpec("https://git.test/shop", "main"), an_id(1), **changes)
     assert find(syncs={"shop": sync}) == expected
+
+
+@pytest.mark.parametrize(("uptime_s", "expected"), [(299, {"replicas"}), (301, set())])
+def test_a_recovered_container_is_watched_for_at_most_five_minutes(uptime_s, expected):
+    """Runs of 500 s call for 753 s, which would count as a start that takes too long."""
+    report = replace(
+        RUNNING, restarts_total=2, short_runs_s=(500.0, 500.0), started_unix_s=NOW_S - uptime_s
+    )
+    assert find(report=report).keys() == expected
