@@ -52,7 +52,7 @@ class TrialJudge:
             return "" if sample.elapsed_s - self._ready_since_s >= STABLE_S else None
         self._ready_since_s = None
         if sample.elapsed_s > self._timeout_s:
-            return f"was not ready after {self._timeout_s:g} s"
+            return f"was not ready after {self._timeout_s:g} s (a slow host needs --ready-timeout)"
         if self._is_urgent and sample.idle_s - self._idle_when_serving_s > URGENT_IDLE_TIMEOUT_S:
             return f"was idle and not ready after {sample.elapsed_s:.1f} s"
         return None

@@ -22,7 +22,7 @@ def test_a_non_urgent_daemon_fails_its_trial_only_after_the_full_timeout():
     """However idle it is, as long as no lease is running out."""
     trial = TrialJudge(15.0, is_urgent=False)
     assert trial.judge(sample(15.0, 15.0)) is None
-    assert "not ready after 15 s" in trial.judge(sample(15.5, 15.5))
+    assert "after 15 s (a slow host needs --ready-timeout)" in trial.judge(sample(15.5, 15.5))
 
 
 def test_the_urgent_idle_timeout_excludes_time_spent_serving():
