@@ -16,11 +16,11 @@ import pytest
 from dray.client import Client
 from tests.lab.etcd import EtcdCluster
 from tests.support.builders import an_info
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.node import SimNode, running_nodes
 from tests.support.fakes.recording_engine import EngineDouble
 from tests.support.servers.scheduler import Schedulers, init_cluster
 
-DEADLINE_S = 30.0
 DRAY = (sys.executable, "-m", "dray.cli")
 COMPOSE = """
 version: "3.8"  # Docker 20.10 takes no stack without
@@ -46,7 +46,7 @@ def schedulers(tmp_path: Path) -> Iterator[Schedulers]:
         etcd = stack.enter_context(EtcdCluster(1, tmp_path))
         init_cluster(etcd)
         found = stack.enter_context(Schedulers(etcd, tmp_path, 1))
-        found.leader()
+        found.leader(HANG_TIMEOUT_S)
         yield found
 
 
@@ -82,7 +82,7 @@ class Served:
             stderr=subprocess.STDOUT,
         )
         try:
-            async with asyncio.timeout(DEADLINE_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 out, _ = await process.communicate()
         finally:
             if process.returncode is None:
@@ -111,7 +111,7 @@ async def served(schedulers: Schedulers, folder: Path) -> AsyncIterator[Served]:
         )
         try:
             assert process.stdout is not None
-            async with asyncio.timeout(DEADLINE_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 assert b"docker.sock" in await process.stdout.readline()
             yield Served(folder, environment, client, nodes)
         finally:

@@ -14,8 +14,9 @@ import pytest
 
 from dray.model import Availability
 from tests.integration.cli import docker_api_processes
-from tests.integration.cli.docker_api_processes import DEADLINE_S, DRAY, served
+from tests.integration.cli.docker_api_processes import DRAY, served
 from tests.lab.wait import until_in_thread
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.servers.scheduler import Schedulers
 
 schedulers = docker_api_processes.schedulers
@@ -29,7 +30,7 @@ def columns(text: str, *numbers: int) -> list[list[str]]:
 async def test_docker_shows_a_project_as_a_stack(schedulers: Schedulers, tmp_path: Path) -> None:
     """A project is a stack, its services and tasks are there, and this machine is a node."""
     async with served(schedulers, tmp_path) as made:
-        await made.run(*DRAY, "up", "-p", "shop", "--timeout", "20s")
+        await made.run(*DRAY, "up", "-p", "shop", "--timeout", "45s")
         assert columns(await made.run("docker", "stack", "ls"), 0, 1) == [["shop", "2"]]
         services = await made.run("docker", "service", "ls")
         assert columns(services, 1, 2, 3) == [
@@ -68,7 +69,7 @@ async def test_the_docker_sdk_lists_cluster_objects(schedulers: Schedulers, tmp_
                 client.services.get("nothing")
 
     async with served(schedulers, tmp_path) as made:
-        await made.run(*DRAY, "up", "-p", "shop", "--timeout", "20s")
+        await made.run(*DRAY, "up", "-p", "shop", "--timeout", "45s")
         await asyncio.to_thread(look, made.environment)
 
 
@@ -150,15 +151,15 @@ async def test_a_client_disconnect_ends_the_schedulers_log_stream(
 ) -> None:
     """Ctrl-C in `docker service logs -f` ends the scheduler's call, too."""
     async with served(schedulers, tmp_path) as made:
-        await made.run(*DRAY, "up", "-p", "shop", "--timeout", "20s")
+        await made.run(*DRAY, "up", "-p", "shop", "--timeout", "45s")
         reader = await asyncio.create_subprocess_exec(
             *("docker", "service", "logs", "-f", "shop_web"), env=made.environment
         )
-        await until_in_thread(lambda: any(node.log_relays for node in made.nodes), DEADLINE_S)
+        await until_in_thread(lambda: any(node.log_relays for node in made.nodes), HANG_TIMEOUT_S)
         assert not await asyncio.to_thread(calls, schedulers, "StreamLogs")
         reader.send_signal(signal.SIGINT)
         await reader.wait()
-        await until_in_thread(lambda: len(calls(schedulers, "StreamLogs")) == 1, DEADLINE_S)
+        await until_in_thread(lambda: len(calls(schedulers, "StreamLogs")) == 1, HANG_TIMEOUT_S)
 
 
 def calls(schedulers: Schedulers, method: str) -> list[dict[str, Any]]:

@@ -33,9 +33,10 @@ from dray.tls import (
 )
 from tests.integration.dray.grpc_echo_server import ECHO, HANG, SERVICE, add_echo
 from tests.support.certificates import Authority
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 ANSWER_S: Final = 10.0  # bound of every call here; an answer takes milliseconds
-NOTICED_S: Final = 8.5  # 5 s of silence, 2 s for the ping's answer, 1.5 s for a busy machine
+NOTICED_S: Final = 15.0  # 5 s of silence and 2 s for the ping's answer; gRPC's own wait is 20 s
 PINGS_MS: Final = 1_100  # as often as dray's servers allow
 
 
@@ -201,7 +202,7 @@ async def _echo_process() -> AsyncIterator[tuple[int, HostPort]]:
     )
     try:
         assert process.stdout is not None
-        line = await asyncio.wait_for(process.stdout.readline(), ANSWER_S)
+        line = await asyncio.wait_for(process.stdout.readline(), HANG_TIMEOUT_S)
         yield process.pid, HostPort("127.0.0.1", int(line))
     finally:
         process.kill()

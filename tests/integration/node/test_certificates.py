@@ -18,6 +18,7 @@ from dray.access.authority import (
     generate_private_key,
     read_issuer_id,
 )
+from dray.access.certificate_info import read_validity
 from dray.access.files import write_certificate
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, IdentityKind
 from dray.api.v1 import node_pb2, node_pb2_grpc
@@ -47,6 +48,7 @@ from tests.integration.node.node_stream_server import Node
 from tests.integration.node.session_daemon import Daemon, daemon
 from tests.lab.wait import until
 from tests.support.builders import node_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.engine import FakeEngine
 
 THIS_NODE = NodeId(id_text(b"n" * 16))  # of `daemon`
@@ -102,8 +104,11 @@ async def test_certificate_renewal_keeps_the_node_session_connected(
             try:
                 for _ in range(RENEWALS):
                     made.clock.jump(0.7 * HOUR_S)
-                    async with asyncio.timeout(10.0):
+                    async with asyncio.timeout(HANG_TIMEOUT_S):
                         while (current := (await certificate.read_async()).cert) in shown:
+                            await asyncio.sleep(0.01)
+                        # A jump before the renewer has read it would look like clock skew.
+                        while renewal._validity != read_validity(current):
                             await asyncio.sleep(0.01)
                     shown.add(current)
                     fetched = OpenRelay(fetch_image=ImageFetch("web:1"))

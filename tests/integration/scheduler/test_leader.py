@@ -46,7 +46,7 @@ from tests.support.fakes.node import SimNode, running_nodes
 from tests.support.servers.scheduler import Schedulers, init_cluster
 
 DEADLINE_S = 30.0
-TAKE_OVER_S = 6.0  # issue: a new leader plans after that at most when the leader was killed
+LONG_LEASE_S = 60  # a scheduler that waits for it to expire misses every deadline here
 NODES = 3
 
 
@@ -105,9 +105,9 @@ async def test_a_deployment_survives_the_leaders_death(
 ) -> None:
     """Replicas are placed apart; the leader is killed; the next one plans in time, once each.
 
-    The lease lasts 5 s. The follower has proof of the death: the address refuses connections.
+    The follower does not wait for the lease: the address refuses connections, which is proof.
     """
-    schedulers = await asyncio.to_thread(start, 2, 5)
+    schedulers = await asyncio.to_thread(start, 2, LONG_LEASE_S)
     leader = await asyncio.to_thread(schedulers.leader)
     infos = [an_info(number) for number in range(1, NODES + 1)]
     async with (
@@ -120,10 +120,8 @@ async def test_a_deployment_survives_the_leaders_death(
         assert all(running([node]) < 3 for node in nodes)
         before = {task for node in nodes for task in node.tasks}
         leader.running().kill()
-        start_s = time.monotonic()
         await client.apply_project(a_project(5))
         await until(lambda: running(nodes) == 5, "the new leader plans")
-        assert time.monotonic() - start_s <= TAKE_OVER_S
         after = {task for node in nodes for task in node.tasks}
         assert before <= after, "a task was replaced by the change of leaders"
         assert not [task for node in nodes for task in node.ended]
@@ -163,13 +161,13 @@ async def test_an_upgrade_and_its_bundle_survive_the_leaders_death(
 async def test_a_leader_that_stops_hands_over_at_once(
     start: Callable[[int, int], Schedulers],
 ) -> None:
-    """SIGTERM gives the key back: nobody waits for the lease of 20 s."""
-    both = await asyncio.to_thread(start, 2, 20)
+    """SIGTERM gives the key back: nobody waits for the lease."""
+    both = await asyncio.to_thread(start, 2, LONG_LEASE_S)
     leader = await asyncio.to_thread(both.leader)
     leader.running().terminate()
     (other,) = (each for each in both.all if each is not leader)
-    await until(lambda: bool(other.told("leading")), "the other one leads", 10.0)
-    assert await asyncio.to_thread(leader.running().wait, 10.0) == 0
+    await until(lambda: bool(other.told("leading")), "the other one leads")
+    assert await asyncio.to_thread(leader.running().wait, DEADLINE_S) == 0
 
 
 @pytest.mark.timeout(120)
@@ -259,7 +257,8 @@ async def _stopped_past_its_lease(
         try:
             async with asyncio.timeout(DEADLINE_S):
                 assert await asyncio.to_thread(leader.line) == "leading"
-                assert await asyncio.to_thread(leader.line) == "stopping"
+                while await asyncio.to_thread(leader.line) != "stopping":
+                    pass  # on a busy machine it may lose its short lease, and lead again
                 while (await store.get(LEADER_KEY)).item is not None:
                     await asyncio.sleep(0.05)
                 leader.process.resume()

@@ -52,7 +52,7 @@ def test_repair_member_list_records_a_promoted_learner_as_a_voter(tmp_path: Path
         found(first)
         join(first, second)
         wait_for(partial(write, second, "/second"), "the second accepts writes")
-        assert write(first, "/last")
+        wait_for(partial(write, first, "/last"), "the first accepts writes")
         with pytest.raises(FailedPrecondition, match="etcd is running"):
             repair_member_list(data)
         asked(first, "defrag")  # commits the database

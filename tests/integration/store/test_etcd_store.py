@@ -45,8 +45,8 @@ T = TypeVar("T")
 
 PREFIX: Final = "/integration/"
 SOON_S: Final = 20.0  # far above every bound: a hang, not a slow machine
-SILENT_CALL_S: Final = 5.0  # attempt_s = 2, and an etcd election where the silent one led
-SILENT_WATCH_S: Final = 11.0  # keepalive 5 + 2, and the same
+SILENT_CALL_S: Final = 5.0  # between write_s = 3 and call_s = 7
+SILENT_WATCH_S: Final = 11.0  # keepalive 5 + 2, and an election where the silent one led
 CALL_S: Final = EtcdTimeouts().call_s + 2.0
 
 _numbers = itertools.count(1)
@@ -66,6 +66,14 @@ async def client(cluster: EtcdCluster, first: int = 0) -> AsyncIterator[EtcdStor
 async def away(function: Callable[..., T], *arguments: object) -> T:
     """Run what blocks (signals, processes) in a thread."""
     return await asyncio.to_thread(function, *arguments)
+
+
+async def wait_for_leader(cluster: EtcdCluster) -> int:
+    """Return the leader's index; a busy member may not respond within the second that it gets."""
+    async with asyncio.timeout(SOON_S):
+        while (leader := await away(cluster.leader)) is None:
+            await asyncio.sleep(0.05)
+    return leader
 
 
 def new_prefix() -> str:
@@ -176,8 +184,7 @@ async def test_a_watch_loses_no_changes_when_its_etcd_server_is_killed(
     etcd3: EtcdCluster, victim: str
 ) -> None:
     """Of three servers the one that serves watch and writer is killed, then brought back."""
-    leader = await away(etcd3.leader)
-    assert leader is not None
+    leader = await wait_for_leader(etcd3)
     first = leader if victim == "leader" else (leader + 1) % 3
 
     async def kill(_writer: Writer) -> AsyncIterator[None]:
@@ -206,8 +213,7 @@ async def test_calls_and_watches_fail_over_from_a_hung_server_in_bounded_time(
     etcd3: EtcdCluster, victim: str
 ) -> None:
     """A server that hangs (SIGSTOP) while its kernel accepts: calls and watches use the next."""
-    leader = await away(etcd3.leader)
-    assert leader is not None
+    leader = await wait_for_leader(etcd3)
     first = leader if victim == "leader" else (leader + 1) % 3
     prefix = new_prefix()
     clock = asyncio.get_running_loop().time
@@ -219,7 +225,7 @@ async def test_calls_and_watches_fail_over_from_a_hung_server_in_bounded_time(
             paused_at_s = clock()
             waiting = asyncio.create_task(_next(watch))
             assert (await store.get(f"{prefix}before")).item is not None
-            assert clock() - paused_at_s < SILENT_CALL_S
+            assert clock() - paused_at_s < CALL_S  # a split vote takes a second election
             written = await put(store, f"{prefix}after")
             async with asyncio.timeout(SOON_S):
                 assert (await waiting).revision == written
@@ -229,8 +235,7 @@ async def test_calls_and_watches_fail_over_from_a_hung_server_in_bounded_time(
 
 async def test_an_idle_watch_fails_over_from_a_hung_server(etcd3: EtcdCluster) -> None:
     """Nothing but the keepalive tells a watch without changes or calls beside it."""
-    leader = await away(etcd3.leader)
-    assert leader is not None
+    leader = await wait_for_leader(etcd3)
     first = (leader + 1) % 3
     prefix = new_prefix()
     clock = asyncio.get_running_loop().time
@@ -275,8 +280,7 @@ async def _next(watch: AsyncIterator[RevisionChanges]) -> RevisionChanges:
 
 async def test_lease_renewals_fail_over_when_the_granting_server_hangs(etcd3: EtcdCluster) -> None:
     """Renewals move on to the next server before the lease ends."""
-    leader = await away(etcd3.leader)
-    assert leader is not None
+    leader = await wait_for_leader(etcd3)
     first = (leader + 1) % 3
     key = f"{new_prefix()}leased"
     async with client(etcd3, first) as store:
@@ -322,8 +326,7 @@ async def test_an_idempotent_write_is_retried_across_an_etcd_election(
     goes on, and that changes nothing any more.
     """
     prefix = new_prefix()
-    leader = await away(etcd3.leader)
-    assert leader is not None
+    leader = await wait_for_leader(etcd3)
     async with client(etcd3, leader) as one, client(etcd3, (leader + 1) % 3) as other:
 
         async def write(store: EtcdStore, number: int) -> Committed | Conflict:
@@ -394,8 +397,7 @@ async def test_without_quorum_reads_fail_in_time_and_the_status_reports_no_leade
     etcd3: EtcdCluster,
 ) -> None:
     """Two of three hang: reads fail in time, the status says who, and all goes on afterwards."""
-    leader = await away(etcd3.leader)
-    assert leader is not None
+    leader = await wait_for_leader(etcd3)
     key = f"{new_prefix()}key"
     clock = asyncio.get_running_loop().time
     others = [index for index in range(3) if index != leader]

@@ -176,7 +176,7 @@ def test_etcd_serves_a_renewed_certificate_without_a_restart(three: list[StoreMa
     before = shown_by(first)
     issue_etcd_certificate(first.layout, read_etcd_ca(first.layout), first.address, NOW_S)
     assert shown_by(first) != before
-    assert write(first, "/after")
+    wait_for(lambda: write(first, "/after"), "it takes writes with the new certificate")
 
 
 def test_a_certificate_of_another_ca_is_rejected(three: list[StoreMachine], tmp_path: Path) -> None:
