@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 from dray.addresses import parse_host_port
-from dray.clock import ManualClock
+from dray.clock import Clock, ManualClock, SystemClock
 from dray.model import StoreRevision
 from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
 from dray.scheduler.store.interface import (
@@ -26,13 +26,25 @@ from dray.scheduler.store.interface import (
     Txn,
 )
 from tests.lab.etcd import EtcdCluster
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import MemoryData, MemoryStore
 
-DEADLINE_S = 15.0  # for anything that should happen at once
+DEADLINE_S = HANG_TIMEOUT_S
+# The defaults give up on a write after 3 s, which a busy machine may need.
+PATIENT_TIMEOUTS = EtcdTimeouts(
+    call_s=DEADLINE_S,
+    attempt_s=DEADLINE_S,
+    write_s=DEADLINE_S,
+    idempotent_write_s=DEADLINE_S,
+    all_unreachable_s=DEADLINE_S,
+    connect_s=DEADLINE_S,
+)
 
 
 class Rig(ABC):
     """A store for one test, with a prefix of its own in it."""
+
+    clock: Clock = SystemClock()  # of its leases
 
     def __init__(self) -> None:
         self.prefix = f"/contract/{secrets.token_hex(6)}/"
@@ -96,10 +108,10 @@ class EtcdRig(Rig):
         super().__init__()
         self.cluster = cluster
 
-    def client(self, limits: EtcdTimeouts | None = None) -> EtcdStore:
+    def client(self) -> EtcdStore:
         """Return a new client."""
         addresses = [parse_host_port(endpoint) for endpoint in self.cluster.endpoints]
-        return EtcdStore(addresses, None, limits=limits)
+        return EtcdStore(addresses, None, limits=PATIENT_TIMEOUTS)
 
     async def pass_time(self, duration_s: float) -> None:
         """Wait."""

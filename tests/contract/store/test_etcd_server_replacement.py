@@ -10,6 +10,7 @@ from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.etcd.member_sync import voting_member_addresses
 from dray.scheduler.store.etcd.members import EtcdMember
 from dray.scheduler.store.interface import Put, Txn
+from tests.contract.store.store_harness import PATIENT_TIMEOUTS
 from tests.lab.etcd import EtcdCluster
 
 
@@ -28,7 +29,7 @@ def test_voting_members_are_listed_with_the_local_one_first():
 async def test_a_watch_continues_after_set_addresses_switches_to_other_servers(etcd3: EtcdCluster):
     """A watch that was open at a server which has gone tells of all changes."""
     first, *others = [parse_host_port(each) for each in etcd3.endpoints]
-    store = EtcdStore([first], None)
+    store = EtcdStore([first], None, limits=PATIENT_TIMEOUTS)
     try:
         begun = await store.commit(Txn((), (Put("/follow/a", b"1"),)))
         async with store.watch("/follow/", after=begun.revision) as watch:
@@ -53,7 +54,7 @@ async def test_set_addresses_works_on_a_client_that_runs_on_another_thread(etcd3
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
 
     async def made():
-        return EtcdStore([first], None)
+        return EtcdStore([first], None, limits=PATIENT_TIMEOUTS)
 
     try:
         store = await there(made())

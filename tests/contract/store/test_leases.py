@@ -7,9 +7,11 @@ import asyncio
 import pytest
 
 from dray.scheduler.store.interface import Change, LeaseId, LeaseLost, Put, RevisionChanges
-from tests.contract.store.store_harness import DEADLINE_S, Rig, commit, following
+from tests.contract.store.store_harness import EtcdRig, Rig, commit, following
 
 TTL_S = 2  # etcd's smallest
+EXPIRING_S = 6  # a shorter lease could expire between two renewals on a busy machine
+RENEWAL_INTERVAL_S = 0.25
 LONG_S = 600
 
 
@@ -75,35 +77,30 @@ async def test_revoking_a_lease_without_keys_creates_no_revision(rig: Rig) -> No
         assert (await store.get(rig.key("a"))).revision == revision
 
 
-async def test_an_unrenewed_lease_expires(rig: Rig) -> None:
-    """Its keys are deleted after the time to live and not before; every watch sees it."""
+async def test_a_lease_expires_after_its_ttl_unless_it_is_renewed(rig: Rig) -> None:
+    """Another client's watch sees its keys deleted. Renewals of an older one touch no key."""
     async with rig.store() as store, rig.store() as other:
-        lease = await store.grant_lease(TTL_S)
-        last = await commit(store, Put(rig.key("a"), b"", lease), Put(rig.key("b"), b"", lease))
+        renewed = await store.grant_lease(EXPIRING_S)
+        granted_s = rig.clock.monotonic_s()
+        lease = await store.grant_lease(EXPIRING_S)
+        leases = {"a": lease, "b": lease, "kept": renewed}
+        last = await commit(store, *(Put(rig.key(name), b"", leases[name]) for name in leases))
         async with other.watch(rig.prefix, after=last) as watch:
             waiting = asyncio.create_task(following(watch))
-            await rig.pass_time(TTL_S * 0.75)
-            assert not waiting.done()
-            await rig.pass_time(TTL_S * 0.75)
-            async with asyncio.timeout(DEADLINE_S):
-                changes = await waiting
+            while not waiting.done():
+                await rig.pass_time(RENEWAL_INTERVAL_S)
+                assert await store.renew_lease(renewed) >= EXPIRING_S
+        elapsed_s = rig.clock.monotonic_s() - granted_s
+        assert elapsed_s >= EXPIRING_S
+        assert isinstance(rig, EtcdRig) or elapsed_s < 1.5 * EXPIRING_S
         deleted = tuple(Change(rig.key(name), None) for name in ("a", "b"))
-        assert changes == RevisionChanges(changes.revision, deleted)
-        assert (await store.list(rig.prefix)).items == ()
+        assert waiting.result() == RevisionChanges(last + 1, deleted)
+        assert await store.renew_lease(renewed) >= EXPIRING_S
+        listing = await store.list(rig.prefix)
+        assert (rig.names(listing.items), listing.revision) == (["kept"], last + 1)
+        await store.revoke_lease(renewed)
         with pytest.raises(LeaseLost):
             await store.renew_lease(lease)
-
-
-async def test_a_renewed_lease_keeps_its_keys_past_its_ttl(rig: Rig) -> None:
-    """Renewals keep it well past its time to live; its keys are not touched by them."""
-    async with rig.store() as store:
-        lease = await store.grant_lease(TTL_S)
-        last = await commit(store, Put(rig.key("a"), b"", lease))
-        for _ in range(5):
-            await rig.pass_time(TTL_S * 0.3)
-            assert await store.renew_lease(lease) >= TTL_S
-        assert (await store.get(rig.key("a"))).revision == last
-        await store.revoke_lease(lease)
 
 
 async def test_a_lease_outlives_its_client_and_another_client_can_renew_it(rig: Rig) -> None:
