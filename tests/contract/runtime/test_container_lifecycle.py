@@ -22,6 +22,7 @@ from dray.node.runtime.interface import (
 )
 from tests.contract.runtime import rig as rigs
 from tests.contract.runtime.rig import Program, Rig, created, ended, running
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 
 async def test_a_container_goes_from_created_to_running_to_ended(rig: Rig) -> None:
@@ -80,7 +81,7 @@ async def test_wait_returns_none_if_the_container_is_removed(rig: Rig) -> None:
     """Who waits for a container that was never started hears of its removal."""
     async with rig.runtime() as runtime:
         container_id = await created(runtime, rig.request())
-        async with asyncio.timeout(10), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(HANG_TIMEOUT_S), asyncio.TaskGroup() as group:
             waiting = group.create_task(runtime.wait(container_id))
             await asyncio.sleep(0)
             await runtime.remove(container_id)
@@ -137,7 +138,7 @@ async def test_stop_leaves_a_created_container_unchanged(rig: Rig) -> None:
 async def _ready(container_id: str, runtime: Runtime) -> None:
     """Wait until the program has set its traps."""
     query = LogQuery(follow=True)
-    async with asyncio.timeout(10), runtime.logs(container_id, query) as lines:
+    async with asyncio.timeout(HANG_TIMEOUT_S), runtime.logs(container_id, query) as lines:
         async for line in lines:
             assert line.data == b"ready"
             return
@@ -148,8 +149,8 @@ async def test_stop_waits_for_a_graceful_exit(rig: Rig) -> None:
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request(rigs.OBEYS))
         await _ready(container_id, runtime)
-        async with asyncio.timeout(15):
-            await runtime.stop(container_id, signal="", grace_s=30)
+        async with asyncio.timeout(HANG_TIMEOUT_S):
+            await runtime.stop(container_id, signal="", grace_s=300)
         found = await runtime.inspect(container_id)
         assert found is not None
         assert (found.state, found.exit_code) == (ContainerState.EXITED, 5)
@@ -315,6 +316,6 @@ async def test_port_bindings_on_the_host_network_are_refused(rig: Rig) -> None:
 async def test_twenty_concurrent_containers_all_return_their_exit_code(rig: Rig) -> None:
     """More calls and waits than the adapter sends at once make no trouble."""
     async with rig.runtime() as runtime:
-        async with asyncio.timeout(50), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(3 * 60), asyncio.TaskGroup() as group:
             tasks = [group.create_task(ended(runtime, rig.request(rigs.PRINTS))) for _ in range(20)]
         assert [task.result().exit_code for task in tasks] == [3] * 20

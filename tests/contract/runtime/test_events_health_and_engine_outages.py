@@ -19,6 +19,7 @@ from dray.node.runtime.interface import (
 )
 from tests.contract.runtime import rig as rigs
 from tests.contract.runtime.rig import Program, Rig, created, ended, running
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 CANCEL_AFTER_S = 0.02
 FIRST_LOOK_S = 0.5  # after so long a wait has looked once and really waits
@@ -27,7 +28,7 @@ FIRST_LOOK_S = 0.5  # after so long a wait has looked once and really waits
 async def _until(events: AsyncIterator[RuntimeEvent], kind: RuntimeEventKind) -> list[RuntimeEvent]:
     """Return the events up to the first of a kind."""
     found = []
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         async for event in events:
             found.append(event)
             if event.kind is kind:
@@ -159,7 +160,7 @@ async def test_event_streams_and_waits_continue_after_an_engine_outage(rig: Rig)
         assert (after.pid, after.started_unix_s) == (before.pid, before.started_unix_s)
         assert not waiting.done()
         await runtime.stop(container_id, signal="SIGKILL", grace_s=10)
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             found = await waiting
         assert found is not None
         assert found.exit_code == 137
@@ -174,7 +175,7 @@ async def test_close_ends_streams_and_leaves_containers(rig: Rig) -> None:
         container_id = await running(runtime, rig.request())
         async with runtime.events() as events:
             await runtime.close()
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 assert [event async for event in events] == []
         await runtime.close()
         assert set(threading.enumerate()) - threads == set(), "threads of the closed runtime"

@@ -19,6 +19,7 @@ from dray.node.runtime.interface import (
 )
 from tests.contract.runtime import rig as rigs
 from tests.contract.runtime.rig import Rig, created, running
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 
 async def test_policy_missing_pulls_only_absent_images(rig: Rig) -> None:
@@ -93,7 +94,7 @@ async def test_concurrent_pulls_return_one_digest_and_report_consistent_progress
     async with rig.runtime() as runtime:
         image = ImageOptions(await rig.offer_image())
         heard: list[PullProgress] = []
-        async with asyncio.timeout(30), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(HANG_TIMEOUT_S), asyncio.TaskGroup() as group:
             pulls = [
                 group.create_task(runtime.pull(image, progress=heard.append)) for _ in range(5)
             ]

@@ -29,12 +29,13 @@ from dray.node.runtime.project_images import ProjectImages
 from dray.views import ImageLookup
 from tests.contract.runtime import rig as rigs
 from tests.contract.runtime.rig import ERR, OUT, Rig, created, ended, running
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 MEGABYTE = 1_000_000
 
 
 async def _lines(runtime: Runtime, container_id: str, query: LogQuery) -> list[LogChunk]:
-    async with asyncio.timeout(20), runtime.logs(container_id, query) as lines:
+    async with asyncio.timeout(HANG_TIMEOUT_S), runtime.logs(container_id, query) as lines:
         return [line async for line in lines]
 
 
@@ -101,7 +102,10 @@ async def test_closing_followed_logs_leaves_the_container_running(rig: Rig) -> N
     """Leaving the context ends the stream while the container runs on."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request(rigs.OBEYS))
-        async with asyncio.timeout(10), runtime.logs(container_id, LogQuery(follow=True)) as lines:
+        async with (
+            asyncio.timeout(HANG_TIMEOUT_S),
+            runtime.logs(container_id, LogQuery(follow=True)) as lines,
+        ):
             assert (await anext(aiter(lines))).data == b"ready"
         found = await runtime.inspect(container_id)
         assert found is not None
@@ -121,7 +125,7 @@ async def _exec(
 ) -> tuple[dict[LogStream, bytes], int]:
     """Run a command with input; return its output by stream, and its status."""
     found = {OUT: b"", ERR: b""}
-    async with asyncio.timeout(20), runtime.exec(container_id, request) as session:
+    async with asyncio.timeout(HANG_TIMEOUT_S), runtime.exec(container_id, request) as session:
         for piece in sent:
             await session.write(piece)
         if request.stdin:
@@ -174,7 +178,7 @@ async def test_exec_returns_its_exit_code_even_if_the_output_is_not_read(rig: Ri
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request())
         request = ExecRequest(rigs.FAILS.command)
-        async with asyncio.timeout(10), runtime.exec(container_id, request) as session:
+        async with asyncio.timeout(HANG_TIMEOUT_S), runtime.exec(container_id, request) as session:
             assert await session.exit_code() == 1
 
 
@@ -192,7 +196,7 @@ async def test_abandoning_an_exec_keeps_the_container_running(rig: Rig) -> None:
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request())
         request = ExecRequest(rigs.COPIES.command, stdin=True)
-        async with asyncio.timeout(10), runtime.exec(container_id, request) as session:
+        async with asyncio.timeout(HANG_TIMEOUT_S), runtime.exec(container_id, request) as session:
             await session.write(b"never read")
         found = await runtime.inspect(container_id)
         assert found is not None
@@ -220,7 +224,10 @@ async def test_archives_round_trip_through_a_container(rig: Rig) -> None:
         container_id = await created(runtime, rig.request())
         await runtime.write_archive(container_id, "/root", _chunks(_tar("big", content)))
         pieces = []
-        async with asyncio.timeout(20), runtime.read_archive(container_id, "/root/big") as chunks:
+        async with (
+            asyncio.timeout(HANG_TIMEOUT_S),
+            runtime.read_archive(container_id, "/root/big") as chunks,
+        ):
             pieces = [chunk async for chunk in chunks]
         assert max(len(piece) for piece in pieces) <= 64 * 1024
         data = b"".join(pieces)
@@ -234,7 +241,10 @@ async def test_an_archive_read_can_be_abandoned(rig: Rig) -> None:
     async with rig.runtime() as runtime:
         container_id = await created(runtime, rig.request())
         await runtime.write_archive(container_id, "/root", _chunks(_tar("big", b"x" * MEGABYTE)))
-        async with asyncio.timeout(20), runtime.read_archive(container_id, "/root/big") as chunks:
+        async with (
+            asyncio.timeout(HANG_TIMEOUT_S),
+            runtime.read_archive(container_id, "/root/big") as chunks,
+        ):
             assert await anext(aiter(chunks))
 
 
