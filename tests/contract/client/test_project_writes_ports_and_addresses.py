@@ -487,6 +487,7 @@ async def test_concurrent_writes_are_serialized(new_store: NewStore) -> None:
         one, two = made.schedulers
         async with made.client(one) as first, made.client(two) as second:
             await first.apply_project(project_of(a_service("web"), a_service("db")))
+            await made.write()  # each scheduler has its own watch of etcd
             clients = [first, second] * 4
             replies = await asyncio.gather(
                 *(
@@ -655,6 +656,7 @@ async def test_concurrent_projects_get_distinct_vips_until_the_range_is_full(
                     for number, client in enumerate([first, second] * 3)
                 )
             )
+            await made.write()  # each scheduler has its own watch of etcd
             listed = (await first.list_services()).services
             assert len({each.record.vip for each in listed}) == 6
             with pytest.raises(ResourceExhausted, match="6 addresses"):

@@ -24,6 +24,7 @@ async def test_apply_scale_and_revert_over_quota_are_refused_but_scaling_down_is
         first, second = made.schedulers
         async with made.client(tls=user(authority, "root")) as root:  # before his certificates
             await root.set_user(User("dan", Role.DEPLOYER, ("shop*",), quota=Quota(8_000)))
+        await made.write()  # the second scheduler has its own watch of etcd
         async with (
             made.client(tls=user(authority, "root")) as root,
             made.client(first, tls=user(authority, "dan")) as dan,
@@ -36,6 +37,7 @@ async def test_apply_scale_and_revert_over_quota_are_refused_but_scaling_down_is
                 return a_service(replicas=replicas, reservations=reserving(1))
 
             await dan.apply_project(project_of(web(6)))
+            await made.write()
             with pytest.raises(ResourceExhausted, match=r"6 of 8 in use \(6 by project shop\), 3"):
                 await elsewhere.apply_project(project_of(web(3), name="shop-test"))
             assert [each.name for each in (await root.list_projects()).projects] == ["shop"]
@@ -43,6 +45,7 @@ async def test_apply_scale_and_revert_over_quota_are_refused_but_scaling_down_is
                 await elsewhere.scale_services("shop", {"web": 9}, Write(dry_run=True))
             await dan.scale_services("shop", {"web": 1})
             await dan.apply_project(project_of(web(3), name="shop-test"))
+            await made.write()
             with pytest.raises(ResourceExhausted):
                 await elsewhere.revert_service("shop", "web")  # to 6 replicas
 
@@ -53,6 +56,7 @@ async def test_apply_scale_and_revert_over_quota_are_refused_but_scaling_down_is
                 return_exceptions=True,
             )
             assert [type(each) for each in done].count(ResourceExhausted) == 1
+            await made.write()
 
             await root.set_user(User("dan", Role.DEPLOYER, ("shop*",), quota=Quota(1_000)))
             await dan.restart_services("shop")

@@ -53,6 +53,12 @@ LATEST = BackupSelection()
 DATA = VolumeKey("shop", "shop_data")
 
 
+@pytest.fixture(autouse=True)
+def _no_polls(monkeypatch):
+    """Keep the schedule from adding an expiry to the jobs of a slow test that does not want one."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 3_600.0)
+
+
 class Nodes:
     """Runs the jobs of all nodes on one repository. `before` may raise, or change the cluster."""
 
@@ -116,6 +122,8 @@ async def shop(schedule="never"):
         backups=tuple(BackupPolicy(key, "s3", schedule, keep=2) for key in ("data", "wal")),
     )
     async with cluster(2, authority=CA) as made:
+        if schedule != "never":  # no full hour may pass by itself
+            made.clock.ahead_s = 3_660 - made.clock.unix_s() % 3_600
         nodes = Nodes()
         made.first.relays.open = nodes.open
         await made.register(replace(a_node(1), is_manager=True), *map(a_node, (2, 3, 4)))
@@ -447,8 +455,9 @@ async def test_an_external_volume_is_backed_up_and_restored_only_on_its_node():
         assert (restored.node, restored.is_external, restored.made) == ("n2", True, None)
 
 
-async def test_a_removed_projects_backup_status_is_kept_only_for_volumes_that_remain():
+async def test_a_removed_projects_backup_status_is_kept_only_for_volumes_that_remain(monkeypatch):
     """That of a deleted volume goes."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
     async with shop() as (made, root, _):
         await drain(root.back_up_volume("shop", "data"))
         removed = (keys.project_key("shop"), keys.volume_key("shop", "shop_wal"))
