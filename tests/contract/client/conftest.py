@@ -9,7 +9,9 @@ import pytest
 from dray.addresses import parse_host_port
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Store
+from tests.contract.client.long_timeouts import long_timeouts  # noqa: F401
 from tests.contract.client.rig import memory_stores
+from tests.contract.store.store_harness import PATIENT_TIMEOUTS
 from tests.lab.etcd import EtcdCluster
 
 
@@ -31,4 +33,4 @@ def new_store(_etcd: EtcdCluster | None) -> Callable[[], Store]:
     if _etcd is None:
         return memory_stores()
     addresses = [parse_host_port(endpoint) for endpoint in _etcd.endpoints]
-    return lambda: EtcdStore(addresses, None)
+    return lambda: EtcdStore(addresses, None, limits=PATIENT_TIMEOUTS)

@@ -12,7 +12,7 @@ from dray.clock import SystemClock
 from dray.contexts.key_login import KeyLogin
 from dray.views import Role, User
 from tests.contract.client.certificate_issuing import user
-from tests.contract.client.rig import PATIENT, cluster
+from tests.contract.client.rig import cluster
 
 NOW_S = SystemClock().unix_s()
 CA = CertificateAuthority.new(NOW_S)
@@ -22,11 +22,9 @@ CI = User("ci", Role.DEPLOYER, ("shop",))
 @contextlib.asynccontextmanager
 async def serve_cluster(schedulers=1):
     """Yield a cluster with the user `ci`, and an admin's client."""
-    async with cluster(schedulers, authority=CA) as made:
-        made.limits = PATIENT
-        async with made.client(tls=user(CA, "root")) as root:
-            await root.set_user(CI)
-            yield made, root
+    async with cluster(schedulers, authority=CA) as made, made.client(tls=user(CA, "root")) as root:
+        await root.set_user(CI)
+        yield made, root
 
 
 def reload_trust(made):

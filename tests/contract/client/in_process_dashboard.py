@@ -129,13 +129,14 @@ async def add_user(made, root, name, role, project="shop"):
 @contextlib.asynccontextmanager
 async def serve_dashboard(schedulers=1):
     """Yield an admin's client, and a server for each scheduler."""
-    async with cluster(schedulers, authority=CA) as made:
-        made.limits = PATIENT
-        async with made.client(tls=shown_by(CA, IdentityKind.USER, "root")) as root:
-            await enable_web(made, root)
-            servers = [Server(made, scheduler) for scheduler in made.schedulers]
-            try:
-                yield root, *servers
-            finally:
-                for server in servers:
-                    await server.gate.sessions.close()
+    async with (
+        cluster(schedulers, authority=CA) as made,
+        made.client(tls=shown_by(CA, IdentityKind.USER, "root")) as root,
+    ):
+        await enable_web(made, root)
+        servers = [Server(made, scheduler) for scheduler in made.schedulers]
+        try:
+            yield root, *servers
+        finally:
+            for server in servers:
+                await server.gate.sessions.close()

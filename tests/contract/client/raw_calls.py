@@ -10,6 +10,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from dray.api.v1 import cluster_pb2
 from dray.views import WatchKind
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 RPCS = dict(cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name)
 _NESTED_FIELDS = ("open", "query", "start", "target", "options")
@@ -70,7 +71,7 @@ async def send_request(channel, rpc, request):
         f"/{rpc.containing_service.full_name}/{rpc.name}",
         request_serializer=lambda message: message.SerializeToString(),
         response_deserializer=GetMessageClass(rpc.output_type).FromString,
-    )([request] if rpc.client_streaming else request, timeout=20.0)
+    )([request] if rpc.client_streaming else request, timeout=HANG_TIMEOUT_S)
     result = CallResult()
     try:
         if not rpc.server_streaming:

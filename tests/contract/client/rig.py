@@ -64,12 +64,14 @@ from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls, client_channel, server
 from dray.views import DataInventory, Orphan, Role, User
 from tests.support.builders import CLUSTER_ID, EPOCH, a_node, an_id, node_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import MemoryData, MemoryStore
 
-DEADLINE_S = 10.0
-LIMITS = ClientLimits(call_s=8.0, attempt_s=3.0, unreachable_s=1.0)
+DEADLINE_S = HANG_TIMEOUT_S
 PATIENT = ClientLimits(call_s=30.0, attempt_s=10.0, unreachable_s=10.0)
-"""Of tests in which no connection may fail: a busy machine takes seconds for one."""
+"""The default: a busy machine takes seconds for a connection or a call."""
+HASTY = ClientLimits(call_s=8.0, attempt_s=3.0, unreachable_s=1.0)
+"""Only for a client whose connection is expected to fail."""
 
 
 class FakeRelay:
@@ -195,6 +197,20 @@ class AheadClock(SystemClock):
         return super().unix_s() + self.ahead_s
 
 
+class SkippingClock(SystemClock):
+    """A clock whose sleeps take no real time."""
+
+    skipped_s = 0.0
+
+    def monotonic_s(self) -> float:
+        """Return the time, including all sleeps."""
+        return super().monotonic_s() + self.skipped_s
+
+    async def sleep(self, duration_s: float) -> None:
+        """Advance the clock."""
+        self.skipped_s += duration_s
+
+
 class ApiScheduler:
     """One scheduler's API: its store, its mirror, its address."""
 
@@ -287,7 +303,7 @@ class Cluster:
 
     def __init__(self, schedulers: int, new_store: Callable[[], Store]) -> None:
         self.clock = AheadClock()
-        self.limits = LIMITS
+        self.limits = PATIENT
         self.stores = [new_store() for _ in range(schedulers)]
         self.writer = new_store()
         self.schedulers = [
@@ -316,6 +332,10 @@ class Cluster:
         """Return a client of some schedulers, by default of all."""
         hosts = [each.address for each in schedulers or self.schedulers]
         return Client(hosts, tls=tls, limits=self.limits, for_task=for_task)
+
+    def client_without_backoff(self) -> Client:
+        """Return a client that uses up its retries at once, though no attempt is cut short."""
+        return Client([self.first.address], limits=self.limits, clock=SkippingClock())
 
     def lead(self, **changes: object) -> None:
         """Let the first scheduler lead, with what the nodes report."""

@@ -43,7 +43,7 @@ async def following(made, folder):
 
 async def sealed_anew(client):
     """Wait until the newest key has sealed everything; return its number."""
-    async with asyncio.timeout(2 * DEADLINE_S):
+    async with asyncio.timeout(DEADLINE_S):
         while True:
             reply = await client.get_secrets_keys()
             if reply.keys[0].is_sealing and not reply.left and not reply.schedulers:

@@ -29,8 +29,7 @@ from tests.contract.client.rig import FakeRelay, cluster, project_of, running
 from tests.contract.sync.rig import FENCE, run_in_background
 from tests.support.builders import a_node, a_service, a_slot, a_task, task_id
 
-pytestmark = pytest.mark.timeout(240)  # each message starts a process
-TIMEOUT_S = 50.0
+TIMEOUT_S = 120.0  # each message starts a process
 HOSTILE = b"\x1b[31m<script>alert(1)</script> @everyone <!channel> [x](http://e.test)\x07"
 
 

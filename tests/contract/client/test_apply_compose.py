@@ -24,7 +24,7 @@ from dray.scheduler.features.projects.compose import loader
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle
 from dray.views import ChangeKind, ImageInfo, ProjectFile, Role, User
 from tests.contract.client.commands import NEW_DIGEST, OLD_DIGEST, up
-from tests.contract.client.rig import PATIENT, cluster, running, with_nodes
+from tests.contract.client.rig import cluster, running, with_nodes
 from tests.contract.client.task_callers import shown_by
 from tests.support.builders import a_slot, a_task, an_id, node_id
 
@@ -81,7 +81,6 @@ async def test_apply_compose_is_authorized_for_the_project_in_the_files():
     """A dry run on a follower is the case in which other writes are forwarded first."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(2, authority=authority) as made:
-        made.limits = PATIENT
         await with_nodes(made, 1)
         root = shown_by(authority, IdentityKind.USER, "root")
         follower, dry_run = made.schedulers[1], Write(dry_run=True)

@@ -25,7 +25,7 @@ from tests.contract.client.certificate_issuing import (
     trusted_alone,
     user,
 )
-from tests.contract.client.rig import DEADLINE_S, LIMITS, PATIENT, cluster, ready
+from tests.contract.client.rig import DEADLINE_S, HASTY, cluster, ready
 from tests.support.builders import a_node, node_id
 
 CALLS = 12
@@ -49,7 +49,6 @@ def shown_with(made, identity, authority_id):
 async def test_a_ca_rotation_interrupts_no_calls(authority):
     """Calls on old and new connections go on all the time, at a leader and at another scheduler."""
     async with cluster(2, authority=authority) as made:
-        made.limits = PATIENT
         made.lead()
         root = user(authority, "root")
         calls = {"old": 0, "new": 0}
@@ -76,7 +75,7 @@ async def test_a_ca_rotation_interrupts_no_calls(authority):
             loops = [keep_calling(client), *map(keep_connecting, made.schedulers)]
             tasks = [asyncio.create_task(each) for each in loops]
             try:
-                async with asyncio.timeout(3 * DEADLINE_S):
+                async with asyncio.timeout(DEADLINE_S):
                     await more_calls()
                     reply = await client.replace_authority()
                     assert [each.is_signing for each in reply.authorities] == [False, True]
@@ -96,7 +95,6 @@ async def test_a_ca_rotation_interrupts_no_calls(authority):
 async def test_the_old_ca_retires_only_when_no_node_needs_it(authority):
     """Until then it is refused with their names; after it, old certificates are."""
     async with cluster(2, authority=authority) as made:
-        made.limits = PATIENT
         await made.register(a_node(1), a_node(2))
         old, root = read_ca_ids(authority.pem)[0], user(authority, "root")
         shown_with(made, 1, old)
@@ -121,7 +119,7 @@ async def test_the_old_ca_retires_only_when_no_node_needs_it(authority):
         async with made.client(tls=fresh) as client:
             await client.list_nodes()
             assert read_issuer_id((await renewed(client)).cert) == new
-        made.limits = LIMITS
+        made.limits = HASTY
         async with made.client(tls=root) as client:
             with pytest.raises(DrayError):
                 await client.list_nodes()
@@ -130,7 +128,6 @@ async def test_the_old_ca_retires_only_when_no_node_needs_it(authority):
 async def test_tokens_work_until_their_ca_retires(authority):
     """One made before and one made after a replacement let in; the older one ends with its key."""
     async with cluster(authority=authority) as made:
-        made.limits = PATIENT
         made.lead()
         async with made.client(tls=user(authority, "root")) as root:
             before = await token_for(root, authority, TokenKind.WORKER)
@@ -153,7 +150,7 @@ async def test_tokens_work_until_their_ca_retires(authority):
             assert reply.nodes == ("n1", "n2")
         await trusted_alone(made)
         await joined(made, after, node_id=node_id(3), node_name="n3")
-        made.limits = LIMITS
+        made.limits = HASTY
         with pytest.raises(Unavailable):
             await joined(made, before, node_id=node_id(4), node_name="n4")
 
@@ -161,7 +158,6 @@ async def test_tokens_work_until_their_ca_retires(authority):
 async def test_get_authority_lists_users_with_an_old_ca_certificate_until_they_renew(authority):
     """By when they last got one; whoever never logged in needs nothing."""
     async with cluster(authority=authority) as made:
-        made.limits = PATIENT
         made.lead()
         async with made.client(tls=user(authority, "root")) as root:
             await renewed(root)
@@ -179,7 +175,6 @@ async def test_get_authority_lists_users_with_an_old_ca_certificate_until_they_r
 async def test_an_issuer_started_after_a_rotation_uses_the_new_ca_and_trusts_both(authority):
     """It reads the authorities when it starts, and its first certificate is trusted by all."""
     async with cluster(authority=authority) as made:
-        made.limits = PATIENT
         made.lead()
         async with made.client(tls=user(authority, "root")) as root:
             await root.replace_authority()

@@ -15,6 +15,7 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import CliSettings, OutputFormat
 from dray.cli.commands.events import follow
+from dray.cli.terminal.status_line import StatusLine
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -40,7 +41,16 @@ from dray.scheduler.store.core.records import JobVerdict
 from dray.scheduler.store.interface import Delete, Put
 from dray.views import SlotState, Task
 from tests.contract.client.commands import run_command
-from tests.contract.client.rig import Cluster, cluster, events, project_of, running, with_nodes
+from tests.contract.client.rig import (
+    DEADLINE_S,
+    Cluster,
+    cluster,
+    events,
+    project_of,
+    running,
+    with_nodes,
+)
+from tests.lab.wait import until
 from tests.support.builders import a_key, a_port, a_service, a_slot, a_task, node_id
 
 GLOBAL = ServiceMode(ServiceModeKind.GLOBAL)
@@ -179,7 +189,9 @@ async def test_removing_one_service_keeps_the_rest_of_the_project() -> None:
         assert "volumes of a whole project" in (await run_command(made, "down", "shop/db", "-v"))[2]
 
 
-async def test_down_prints_how_many_containers_are_still_stopping_until_its_timeout() -> None:
+async def test_down_prints_how_many_containers_are_still_stopping_until_its_timeout(
+    monkeypatch,
+) -> None:
     """Containers have seconds to end, and nobody likes to wait for nothing."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -187,8 +199,14 @@ async def test_down_prints_how_many_containers_are_still_stopping_until_its_time
         await made.assign({1: [a_task(1, a_slot(1)), a_task(2, a_slot(2))]})
         made.report(running(a_task(1)), running(a_task(2)))
         made.lead()
-        status, _, err = await run_command(made, "down", "-p", "shop", "--timeout", "1s")
+        status, _, _ = await run_command(made, "down", "-p", "shop", "--timeout", "10ms")
         assert status == ExitCode.TIMED_OUT
+        shown, show = [], StatusLine.show
+        monkeypatch.setattr(StatusLine, "show", lambda *args: shown.append(show(*args)))
+        down = asyncio.create_task(run_command(made, "down", "-p", "shop"))
+        await until(lambda: shown, DEADLINE_S)
+        await made.write(Delete(keys.project_key("shop")))
+        _, _, err = await down
         assert err.startswith("project shop: 2 containers still stopping\n")
 
 
@@ -392,6 +410,6 @@ async def test_restart_scale_and_start_fail_when_a_job_dependency_has_failed(
                 "shop/web": (reasons.DependencyWait("migrate", reasons.Awaited.COMPLETION),)
             }
         )
-        status, _, err = await run_command(made, *command.split(), "--timeout", "5")
+        status, _, err = await run_command(made, *command.split(), "--timeout", "60")
         assert status == ExitCode.REFUSED
         assert "shop/migrate has failed" in err

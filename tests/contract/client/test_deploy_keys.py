@@ -176,7 +176,6 @@ async def test_a_login_works_with_the_maximum_of_deploy_keys_and_100_tokens():
         assert len(made.first.mirror.snapshot.deploy_keys) == KEYS_MAX - 20
 
 
-@pytest.mark.timeout(180)  # each command is a process
 async def test_the_cli_and_library_need_only_the_deploy_key_variable(tmp_path, monkeypatch):
     """The commands that print a token or a key also print JSON."""
     admin, job = [await asyncio.to_thread(Person, tmp_path / name) for name in ("admin", "job")]

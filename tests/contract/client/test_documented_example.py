@@ -7,8 +7,6 @@ import contextlib
 import re
 import sys
 
-import pytest
-
 from dray.access.authority import CertificateAuthority
 from dray.views import LogLine, LogLines, LogStream
 from tests.contract.client.cli_users import NOW_S, Person, administered
@@ -16,8 +14,6 @@ from tests.contract.client.rig import with_nodes
 from tests.contract.client.running_tasks import start_task
 from tests.conventions import tree
 from tests.support.builders import a_slot, node_id, task_id
-
-pytestmark = pytest.mark.timeout(180)  # each command is a process
 
 PAGE = (tree.TOP / "docs/reference/client-library.md").read_text()
 

@@ -10,7 +10,6 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from dray.api.v1 import cluster_pb2, types_pb2
-from dray.client import Client, ClientLimits
 from dray.convert import ERROR_DETAIL_KEY
 from dray.errors import Unavailable
 from dray.names import id_bytes
@@ -19,6 +18,7 @@ from dray.scheduler.features.projects import large_projects
 from dray.tls import client_channel
 from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes
 from tests.support.builders import a_service, an_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import MemoryStore
 
 SERVICE = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"]
@@ -61,7 +61,7 @@ async def answer(made: Cluster, method: str, request: Message) -> grpc.aio.AioRp
         response_deserializer=reply_type.FromString,
     )
     try:
-        await call(request, timeout=10.0)
+        await call(request, timeout=HANG_TIMEOUT_S)
     except grpc.aio.AioRpcError as failure:
         return failure
     finally:
@@ -129,8 +129,7 @@ async def test_a_stream_with_an_empty_first_message_is_refused(method: str) -> N
 
 async def test_a_write_while_etcd_is_unreachable_names_the_node_with_the_full_disk() -> None:
     """Whoever wants to change something is told where there is no room: etcd itself cannot say."""
-    limits = ClientLimits(call_s=1.0, attempt_s=1.0, unreachable_s=0.5)
-    async with cluster() as made, Client([made.first.address], limits=limits) as client:
+    async with cluster() as made, made.client_without_backoff() as client:
         made.first.full_etcd_disk = "n9"
         store = made.first.store
         assert isinstance(store, MemoryStore)

@@ -23,8 +23,9 @@ from dray.scheduler.store.core.events import desired_state_events
 from dray.tls import client_channel
 from dray.views import ImageFetch, Role, TokenKind, User
 from tests.contract.client.certificate_issuing import NOW_S, joined, token_for, user
-from tests.contract.client.rig import cluster, project_of, with_nodes
+from tests.contract.client.rig import HASTY, PATIENT, cluster, project_of, with_nodes
 from tests.support.builders import a_service, node_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.rpcs import RIGHT_BY_RPC
 
 METHODS = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods
@@ -91,8 +92,10 @@ async def test_a_login_token_works_once_and_removal_ends_access(authority):
         token = await token_for(root, authority, TokenKind.USER, user="eve")
         reply, eve = await joined(made, token)
         assert reply.name == "eve"
+        made.limits = HASTY
         with pytest.raises((PermissionDenied, Unavailable)):  # TLS may know it already
             await joined(made, token)
+        made.limits = PATIENT
         async with made.client(tls=eve) as client:
             await client.list_nodes()
             assert [each.name for each in (await client.list_users()).users] == ["eve"]
@@ -203,7 +206,7 @@ async def refused(made, tls, method, request=None):
     call = make(
         f"/dray.api.v1.ClusterService/{method}",
         request_serializer=lambda message: message.SerializeToString(),
-    )([first] if client_streams else first, timeout=10.0)
+    )([first] if client_streams else first, timeout=HANG_TIMEOUT_S)
     try:
         if server_streams:
             async for _ in call:

@@ -18,6 +18,7 @@ from dray.host.supervision.services import ForegroundServiceManager
 from dray.scheduler.store.interface import Conflict
 from dray.views import TokenKind
 from tests.contract.client.certificate_issuing import token_for, user
+from tests.contract.client.deploy_keys import reload_trust
 from tests.contract.client.rig import cluster, with_nodes
 from tests.support.builders import CLUSTER_ID, an_id, node_id
 
@@ -28,6 +29,7 @@ async def test_a_host_with_a_wrong_clock_is_refused_until_it_is_set() -> None:
     async with cluster(authority=authority) as made:
         async with made.client(tls=user(authority, "root")) as root:
             token = await token_for(root, authority, TokenKind.WORKER)
+            reload_trust(made)
         made.clock.ahead_s = 3_000.0
         key = generate_private_key()
         with pytest.raises(FailedPrecondition, match="clock is 50 min behind the cluster's"):
@@ -49,6 +51,7 @@ async def test_a_join_with_another_clusters_id_is_refused_and_registers_no_node(
         made.client(tls=user(authority, "root")) as root,
     ):
         token = await token_for(root, authority, TokenKind.WORKER)
+        reload_trust(made)
         host, own = made.first.address, {"node_id": node_id(1), "node_name": "n1"}
         with pytest.raises(FailedPrecondition, match="this is cluster"):
             await join_with_token(host, token.text, **own, cluster_id=an_id(99))
@@ -64,6 +67,7 @@ async def test_a_manager_that_does_not_respond_is_skipped() -> None:
     async with cluster(authority=authority) as made:
         async with made.client(tls=user(authority, "root")) as root:
             token = await token_for(root, authority, TokenKind.WORKER)
+            reload_trust(made)
         running = made.first.address
         assert await choose_scheduler([*closed, running], token.text) == running
         assert await choose_scheduler(closed, token.text) == closed[0]
@@ -77,6 +81,7 @@ async def test_a_host_that_cannot_encrypt_can_join_an_unencrypted_cluster() -> N
         made.client(tls=user(authority, "root")) as root,
     ):
         token = await token_for(root, authority, TokenKind.WORKER)
+        reload_trust(made)
         own = {"node_id": node_id(1), "node_name": "n1"}
         await join_with_token(made.first.address, token.text, **own, cannot_encrypt=True)
         assert [node.record.name for node in (await root.list_nodes()).nodes] == ["n1"]
@@ -115,6 +120,7 @@ async def test_concurrent_joins_get_distinct_subnets_without_store_conflicts(
         made.client(tls=user(authority, "root")) as root,
     ):
         token = await token_for(root, authority, TokenKind.WORKER)
+        reload_trust(made)
         commit, outcomes = made.first.store.commit, []
 
         async def commit_slowly(txn):

@@ -48,7 +48,6 @@ async def test_retiring_the_old_secrets_key_is_refused_because_of_a_new_manager(
 async def test_retiring_the_old_ca_is_refused_because_of_a_new_manager(authority):
     """The new manager's etcd may show a certificate of it."""
     async with rig.cluster(authority=authority) as made:
-        made.limits = rig.PATIENT
         made.lead()
         async with made.client(tls=user(authority, "root")) as client:
             await client.replace_authority()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tarfile
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
 from dataclasses import replace
 
@@ -59,7 +59,8 @@ from dray.views import (
 )
 from tests.contract.client.rig import (
     DEADLINE_S,
-    LIMITS,
+    HASTY,
+    PATIENT,
     Cluster,
     cluster,
     events,
@@ -227,10 +228,12 @@ async def test_followed_logs_resume_after_a_node_outage() -> None:
     """A lost node is asked again for what is left, until it answers; once its user is told."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
-        relays.scripts = {
-            node_id(1): [lines(1, 10, 20, 20), Unavailable("it broke")],
-            node_id(2): [lines(2, 20)],
-        }
+
+        def break_once() -> Iterator[LogLines | DrayError]:
+            del relays.scripts[node_id(1)]  # a retry may come before the client has read anything
+            yield from (lines(1, 10, 20, 20), Unavailable("it broke"))
+
+        relays.scripts = {node_id(1): break_once(), node_id(2): [lines(2, 20)]}
         notices: list[str] = []
         found: list[str] = []
         query = LogQuery("shop", tail=5, follow=True)
@@ -239,7 +242,6 @@ async def test_followed_logs_resume_after_a_node_outage() -> None:
                 found += [line.line.decode() for line in reply.lines]
                 notices += [notice.message for notice in reply.notices]
                 if notices and len(found) == 4:
-                    del relays.scripts[node_id(1)]
                     asked = len(relays.opened)
                     while len(relays.opened) < asked + 2:
                         await asyncio.sleep(0)
@@ -319,15 +321,15 @@ async def test_logs_and_exec_skip_an_unreachable_scheduler_and_fail_if_none_resp
         async with made.client() as client:
             relays = await two_running(made, client)
         relays.scripts = {node_id(1): [lines(1, 10)], node_id(2): [lines(2, 20)]}
-        async with Client(addresses, limits=LIMITS) as client:
+        async with Client(addresses, limits=PATIENT) as client:
             assert await texts(client, LogQuery("shop", ("web",))) == (["1@10", "2@20"], [])
         relays.scripts[node_id(1)] = [ExecOutput(exit_code=3)]
         async with (
-            Client(addresses, limits=LIMITS) as client,
+            Client(addresses, limits=PATIENT) as client,
             client.exec(ExecStart(WEB, ("ls",))) as session,
         ):
             assert [output.exit_code async for output in session.output()] == [3]
-    async with Client([nobody], limits=LIMITS) as client:
+    async with Client([nobody], limits=HASTY) as client:
         with pytest.raises(Unavailable, match="no scheduler responds at 127"):
             await texts(client, LogQuery("shop", ("web",)))
         with pytest.raises(Unavailable, match="no scheduler responds at 127"):
@@ -554,8 +556,9 @@ async def test_gossip_member_and_dns_queries_are_relayed_to_a_node() -> None:
         assert relays.opened[0][1].members == MembersQuery()
         with pytest.raises(InvalidRequest):
             await client.explain_dns(DnsQuery(""))
-        with pytest.raises(Unavailable):
-            await client.list_members("n2")
+        async with made.client_without_backoff() as retrying:
+            with pytest.raises(Unavailable):
+                await retrying.list_members("n2")
 
 
 async def until_complete(replies: AsyncIterator[WatchResponse]) -> list[WatchResponse]:
@@ -630,7 +633,7 @@ async def test_a_patient_watch_keeps_retrying_an_unreachable_cluster_and_others_
     monkeypatch.setattr(dray.client.streams, "_FAILURES_MAX", 1)
     async with cluster(1, leads=False) as made:
         gone = made.first.address
-    async with Client([gone], limits=LIMITS) as client:
+    async with Client([gone], limits=HASTY) as client:
         with pytest.raises(Unavailable):
             await until_complete(client.watch([WatchKind.TASK]))
         patient = client.watch([WatchKind.TASK], is_patient=True)
@@ -647,7 +650,7 @@ async def test_the_synchronous_client_supports_calls_and_streams() -> None:
         address = made.first.address
 
         def use() -> list[ExecOutput]:
-            with SyncClient([address], limits=LIMITS) as plain:
+            with SyncClient([address], limits=PATIENT) as plain:
                 assert len(plain.list_tasks("shop").tasks) == 2
                 plain.scale_services("shop", {"web": 1})
                 with pytest.raises(DrayError, match="no project"):

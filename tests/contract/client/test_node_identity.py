@@ -29,7 +29,7 @@ from dray.scheduler.store.interface import Delete, Put
 from dray.tls import Tls
 from dray.views import Role, TokenKind, User
 from tests.contract.client.certificate_issuing import NOW_S, shown_by, token_for, user
-from tests.contract.client.rig import PATIENT, cluster, with_nodes
+from tests.contract.client.rig import cluster, with_nodes
 from tests.support.builders import a_task, an_info, node_id
 
 CA = CertificateAuthority.new(NOW_S)
@@ -39,7 +39,6 @@ CA = CertificateAuthority.new(NOW_S)
 async def serve_two_nodes():
     """Yield a cluster with the nodes n1 and n2, and an admin's client."""
     async with cluster(authority=CA) as made:
-        made.limits = PATIENT
         await with_nodes(made, 2)
         async with made.client(tls=user(CA, "root")) as root:
             yield made, root

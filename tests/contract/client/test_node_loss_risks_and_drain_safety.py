@@ -19,9 +19,8 @@ from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.support.builders import a_service, a_slot, a_task, node_id, reserving
 
 
-async def test_a_dry_run_warns_of_the_capacity_risk_that_list_risks_reports_later(monkeypatch):
+async def test_a_dry_run_warns_of_the_capacity_risk_that_list_risks_reports_later():
     """Two replicas fill two nodes."""
-    monkeypatch.setattr(feature, "PREVIEW_TIMEOUT_S", 60)
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
         project = project_of(a_service(replicas=2, reservations=reserving(cpus=3)))

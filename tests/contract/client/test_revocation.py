@@ -38,7 +38,7 @@ from dray.views import (
     User,
     WatchKind,
 )
-from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster
+from tests.contract.client.rig import DEADLINE_S, cluster
 from tests.contract.client.running_tasks import WEB, two_running
 from tests.contract.client.task_callers import TASKS, applied, shown_by
 from tests.lab.wait import until
@@ -87,7 +87,6 @@ async def connect_eve(scheduler=0, user=EVE):
     """Yield a cluster that runs shop/web, eve's client of one scheduler, and the relays."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(2, authority=authority) as made:
-        made.limits = PATIENT
         async with made.client(tls=shown_by(authority, IdentityKind.USER, "root")) as root:
             await two_running(made, root)
         await made.write(put_user(user))

@@ -20,7 +20,7 @@ from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from tests.contract.client.certificate_issuing import user
-from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster
+from tests.contract.client.rig import DEADLINE_S, cluster
 from tests.contract.client.secrets_key_rotation import following, sealed_anew
 from tests.support.builders import a_service, an_id
 
@@ -43,7 +43,6 @@ async def test_a_key_rotation_reencrypts_all_secrets(authority, tmp_path):
     """Secrets are stored and read all the time; the old key opens nothing in the end."""
     async with cluster(2, authority=authority) as made, following(made, tmp_path) as files:
         made.lead()
-        made.limits = PATIENT
         wanted = {f"secret {number}".encode() for number in range(PROJECTS)}
         async with made.client(made.schedulers[1], tls=user(authority, "root")) as client:
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.client import Client, ClientLimits, Write
+from dray.client import Client, Write
 from dray.clock import SystemClock
 from dray.errors import (
     DrayError,
@@ -161,7 +161,7 @@ async def test_observed_state_is_unknown_without_a_leader() -> None:
         assert [node.record.name for node in nodes.nodes] == ["n1", "n2"]
         status = await client.get_status()
         assert (status.leader, status.last_round) == (None, None)
-        async with Client([made.first.address], limits=ClientLimits(0.5, 0.5, 0.5)) as hasty:
+        async with made.client_without_backoff() as hasty:
             for call in (hasty.list_members, hasty.remove_orphans):
                 with pytest.raises(NotLeader):
                     await call("n1")
@@ -206,6 +206,7 @@ async def test_a_just_started_task_has_not_converged() -> None:
         await client.apply_project(project_of(a_service("web", replicas=1, update=watched)))
         await made.assign({1: [a_task(1, a_slot(1))]})
         now_unix_s = SystemClock().unix_s()
+        made.clock.unix_s = lambda: now_unix_s  # until the watch has begun
         made.report(replace(running(a_task(1, a_slot(1))), started_unix_s=now_unix_s))
         made.lead()
         seen = []
@@ -216,6 +217,7 @@ async def test_a_just_started_task_has_not_converged() -> None:
                     for each in reply.changes
                     if each.service
                 ]
+                made.clock.unix_s = SystemClock().unix_s
                 if seen[-1][0]:
                     break
         assert seen == [(False, now_unix_s + 1.0), (True, 0.0)]
@@ -272,6 +274,7 @@ async def test_a_rollout_under_monitoring_has_not_converged() -> None:
             assert service is not None
             assert service.is_converged is (state is RolloutState.COMPLETED)
         now_unix_s = SystemClock().unix_s()
+        made.clock.unix_s = lambda: now_unix_s
         batches = (RolloutBatch((1,), now_unix_s),)
         verdict = RolloutVerdict(key, RolloutState.RUNNING, one, two, 5.0, batches)
         await made.write(Put(keys.rollout_key(key), encode(verdict)))
@@ -581,8 +584,9 @@ async def test_a_client_that_expects_another_cluster_id_is_refused() -> None:
             await client.get_status()
 
 
-async def test_task_counts_of_a_large_cluster_are_cached() -> None:
+async def test_task_counts_of_a_large_cluster_are_cached(monkeypatch) -> None:
     """A large cluster's status has every slot, and is not counted again for every question."""
+    monkeypatch.setattr("dray.scheduler.features.cluster.status.COUNT_CACHE_TTL_S", 3_600.0)
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 24)  # with 508 addresses each
         await client.apply_project(project_of(a_service("web", replicas=12_000)))

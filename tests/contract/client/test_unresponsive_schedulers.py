@@ -12,8 +12,9 @@ from dray.addresses import HostPort
 from dray.client import Client, ClientLimits
 from dray.errors import Unavailable
 from dray.names import SchedulerId
+from dray.scheduler.state.peers import FORWARD_TIMEOUT_S
 from dray.views import DnsQuery, SlotState
-from tests.contract.client.rig import LIMITS, cluster, project_of, running, with_nodes
+from tests.contract.client.rig import PATIENT, cluster, project_of, running, with_nodes
 from tests.support.builders import a_service, a_slot, a_task, an_id
 
 
@@ -23,7 +24,7 @@ async def test_a_client_skips_a_hanging_scheduler() -> None:
         address = HostPort("127.0.0.1", hanging.getsockname()[1])
         async with (
             cluster() as made,
-            Client([address, made.first.address], limits=LIMITS) as client,
+            Client([address, made.first.address], limits=PATIENT) as client,
         ):
             assert (await client.list_projects()).projects == ()
 
@@ -57,25 +58,24 @@ async def test_tasks_are_listed_as_unknown_when_the_leader_is_gone() -> None:
         assert [task.state for task in reply.tasks] == [SlotState.UNKNOWN]
 
 
-async def test_a_hanging_leader_does_not_fail_a_new_clients_call() -> None:
+async def test_a_hanging_leader_does_not_fail_a_new_clients_call(monkeypatch) -> None:
     """The scheduler that is asked waits for the leader: longer than an address may be silent."""
+    monkeypatch.undo()  # of `long_timeouts`
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         address = HostPort("127.0.0.1", hanging.getsockname()[1])
         async with cluster(1) as made:
             gone = replace(made.first.info, scheduler_id=SchedulerId(an_id(999)), address=address)
             made.first.leadership.become(gone, None)
-            limits = ClientLimits(call_s=8.0, attempt_s=8.0, unreachable_s=0.5)
+            limits = replace(PATIENT, unreachable_s=FORWARD_TIMEOUT_S - 0.5)
             async with Client([made.first.address], limits=limits) as client:
                 assert not (await client.list_projects()).header.is_observed
 
 
 async def test_the_only_schedulers_unavailable_error_reaches_the_caller_with_its_message() -> None:
     """It is there, and has a reason."""
-    async with cluster(1) as made:
-        limits = ClientLimits(call_s=0.5, attempt_s=0.5, unreachable_s=0.2)
-        async with Client([made.first.address], limits=limits) as client:
-            with pytest.raises(Unavailable, match="no node is ready"):
-                await client.explain_dns(DnsQuery("web"))
+    async with cluster(1) as made, made.client_without_backoff() as client:
+        with pytest.raises(Unavailable, match="no node is ready"):
+            await client.explain_dns(DnsQuery("web"))
 
 
 async def test_a_client_fails_over_to_the_next_scheduler_and_fails_if_none_responds() -> None:
@@ -87,7 +87,7 @@ async def test_a_client_fails_over_to_the_next_scheduler_and_fails_if_none_respo
             async with cluster(1, leads=False) as other:
                 gone = other.first.address
             hosts = [gone, two.address]
-            async with Client(hosts, limits=ClientLimits(5.0, 2.0, 2.0)) as failing_over:
+            async with Client(hosts, limits=PATIENT) as failing_over:
                 info = await failing_over.get_cluster_info()
                 assert info.header.scheduler_id == two.scheduler_id
             async with Client([gone], limits=ClientLimits(2.0, 1.0, 0.5)) as lost:

@@ -10,7 +10,6 @@ from dray.client import Client
 from dray.deploy.notes import ProtectedSources
 from dray.errors import DeadlineExceeded
 from dray.scheduler.features.projects import writes
-from dray.scheduler.features.risks import feature
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
@@ -178,11 +177,8 @@ async def test_more_warnings_than_a_cluster_stores_are_repeated(tmp_path):
         assert 0 < second.count("V") < 200
 
 
-async def test_a_dry_run_has_one_line_about_outages_and_none_about_depends_on(
-    tmp_path, monkeypatch
-):
+async def test_a_dry_run_has_one_line_about_outages_and_none_about_depends_on(tmp_path):
     """`--notes` lists each risk."""
-    monkeypatch.setattr(feature, "PREVIEW_TIMEOUT_S", 60)
     async with cluster() as made:
         await add_nodes(made)
         brief = "\n".join(await up(made, tmp_path, "--dry-run"))

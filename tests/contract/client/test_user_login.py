@@ -19,8 +19,6 @@ from tests.contract.client.rig import cluster
 from tests.support.builders import CLUSTER_ID
 from tests.support.certificates import Authority as OtherAuthority
 
-pytestmark = pytest.mark.timeout(180)  # each command is a process
-
 
 @pytest.fixture(name="authority", scope="module")
 def _authority():
@@ -168,7 +166,7 @@ async def test_a_certificate_near_expiry_is_renewed(authority, admin):
         await admin.change(cert_expires_unix_s=NOW_S + DAY_S, role="viewer")
         before = await admin.saved()
         await admin.does("ls")
-        async with asyncio.timeout(40.0):
+        async with asyncio.timeout(120.0):  # the renewal starts a process
             while (after := await admin.saved()).cert_expires_unix_s < NOW_S + 80 * DAY_S:
                 await asyncio.sleep(0.05)
         assert (before.role, after.role) == ("viewer", "admin")

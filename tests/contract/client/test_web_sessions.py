@@ -106,7 +106,7 @@ async def test_a_node_without_schedulers_stops_serving_its_cached_state():
         token, scheduler = await server.log_in(root), server.made.first
 
         async def keep_request_open():
-            async with asyncio.timeout(2 * DEADLINE_S), server.gate.sessions.admit(token):
+            async with asyncio.timeout(DEADLINE_S), server.gate.sessions.admit(token):
                 await scheduler.server.stop(0)
                 scheduler.clock.ahead_s = DISCONNECTED_TIMEOUT_S
                 await asyncio.Event().wait()

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from dray.docker_api.listening import listen_on_unix_socket
+from tests.contract.client.long_timeouts import long_timeouts  # noqa: F401
 from tests.support.fakes.recording_engine import EngineDouble
 
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-DEADLINE_S = 20.0
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 
 @asynccontextmanager
@@ -19,7 +19,7 @@ async def docker(path: str, folder: Path, *words: str) -> AsyncIterator[asyncio.
         "docker", *words, env=environment, stdout=-1, stderr=-1
     )
     try:
-        async with asyncio.timeout(DEADLINE_S):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             yield process
     finally:
         if process.returncode is None:

@@ -6,7 +6,9 @@ import asyncio
 import json
 from typing import Any
 
-DEADLINE_S = 10.0
+from tests.support.deadlines import HANG_TIMEOUT_S
+
+DEADLINE_S = HANG_TIMEOUT_S
 
 
 async def reply(reader: asyncio.StreamReader) -> tuple[int, bytes]:

@@ -15,6 +15,7 @@ from dray.views import ImageConfig, ImageInfo
 from tests.contract.client.rig import running
 from tests.contract.docker_api.callers import serve_caller
 from tests.support.builders import a_slot, a_task, node_id
+from tests.support.deadlines import HANG_TIMEOUT_S
 
 
 async def _get(scene, path):
@@ -58,7 +59,7 @@ async def test_assigned_containers_stay_listed_without_a_leader(
         assert len(await _get(scene, "/containers/json")) == 2
         scene.made.lead_nobody()
         await _run_remotely(scene, 3)
-        async for _ in poll(SystemClock(), 0.05, 20):
+        async for _ in poll(SystemClock(), 0.05, HANG_TIMEOUT_S):
             if len(rows := await _get(scene, "/containers/json")) < 2:
                 break
         assert [row["Id"] for row in rows] == ["3" * 64]

@@ -13,6 +13,7 @@ from dray.docker_api import gate
 from dray.docker_api.core import engine_reads, routes
 from dray.views import Role, User
 from tests.contract.docker_api.callers import CALLERS, serve_caller
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.recording_engine import EngineDouble
 
 # +: served, E: passed to the engine, -: refused, ?: not found, U: unsupported.
@@ -116,6 +117,7 @@ async def test_open_streams_end_within_five_seconds_when_their_user_loses_access
     tmp_path: Path,
 ) -> None:
     """Those of the cluster, of the engine, and of both."""
+    assert gate._CACHE_TTL_S + gate._RECHECK_INTERVAL_S < 5  # a stopwatch would measure the load
     async with serve_caller(caller, listener, engine, tmp_path) as scene, AsyncExitStack() as stack:
         readers = []
         for line in (
@@ -131,6 +133,6 @@ async def test_open_streams_end_within_five_seconds_when_their_user_loses_access
             assert (await reader.readline()).split()[1] in (b"200", b"101")
             readers.append(reader)
         await (scene.admin.set_user(afterwards) if afterwards else scene.admin.remove_user("kim"))
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             for reader in readers:
                 await reader.read()

@@ -9,6 +9,7 @@ from dray.access.secret_sources import SecretSources
 from dray.scheduler.features.projects.compose.conversion import convert_bundle
 from dray.scheduler.features.projects.compose.loader import BundleLoader
 from dray.views import SyncCredentials
+from tests.contract.client.long_timeouts import long_timeouts  # noqa: F401
 from tests.support.servers.git import PASSWORD, GitRemote, serve_https
 
 

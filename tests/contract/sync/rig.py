@@ -15,7 +15,7 @@ from dray.scheduler.store.core.keys import LEADER_KEY
 from dray.scheduler.store.interface import Compare, CompareField
 from dray.views import SyncCredentials, SyncSpec, SyncState
 from tests.contract.client.certificate_issuing import user
-from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster
+from tests.contract.client.rig import DEADLINE_S, cluster
 
 FENCE = Compare(LEADER_KEY, CompareField.MOD_REVISION, StoreRevision(0))
 
@@ -100,7 +100,7 @@ class SyncRig:
 
     async def wait(self, condition=lambda sync: sync.state is not SyncState.PENDING):
         """Return the sync once a condition holds."""
-        async with asyncio.timeout(2 * DEADLINE_S):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 reply = await self.client.list_syncs("shop")
                 if condition(reply.syncs[0]):
@@ -113,7 +113,6 @@ async def sync_rig(remote, *, has_users=True):
     """Give a running `SyncRig`."""
     authority = CertificateAuthority.new(SystemClock().unix_s()) if has_users else None
     async with cluster(2, authority=authority) as made:
-        made.limits = PATIENT
         rig = SyncRig(made, authority, remote)
         async with rig.client, rig.term:
             await rig.begin_term()

@@ -2,7 +2,6 @@
 
 import asyncio
 import hmac
-import socket
 from dataclasses import replace
 
 import pytest
@@ -17,6 +16,7 @@ from dray.views import Quota, Role, SyncCredentials, SyncSpec, SyncState, User
 from tests.contract.client.rig import DEADLINE_S
 from tests.contract.client.secrets_key_rotation import following, sealed_anew
 from tests.contract.sync.rig import FENCE, compose, run_in_background, sync_rig
+from tests.lab.ports import free_port
 from tests.support.builders import a_service
 from tests.support.servers.git import PASSWORD
 
@@ -138,8 +138,7 @@ async def test_a_signed_webhook_to_a_follower_starts_a_run(remote):
     """An unknown project, a sync without a secret and a wrong signature look alike."""
     secret = "s" * 16
     signature, unkeyed = (hmac.digest(key.encode(), b"{}", "sha256").hex() for key in (secret, ""))
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        address = HostPort(*listener.getsockname())
+    address = HostPort("127.0.0.1", free_port())
 
     async def post(header, project="shop"):
         reader, writer = await asyncio.open_connection(address.host, address.port)
