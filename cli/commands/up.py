@@ -287,7 +287,7 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         # Imported only now, so that the deployment does not wait for the reporting code.
         from dray.cli.views.changes import ChangesView, change_lines
         from dray.cli.workflows.wait.converged import report_changes_and_wait
-        from dray.cli.workflows.wait.urls import print_urls
+        from dray.cli.workflows.wait.urls import print_urls, warn_of_port_problems
 
         show_values = getattr(args, "show_values", False)
         if args.dry_run:
@@ -326,6 +326,8 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
 
                 await warn_of_closed_ports(client, context, project)
             await print_urls(client, context, project)
+            if not args.detach:
+                await warn_of_port_problems(client, context, project)
         return status
 
 

@@ -1,4 +1,4 @@
-"""Prints where a project that was just deployed can be reached."""
+"""Prints where a project that was just deployed can be reached, and where it cannot."""
 
 from __future__ import annotations
 
@@ -34,3 +34,18 @@ async def print_urls(client: Client, context: Context, project: ProjectSpec) -> 
         addresses = list(describe_service(service, own_hosts.get(service.name, ""), any_host))
         for address in addresses[: len(service.dray.ingress) + _PORTS_SHOWN_MAX]:
             print(f"{project.name}/{service.name}: {address.text}", file=context.err)
+
+
+async def warn_of_port_problems(client: Client, context: Context, project: ProjectSpec) -> None:
+    """Warn of running services whose published ports the leader knows to serve nothing.
+
+    It is no failure of the deployment, since such a port may be idle on purpose.
+    """
+    if not (published := {service.name for service in project.services if service.ports}):
+        return
+    with contextlib.suppress(DrayError, TimeoutError):  # `dray status` reports them too
+        async with asyncio.timeout(_FETCH_TIMEOUT_S):
+            diagnosis = (await client.list_problems(project.name, with_diagnosis=True)).diagnosis
+        for problem in diagnosis.problems if diagnosis else ():
+            if problem.kind == "port" and problem.service in published and not problem.is_silenced:
+                context.warn(f"warning: {problem.headline}: {problem.cause}")

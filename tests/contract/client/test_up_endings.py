@@ -8,11 +8,12 @@ from dataclasses import replace
 
 from dray.cli.base.context import Context
 from dray.cli.base.settings import CliSettings
-from dray.cli.workflows.wait import converged
-from dray.cli.workflows.wait.urls import print_urls
+from dray.cli.workflows.wait import converged, urls
+from dray.cli.workflows.wait.urls import print_urls, warn_of_port_problems
 from dray.deploy.rollout.progress import RolloutTracker
-from dray.model import AttemptState, PublishedPort
+from dray.model import AttemptState, PublishedPort, TaskUsage
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
+from tests.contract.sync.rig import FENCE, run_in_background
 from tests.support.builders import a_service, a_slot, a_task, node_id
 from tests.support.deadlines import HANG_TIMEOUT_S
 
@@ -32,6 +33,27 @@ async def test_published_ports_are_printed_with_the_address_of_the_containers_no
         made.lead()
         await print_urls(client, Context(CliSettings(), err, err), project)
     assert err.getvalue() == "shop/web: http://10.0.0.2:8000\nshop/db: 10.0.0.1:5432\n"
+
+
+async def test_a_published_port_that_is_known_to_be_wrong_gets_a_warning(monkeypatch):
+    """Its containers run, so the deployment itself is done."""
+    monkeypatch.setattr(urls, "_FETCH_TIMEOUT_S", HANG_TIMEOUT_S)
+    task, err = a_task(1), io.StringIO()
+    project = project_of(a_service(replicas=1, ports=(PublishedPort(80, 8000),)))
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project)
+        await made.assign({1: [task]})
+        made.report(replace(running(task), started_unix_s=1.0))
+        for port in (80, 8000):
+            usage = TaskUsage(task.task_id, listening_ports=(port,), has_listening_ports=True)
+            made.lead(usage={task.task_id: usage})
+            async with run_in_background(made.first.alerts.run(FENCE)):
+                await warn_of_port_problems(client, Context(CliSettings(), err, err), project)
+    assert err.getvalue() == (
+        "dray: warning: shop/web does not listen on its port: no container listens on port 80; "
+        "the service listens on 8000\n"
+    )
 
 
 async def test_a_log_gets_the_diagnosis_while_up_still_waits(monkeypatch):
