@@ -328,21 +328,30 @@ def test_containers_outlive_their_engine(host: Host) -> None:
     container.remove(force=True)
 
 
+@pytest.fixture
+def own_state_directory(monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Keep the test's labs apart from those of other runs, which start and sweep labs meanwhile."""
+    root = Path("/var/tmp") / f"dray-lab-{os.getpid()}"  # noqa: S108 - short: sockets lie below it
+    monkeypatch.setenv("DRAY_LAB_DIR", str(root))
+    return root
+
+
+@pytest.mark.usefixtures("own_state_directory")
 def test_an_invalid_engine_setting_fails_lab_up_with_dockerds_error_and_no_leak() -> None:
     """A setting that dockerd refuses fails `up` with dockerd's own words, and the lab goes."""
-    before = {lab.id for lab in Lab.live()}
     with pytest.raises(LabError, match="no-such-setting"):
         Lab.up(1, engine={"no-such-setting": True})
-    assert {lab.id for lab in Lab.live()} <= before
+    assert Lab.live() == []
 
 
+@pytest.mark.usefixtures("own_state_directory")
 def test_the_next_lab_up_removes_a_lab_whose_owner_process_was_killed() -> None:
     """The next `up` removes a lab whose process was killed, and leaves other labs alone."""
     code = (
         "import sys; from tests.lab import Lab\n"
-        "lab = Lab.up(1); print(lab.id, flush=True); sys.stdin.read()"
+        "lab = Lab.up(1, images=()); print(lab.id, flush=True); sys.stdin.read()"
     )
-    with Lab.up(1) as bystander:
+    with Lab.up(1, images=()) as bystander:
         owner = subprocess.Popen(
             [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
@@ -355,7 +364,7 @@ def test_the_next_lab_up_removes_a_lab_whose_owner_process_was_killed() -> None:
         owner.communicate()
         assert orphan.host(1).is_on()
         assert orphan.id not in {lab.id for lab in Lab.live()}
-        with Lab.up(1):
+        with Lab.up(1, images=()):
             assert traces.remaining() == []
             assert bystander.host(1).docker.ping()
 
@@ -382,7 +391,9 @@ def test_a_spawned_program_outlives_its_thread_and_dies_with_its_process(tmp_pat
     assert list(tmp_path.iterdir()) == []
 
 
-def test_lab_subcommands_operate_on_one_lab_that_persists_between_calls(tmp_path: Path) -> None:
+def test_lab_subcommands_operate_on_one_lab_that_persists_between_calls(
+    own_state_directory: Path,
+) -> None:
     """`lab up`, `exec`, `cut`, `power-off`, `boot`, `status` and `down` work on one kept lab."""
 
     def lab_command(*words: str, code: int = 0) -> str:
@@ -391,13 +402,11 @@ def test_lab_subcommands_operate_on_one_lab_that_persists_between_calls(tmp_path
             capture_output=True,
             text=True,
             check=False,
-            # A state directory of its own: whoever has a lab up by hand keeps it.
-            env={**os.environ, "DRAY_LAB_DIR": str(root)},
         )
         assert result.returncode == code, result
         return result.stdout + result.stderr
 
-    root = Path("/var/tmp") / f"dray-lab-{os.getpid()}"  # noqa: S108 - short: sockets lie below it
+    root = own_state_directory
     try:
         assert "2 hosts" in lab_command("up", "2")
         record = State(root).records()[0]
