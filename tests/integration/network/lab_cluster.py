@@ -146,9 +146,7 @@ async def udp(address, port, size):
             done, _ = await asyncio.wait([answers.answer], timeout=0.5)
             if done:
                 break
-        else:
-            raise TimeoutError
-        got = answers.answer.result()
+        got = await answers.answer
         name, client = got[:64].rstrip(bytes(1)).decode().split()
         return [name, client] if got[64:] == sent[64:] else "damaged"
     finally:

@@ -60,17 +60,18 @@ def test_a_docker_user_drop_rule_blocks_published_ports_but_not_container_traffi
     """Also for replicas on other nodes, and below the accepts that earlier releases wrote."""
     closed, opened, client = cluster.nodes
 
-    def request(node: Node) -> set[str]:
-        tries = json.dumps([("tcp", node.config.address, 8080, 100)] * 30)
-        output = client.host.exec([sys.executable, "-c", CLIENT, "1", ""], stdin_text=tries).stdout
+    def request(node: Node, timeout_s: float) -> set[str]:
+        tries = json.dumps([("tcp", node.config.address, 8080, 100)] * 60)
+        command = [sys.executable, "-c", CLIENT, str(timeout_s), ""]
+        output = client.host.exec(command, stdin_text=tries).stdout
         return {outcome[0] for outcome in json.loads(output)} & set(cluster.boxes)
 
     old = [f"-I DOCKER-USER -o {name} -j ACCEPT" for name in ("dray0", "dray-vx")]
     iptables(closed, "-I DOCKER-USER -p tcp -j DROP", *old)
     try:
         wait_for(lambda: not closed.ask("diagnose").steps, "the old rules are gone", deadline_s=40)
-        assert request(closed) == set()
-        assert request(opened) == set(cluster.boxes)
+        assert request(closed, 1.0) == set()
+        assert request(opened, 20.0) == set(cluster.boxes)
         tries = [("tcp", box.address, PORT, 100) for box in cluster.boxes.values()]
         for box in cluster.boxes.values():
             assert {outcome[0] for outcome in box.reach(tries, timeout_s=3.0)} == set(cluster.boxes)

@@ -45,12 +45,17 @@ for line in sys.stdin.buffer:
         print(type(error).__name__, flush=True)
         break
 """
-# Connects again and again until its input ends; prints how often, and every kind of failure.
+# Connects again and again, and responds to "go" between two connections. After any other line it
+# prints how often it connected, and every kind of failure.
 STEADY = """
 import json, select, socket, sys
 failures, count = {}, 0
 print("begun", flush=True)
-while not select.select([sys.stdin], [], [], 0.005)[0]:
+while True:
+    if select.select([sys.stdin], [], [], 0.005)[0]:
+        if sys.stdin.readline() != "go\\n":
+            break
+        print("idle", flush=True)
     count += 1
     try:
         with socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=5) as one:
@@ -273,6 +278,7 @@ def test_no_connection_fails_while_endpoints_are_replaced(cluster: Cluster) -> N
             old = cluster.boxes[f"web.{slot - 3}"]
             old.draining = True
             cluster.tell()
+            assert say(steady) == "idle"  # its last connection to the old one has ended
             cluster.remove(old)
         count, failures = json.loads(steady.communicate(b"end\n")[0])
         assert failures == {}

@@ -112,13 +112,14 @@ def test_hosts_reach_vips_and_external_clients_only_published_ports(cluster: Clu
     box = next(iter(cluster.boxes.values()))
     tries: list[Try] = [("tcp", node.config.address, 8080, 100) for node in cluster.nodes]
     cluster.lab.switch_exec(["ip", "route", "add", "10.192.0.0/11", "via", box.node.config.address])
-    tries += [("tcp", box.address, PORT, 0), ("udp", box.address, PORT, 0)]
-    done = cluster.lab.switch_exec(
-        [sys.executable, "-c", CLIENT, "1"], stdin_text=json.dumps(tries)
-    )
-    *public, tcp, udp = json.loads(done.stdout)
-    assert {outcome[0] for outcome in public} <= web
-    assert (tcp, udp) == ("TimeoutError", "TimeoutError")
+
+    def from_outside(tries: list[Try], timeout_s: float) -> list[Outcome]:
+        command = [sys.executable, "-c", CLIENT, str(timeout_s)]
+        return json.loads(cluster.lab.switch_exec(command, stdin_text=json.dumps(tries)).stdout)
+
+    assert {outcome[0] for outcome in from_outside(tries, 20.0)} <= web
+    direct: list[Try] = [("tcp", box.address, PORT, 0), ("udp", box.address, PORT, 0)]
+    assert from_outside(direct, 1.0) == ["TimeoutError", "TimeoutError"]
 
 
 def test_containers_get_the_tunnel_mtu_and_full_size_datagrams_pass(cluster: Cluster) -> None:

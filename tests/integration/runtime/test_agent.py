@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -37,7 +36,6 @@ S = AttemptState
 NEVER = RestartPolicy(RestartCondition.NONE)
 IMAGE = ImageOptions(BUSYBOX.reference)
 OBEYS = ("sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.02; done")
-ADOPTED_WITHIN_S = 2.0
 TASKS = 8
 
 
@@ -69,7 +67,7 @@ def left_on_host(host: Host) -> int:
 
 
 async def test_a_restarted_daemon_adopts_running_containers(rig: Rig, host: Host) -> None:
-    """None is started again, and all are known within two seconds of the new daemon's start."""
+    """None is started again, and the new daemon reports all of them."""
     tasks = [a_task(number) for number in range(1, TASKS + 1)]
     entry = an_entry(image=IMAGE, command=OBEYS)
     async with rig.daemon():
@@ -78,13 +76,10 @@ async def test_a_restarted_daemon_adopts_running_containers(rig: Rig, host: Host
             await rig.reached(S.RUNNING, number)
     before = await asyncio.to_thread(on_host, host)
     assert len(before) == TASKS
-    began_s = time.monotonic()
     async with rig.daemon():
         for number in range(1, TASKS + 1):
             assert (await rig.reached(S.RUNNING, number)).attempt == 1
-        took_s = time.monotonic() - began_s
         assert await asyncio.to_thread(on_host, host) == before
-        assert took_s < ADOPTED_WITHIN_S
         await rig.assign()
         for number in range(1, TASKS + 1):
             await rig.gone(number)

@@ -11,7 +11,7 @@ import signal
 import socket
 import tarfile
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -55,6 +55,7 @@ from tests.contract.runtime.rig import (
 )
 from tests.lab import Host
 from tests.lab.registry import Registry
+from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.engine import FakeProgram
 
 SILENCE_MAX_S = 1.0
@@ -247,6 +248,14 @@ async def engine_pid(host: Host) -> int:
     return pid
 
 
+async def wait_for_response(call: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeat a call whose timeout is so short that a busy engine exceeds it too."""
+    async with asyncio.timeout(HANG_TIMEOUT_S):
+        while True:
+            with contextlib.suppress(DeadlineExceeded):
+                return await call()
+
+
 async def test_a_frozen_engine_gives_a_timeout_error(rig: DockerRig) -> None:
     """A frozen engine is told apart from one that is away, and works again when it goes on."""
     runtime = DockerRuntime(rig.host.docker_socket, answer_timeout_s=1.0)
@@ -260,7 +269,7 @@ async def test_a_frozen_engine_gives_a_timeout_error(rig: DockerRig) -> None:
             with pytest.raises(DeadlineExceeded):
                 async with runtime.logs(container_id, LogQuery()):
                     pytest.fail("logs of a frozen engine")
-        found = await runtime.inspect(container_id)
+        found = await wait_for_response(lambda: runtime.inspect(container_id))
         assert found is not None
         assert found.state is ContainerState.RUNNING
     finally:
@@ -293,7 +302,7 @@ async def test_a_start_times_out_waiting_for_a_concurrency_slot(rig: DockerRig) 
     absent = ImageOptions("dray-test/absent:1")  # the engine makes late what nobody waits for
     runtime = DockerRuntime(rig.host.docker_socket, answer_timeout_s=1.0)
     try:
-        await runtime.info()
+        await wait_for_response(runtime.info)
         with frozen(await engine_pid(rig.host)):
             async with asyncio.timeout(30):
                 done = await asyncio.gather(
@@ -305,7 +314,7 @@ async def test_a_start_times_out_waiting_for_a_concurrency_slot(rig: DockerRig) 
                 )
         assert {type(each) for each in done} == {DeadlineExceeded}
         assert any("busy starting" in str(each) for each in done)
-        assert (await runtime.info()).version
+        assert (await wait_for_response(runtime.info)).version
     finally:
         await runtime.close()
 
@@ -315,7 +324,7 @@ async def test_close_returns_promptly_and_fails_pending_calls_on_a_frozen_engine
 ) -> None:
     """Closing ends at once, and so do the calls."""
     runtime = DockerRuntime(rig.host.docker_socket, answer_timeout_s=1.0)
-    await runtime.info()
+    await wait_for_response(runtime.info)
     with frozen(await engine_pid(rig.host)):
         calls = [asyncio.create_task(runtime.info()) for _ in range(2 * CONCURRENT_CALLS_MAX)]
         await asyncio.wait(calls, timeout=0.1)

@@ -57,6 +57,7 @@ NEVER = RestartPolicy(RestartCondition.NONE)
 IMAGE = ImageOptions(BUSYBOX.reference)
 OBEYS = ("sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.02; done")
 SILENCE_MAX_S = 1.0
+SILENCE = "the registry sent nothing"
 # For another processor, as it says; its program is one for none.
 FOREIGN = Image("dray-test/foreign:1", files={"/bin/other": "?"}, architecture="arm64")
 HELD_PORT = 18_090
@@ -87,13 +88,9 @@ def machine(
     return host, registry
 
 
-def a_rig(folder: Path, host: Host) -> Rig:
-    """Return a node on a host's engine that gives up on silent registries soon."""
-    rig = Rig(
-        folder,
-        lambda: DockerRuntime(host.docker_socket, pull_silence_max_s=SILENCE_MAX_S),
-        network="bridge",
-    )
+def a_rig(folder: Path, host: Host, **options: float) -> Rig:
+    """Return a node on a host's engine; the options are those of its runtime."""
+    rig = Rig(folder, lambda: DockerRuntime(host.docker_socket, **options), network="bridge")
     rig.wait_s = 120.0
     return rig
 
@@ -168,9 +165,7 @@ def image_faults(registry: Registry) -> dict[str, Fault]:
         "refusing": Fault(
             image(refusing), S.REJECTED, (refusing, "connection refused"), passes=True
         ),
-        "silent": Fault(
-            image(silent), S.REJECTED, (silent, "the registry sent nothing"), passes=True
-        ),
+        "silent": Fault(image(silent), S.REJECTED, (silent, SILENCE), passes=True),
     }
 
 
@@ -237,10 +232,11 @@ def silent_registry(machine: tuple[Host, Registry]) -> Iterator[None]:
 
 @pytest.mark.usefixtures("silent_registry")
 async def test_each_task_failure_reports_its_state_and_reason_and_leaks_no_engine_objects(
-    machine: tuple[Host, Registry], rig: Rig
+    machine: tuple[Host, Registry], tmp_path: Path
 ) -> None:
     """A user reads why; once the tasks are unlisted, the engine is as it was before."""
     host, registry = machine
+    rig = await asyncio.to_thread(a_rig, tmp_path / "node", host, pull_silence_max_s=SILENCE_MAX_S)
     before = await asyncio.to_thread(left, host)
     known = faults(registry)
     tasks = {name: a_task(number, name) for number, name in enumerate(known, 2)}
@@ -285,6 +281,8 @@ async def _ended(rig: Rig, task: TaskAssignment, fault: Fault) -> AttemptReport:
             and found.state is fault.state
             and bool(found.reason)
             and bool(found.next_attempt_unix_s) is fault.passes
+            # On a busy engine any pull may exceed `SILENCE_MAX_S`; it is then retried.
+            and (SILENCE in fault.words or SILENCE not in found.reason)
         )
 
     await rig.until(holds, f"{task.slot.service} is {fault.state.name}")
