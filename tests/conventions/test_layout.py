@@ -111,7 +111,6 @@ def test_no_module_imports_a_test_module() -> None:
     assert not findings, tree.report(findings)
 
 
-@pytest.mark.timeout(240)
 def test_module_names_and_paths_resolve() -> None:
     """This covers what no type checker sees: tests, benchmarks, strings and documents."""
     findings = []

@@ -37,7 +37,6 @@ PYTHON: Final = sys.executable
 BIN: Final = Path(sys.executable).parent
 AT_ONCE: Final = 2
 BACKGROUND_NICENESS: Final = 7  # a fifth of the usual share of a busy CPU
-BACKGROUND_TEST_TIMEOUT_S: Final = 240  # instead of 60, because of that share
 # Linux shares the CPU between sessions first (autogroups), and each layer has its own session.
 LOWER_PRIORITY: Final = (
     *("nice", "-n", str(BACKGROUND_NICENESS), "sh", "-c"),
@@ -305,7 +304,6 @@ class Run:
             command[1:1] = ["-m", "coverage", "run"]
         if layer.is_pytest:
             command += ["--report-file", str(report), "--basetemp", str(report.with_suffix(""))]
-            command += [f"--timeout={BACKGROUND_TEST_TIMEOUT_S}"] if in_background else []
             command += self.extra
         if in_background:
             command = [*LOWER_PRIORITY, *command]

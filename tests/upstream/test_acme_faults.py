@@ -18,8 +18,6 @@ from tests.lab.acme_proxy import Response, acme_proxy, problem
 from tests.lab.ports import free_port
 from tests.support.clusters.acme import HOST, acme_cluster, count_issued, metric
 
-pytestmark = pytest.mark.timeout(120)
-
 DAY_S = 86_400.0
 
 

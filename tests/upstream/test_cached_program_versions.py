@@ -30,7 +30,6 @@ def test_a_program_reports_its_version(name: str, command: str, version: str) ->
     assert result.returncode == int("-H" in arguments)  # 1: no engine is at that address
 
 
-@pytest.mark.timeout(180)
 def test_a_docker29_host_runs_containers(lab_factory: LabFactory) -> None:
     """Its engine, image store, CLI and Compose are those of a new Docker 29 installation."""
     host = lab_factory(1, releases=(releases.DOCKER_29,)).host(1)

@@ -34,7 +34,6 @@ def get_task_ids(api: Served) -> set[str]:
     return {task_id for node in api.nodes for task_id in node.tasks}
 
 
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize("release", ["system", "docker-cli-28", "docker-29"])
 async def test_each_docker_cli_updates_and_rolls_back_services(
     release: str, schedulers: Schedulers, tmp_path: Path

@@ -39,8 +39,6 @@ from tests.integration.store.etcd_host import NOW_S, StoreMachine, machines
 from tests.lab import releases, upstream
 from tests.lab.wait import wait_for
 
-pytestmark = pytest.mark.timeout(240)
-
 PASSPHRASE = "correct horse"
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from dray.cli.base.context import Context
 from dray.cli.base.settings import CliSettings
-from dray.cli.workflows.wait import converged, urls
+from dray.cli.workflows.wait import converged
 from dray.cli.workflows.wait.urls import print_urls, warn_of_port_problems
 from dray.deploy.rollout.progress import RolloutTracker
 from dray.model import AttemptState, PublishedPort, TaskUsage
@@ -35,9 +35,8 @@ async def test_published_ports_are_printed_with_the_address_of_the_containers_no
     assert err.getvalue() == "shop/web: http://10.0.0.2:8000\nshop/db: 10.0.0.1:5432\n"
 
 
-async def test_a_published_port_that_is_known_to_be_wrong_gets_a_warning(monkeypatch):
+async def test_a_published_port_that_is_known_to_be_wrong_gets_a_warning():
     """Its containers run, so the deployment itself is done."""
-    monkeypatch.setattr(urls, "_FETCH_TIMEOUT_S", HANG_TIMEOUT_S)
     task, err = a_task(1), io.StringIO()
     project = project_of(a_service(replicas=1, ports=(PublishedPort(80, 8000),)))
     async with cluster() as made, made.client() as client:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import pytest
-
 from tests.e2e.cluster import Cluster
 
 DATABASE: Final = """
@@ -32,7 +30,6 @@ SHOP: Final = DATABASE % ("shop", "copies: 2") + RELEASE
 WAIT: Final = ("--timeout", "60s")
 
 
-@pytest.mark.timeout(240)
 def test_a_revert_restores_data_and_a_fork_copies_it(cluster: Cluster) -> None:
     """The steps of docs/guides/replication.md."""
 

@@ -25,7 +25,6 @@ def _is_task_selected(text: str) -> bool:
     return "── seen/web.1 ──" in text or "│ seen/web.1" in text
 
 
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize("size", [(80, 24), (200, 50)], ids="{0[0]}x{0[1]}".format)
 def test_keys_open_a_failing_tasks_shell_and_revert_its_service(
     cluster: Cluster, size: tuple[int, int]

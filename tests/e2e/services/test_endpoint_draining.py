@@ -5,8 +5,6 @@ from __future__ import annotations
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
-import pytest
-
 from tests.e2e.cluster import Cluster
 from tests.lab.wait import wait_for
 
@@ -42,7 +40,6 @@ def _is_working(container: Any) -> bool:
     return any("sleep 4" in " ".join(process) for process in processes)
 
 
-@pytest.mark.timeout(240)
 def test_a_removed_replica_finishes_its_requests(cluster: Cluster) -> None:
     """A replica that is to go answers first what it was asked, though its program would not."""
     hosts = list(cluster.lab.hosts)

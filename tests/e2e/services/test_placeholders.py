@@ -5,8 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
-import pytest
-
 from tests.e2e.cluster import Cluster
 from tests.lab import Host
 from tests.lab.wait import wait_for
@@ -55,7 +53,6 @@ def _volumes(hosts: list[Host]) -> set[str]:
     }
 
 
-@pytest.mark.timeout(240)
 def test_placeholders_expand_per_replica(cluster: Cluster, tmp_path: Path) -> None:
     """Host name, variables, config and volume; an update finds each replica's data again."""
     hosts = list(cluster.lab.hosts)

@@ -7,7 +7,6 @@ import contextlib
 import sys
 
 import psutil
-import pytest
 
 from dray.clock import SystemClock
 from dray.cluster.node_messages import WebServerConfig
@@ -52,7 +51,6 @@ def find_server():
     return server
 
 
-@pytest.mark.timeout(180)
 async def test_the_dashboard_restarts_after_an_idle_exit_a_crash_and_a_daemon_restart(
     tmp_path, monkeypatch
 ):

@@ -94,7 +94,7 @@ async def test_health_check_failures_during_a_capture_pause_are_ignored(
     sick = tmp_path / "sick"
     mounts = (Mount(MountKind.BIND, str(tmp_path), "/data", read_only=True),)  # so it is restarted
     test = ("sh", "-c", "! test -e /data/sick")
-    check = Healthcheck(HealthcheckKind.EXEC, test, interval_s=1.0, timeout_s=1.0, retries=1)
+    check = Healthcheck(HealthcheckKind.EXEC, test, interval_s=1.0, timeout_s=3.0, retries=1)
     entry = an_entry(
         image=ImageOptions(IMAGE), command=OBEYS.command, healthcheck=check, mounts=mounts
     )

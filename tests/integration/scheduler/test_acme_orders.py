@@ -16,8 +16,6 @@ from tests.lab.acme_proxy import Response, acme_proxy
 from tests.lab.ports import free_port
 from tests.support.clusters.acme import HOST, acme_cluster, count_issued, metric
 
-pytestmark = pytest.mark.timeout(120)
-
 # As lego's provider `exec` calls it; it tells the name server that Pebble asks.
 HOOK = """#!/bin/sh
 echo "$@" >>"$0.log"

@@ -127,7 +127,6 @@ async def test_a_deployment_survives_the_leaders_death(
         assert not [task for node in nodes for task in node.ended]
 
 
-@pytest.mark.timeout(120)
 async def test_an_upgrade_and_its_bundle_survive_the_leaders_death(
     start: Callable[[int, int], Schedulers], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -170,7 +169,6 @@ async def test_a_leader_that_stops_hands_over_at_once(
     assert await asyncio.to_thread(leader.running().wait, DEADLINE_S) == 0
 
 
-@pytest.mark.timeout(120)
 async def test_an_etcd_restored_to_an_old_snapshot_stops_no_task_and_logs_init_restored(
     etcd: EtcdCluster, tmp_path: Path, start: Callable[[int, int], Schedulers]
 ) -> None:

@@ -82,7 +82,6 @@ def _read(machine: StoreMachine, key: str) -> Item | None:
     return asyncio.run(act())
 
 
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize("secret", [PASSPHRASE, {7: b"k" * 32}], ids=["passphrase", "key"])
 def test_a_restore_brings_back_the_backups_data_and_increments_the_generation(
     manager: StoreMachine, tmp_path: Path, secret: BackupSecret
@@ -193,7 +192,6 @@ def test_an_invalid_backup_file_changes_nothing(manager: StoreMachine, tmp_path:
     assert layout.secrets_key_file.read_bytes() == b"mine"
 
 
-@pytest.mark.timeout(180)
 def test_the_cli_saves_and_restores_cluster_state(
     manager: StoreMachine,
     tmp_path: Path,

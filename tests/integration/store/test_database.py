@@ -42,7 +42,6 @@ def as_voter(machine: StoreMachine) -> dict[str, object]:
     return {"name": machine.name, **urls}
 
 
-@pytest.mark.timeout(180)
 def test_repair_member_list_records_a_promoted_learner_as_a_voter(tmp_path: Path) -> None:
     """The repair runs before etcd starts. It refuses a running etcd and an incomplete log."""
     (tmp_path / "etcd").symlink_to(releases.root_of("trixie") / "usr/bin/etcd")

@@ -16,7 +16,6 @@ from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
 
 
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize("fault", [black_holed, cut_from_peers])
 def test_a_watch_neither_loses_nor_repeats_changes_in_a_partition(
     lab: Lab, tmp_path: Path, fault: Callable[[World], None]

@@ -45,7 +45,6 @@ class EtcdService:
         )
 
 
-@pytest.mark.timeout(180)
 def test_a_join_with_a_too_old_etcd_fails_and_leaves_no_learner(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -26,7 +26,6 @@ def obstacle(machine: StoreMachine, managers: list[StoreMachine]) -> str:
     return asyncio.run(server_of(machine, managers).describe_quorum_risk())
 
 
-@pytest.mark.timeout(180)
 def test_a_manager_can_leave_etcd_unless_it_is_needed_or_the_last(tmp_path: Path) -> None:
     """Whom the others need stays, and so does the last one; leaving twice is no mistake."""
     assert find_local_etcd_member(HostLayout(tmp_path), []) is None

@@ -53,7 +53,6 @@ def shown_by(machine: StoreMachine) -> bytes | None:
         return secured.getpeercert(binary_form=True)
 
 
-@pytest.mark.timeout(180)
 def test_etcd_grows_to_three_members_and_survives_losing_one(three: list[StoreMachine]) -> None:
     """Each machine takes writes; with one gone the two others go on, and it can be replaced."""
     first, second, third = three
@@ -75,7 +74,6 @@ def test_etcd_grows_to_three_members_and_survives_losing_one(three: list[StoreMa
     assert members_of(first).keys() == {"n1", "n2"}
 
 
-@pytest.mark.timeout(180)
 async def test_the_status_lists_the_current_members(
     three: list[StoreMachine], monkeypatch: pytest.MonkeyPatch
 ) -> None:

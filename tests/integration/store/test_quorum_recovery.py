@@ -6,8 +6,6 @@ import asyncio
 from functools import partial
 from pathlib import Path
 
-import pytest
-
 from dray.errors import Unavailable
 from dray.host.store.address import _fetch_peer_urls_by_member
 from dray.host.store.generation import rebuild_as_single_member
@@ -22,7 +20,6 @@ def holds(file: Path, text: str) -> bool:
     return text.encode() in file.read_bytes()
 
 
-@pytest.mark.timeout(180)
 def test_quorum_recovery_on_a_killed_member_keeps_all_acknowledged_writes(tmp_path: Path) -> None:
     """Nothing is lost that it had answered for, though it has not noted the end of its log."""
     with machines(tmp_path, 3) as (first, second, third):
