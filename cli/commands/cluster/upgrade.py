@@ -1,7 +1,7 @@
 """Upgrade dray on all nodes from bundles, or show how far the upgrade is.
 
 The cluster is backed up, and every node verifies and tests the release before anything restarts.
-Then the managers restart their daemons one at a time, the workers by tenths, and etcd follows.
+Then the daemons restart on one manager, or a tenth of the workers, at a time; etcd is last.
 Containers keep running. A node that does not become ready goes back by itself, and the upgrade
 stops. It continues if this command is interrupted.
 """
