@@ -39,13 +39,13 @@ async def print_urls(client: Client, context: Context, project: ProjectSpec) -> 
 async def warn_of_port_problems(client: Client, context: Context, project: ProjectSpec) -> None:
     """Warn of running services whose published ports the leader knows to serve nothing.
 
-    It is no failure of the deployment, since such a port may be idle on purpose.
+    It is no failure of the deployment, since such a port may open later, or be idle on purpose.
     """
     if not (published := {service.name for service in project.services if service.ports}):
         return
     with contextlib.suppress(DrayError, TimeoutError):  # `dray status` reports them too
         async with asyncio.timeout(_FETCH_TIMEOUT_S):
             diagnosis = (await client.list_problems(project.name, with_diagnosis=True)).diagnosis
-        for problem in diagnosis.problems if diagnosis else ():
+        for problem in diagnosis.problems + diagnosis.activities if diagnosis else ():
             if problem.kind == "port" and problem.service in published and not problem.is_silenced:
                 context.warn(f"warning: {problem.headline}: {problem.cause}")

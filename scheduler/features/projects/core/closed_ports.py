@@ -20,7 +20,6 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.route_failures import (
     describe_closed_port,
     get_listening_ports,
-    has_started,
     may_listen,
 )
 from dray.views import SlotState
@@ -45,7 +44,6 @@ def describe_closed_published_ports(state: ClusterState, key: ServiceKey) -> str
         if (
             task.state is not SlotState.RUNNING
             or any(may_listen(task, target) for target in targets)
-            or not has_started(task, state.now_unix_s)
             or not (local or has_other_port)
         ):
             return ""

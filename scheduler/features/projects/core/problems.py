@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
 from dray.cluster.crash_loops import required_stable_uptime_s
+from dray.cluster.ingress import PROXY
 from dray.model import JOB_KINDS, ONLY_BY_HAND, Health, NodeCondition, ServiceKey, ServiceRecord
 from dray.scheduler.features.projects.core.causes import Cause, find_cause, find_update_obstacle
 from dray.scheduler.features.projects.core.closed_ports import (
@@ -14,10 +16,12 @@ from dray.scheduler.features.projects.core.closed_ports import (
     has_exited_with_ports,
 )
 from dray.scheduler.planning.jobs.schedule import Schedule
+from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.state.core.blockers import describe_stuck_runs
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.confirmations import assess_ports, describe_unconfirmed_routes
 from dray.scheduler.state.core.ingress.status import format_time
+from dray.scheduler.state.core.route_failures import has_started as has_had_time_to_listen
 from dray.scheduler.state.core.symptoms import Symptom, suggest, suggest_for_service
 from dray.scheduler.store.core.records import RunVerdict
 from dray.views import NextAction, Problem, RolloutState, SlotState, Task
@@ -59,6 +63,8 @@ def list_service_symptoms(
         for count in state.count_slots([key])
     ):
         yield from _list_slot_symptoms(state, record, key)
+    if key == PROXY:
+        yield from _list_proxy_symptoms(state, record)
     yield from _list_port_symptoms(state, record, key)
     yield from _list_update_symptoms(state, record, key)
 
@@ -96,7 +102,30 @@ def _list_port_symptoms(
         )
         problem = _describe("port", key, "", closed, "does not listen on its port", action, skip)
         # Some images open a side port, or set up on localhost, minutes before they serve.
-        yield Symptom("port", START_GRACE_S, problem, may_follow_update=True)
+        if all(has_had_time_to_listen(task, state.now_unix_s) for task in state.tasks_of(key)):
+            yield Symptom("port", START_GRACE_S, problem, may_follow_update=True)
+        else:
+            activity = f"{name} does not listen on its port yet"
+            yield Symptom("port progress", math.inf, problem, activity=activity)
+
+
+def _list_proxy_symptoms(state: ClusterState, record: ServiceRecord) -> Iterator[Symptom]:
+    """Yield that routes have no proxy; a global service lacks no replica when its nodes go."""
+    snapshot, memory = state.snapshot, state.leader_state
+    if memory is None or not any(item.spec.dray.ingress for item in snapshot.services.values()):
+        return
+    nodes = memory.observed.nodes
+    down = {node_id for node_id, node in nodes.items() if node.condition is NodeCondition.DOWN}
+    proxies = state.task_index.tasks_of_service(PROXY)
+    if any(not item.task.stop and item.node_id not in down for item in proxies):
+        return
+    eligible = {n.node_id for n in snapshot.nodes.values() if may_be_eligible(record.spec, n)}
+    is_lost = bool(eligible) and eligible <= down
+    cause = "every ingress node is down" if is_lost else "no ingress node runs a proxy"
+    action = suggest("dray ingress enable --nodes NODE", "with your other flags; point DNS there")
+    problem = _describe("route", PROXY, "", cause, "runs nowhere, so all routes are down", action)
+    activity = "" if is_lost else "the ingress proxies are starting"
+    yield Symptom("proxies", ROUTE_GRACE_S, problem, activity=activity)
 
 
 def _list_update_symptoms(

@@ -9,6 +9,7 @@ import pytest
 from dray.cli.commands.status import _complete_diagnosis
 from dray.cli.views.diagnosis import derive_diagnosis
 from dray.cli.views.status_and_explain import ExplainView, StatusView
+from dray.cluster.ingress import PROXY
 from dray.cluster.port_reports import PortRefusal, ServicePorts, digest_ports
 from dray.model import (
     UNPUBLISHED,
@@ -20,6 +21,7 @@ from dray.model import (
     Fault,
     FaultKind,
     Health,
+    IngressRoute,
     Mount,
     MountKind,
     NodeCondition,
@@ -27,6 +29,8 @@ from dray.model import (
     RevisionOutcome,
     Security,
     ServiceExtensions,
+    ServiceMode,
+    ServiceModeKind,
     TaskPorts,
     TaskUsage,
 )
@@ -369,6 +373,31 @@ def test_a_server_that_listens_on_localhost_only_is_not_healthy():
     assert lines[2] == "  Cause:   it listens on port 80 of localhost only, not of 0.0.0.0"
 
 
+@pytest.mark.parametrize("given", [{}, {"listening": (), "loopback": (80,)}])
+def test_a_closed_port_in_the_first_minute_is_neither_a_failure_nor_health(given):
+    """It may be a slow start."""
+    diagnosis = run_diagnosis(build_listener(age_s=30.0, **given))
+    assert diagnosis.verdict is Verdict.CHANGING
+    assert [item.headline for item in diagnosis.activities] == [
+        "shop/web does not listen on its port yet"
+    ]
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+def test_routes_without_a_proxy_on_a_live_node_are_a_problem(is_down):
+    """The proxy is a global service, which lacks no replica when its only node goes."""
+    routed = a_service(replicas=1, dray=ServiceExtensions(ingress=(IngressRoute("shop.test", 80),)))
+    spec = replace(a_service(PROXY.service), mode=ServiceMode(ServiceModeKind.GLOBAL))
+    proxy = a_record(spec, project=PROXY.project)
+    task = a_task(2, a_slot(1, PROXY.service, PROXY.project))
+    snapshot, index = a_snapshot([a_record(routed), proxy], {1: [task]}), TaskIndex()
+    index.update(snapshot)
+    node = replace(READY, condition=NodeCondition.DOWN) if is_down else READY
+    state = ClusterState(snapshot, index, LeaderState(ObservedState({node_id(1): node})), NOW_S)
+    routes = [item for item in run_diagnosis(state).problems if item.kind == "route"]
+    assert [item.cause for item in routes] == ["every ingress node is down"] * is_down
+
+
 ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",)))
 
 
@@ -380,8 +409,6 @@ ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",
         {"listening": (40_123,)},
         {"listening": None},
         {"listening": (), "loopback": (9000,)},
-        {"listening": (), "loopback": (80,), "age_s": 30.0},
-        {"age_s": 30.0},
         {"spec": WEB},
         {"spec": replace(PUBLISHED, ports=(replace(a_port(9229, 9229), host_ip="127.0.0.1"),))},
         {"spec": replace(PUBLISHED, ports=(a_port(80, 8080), a_port(8000, 8000)))},
@@ -391,7 +418,7 @@ ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",
     ],
 )
 def test_a_published_port_that_may_work_is_no_problem(given):
-    """A slow start, one unused port of several, and forwarding by the kernel are no mistakes."""
+    """One unused port of several and forwarding by the kernel are no mistakes."""
     assert show_status(build_listener(**given)) == ["All is well."]
 
 
