@@ -34,6 +34,7 @@ TABLES: Final[Mapping[str, Callable[[], str]]] = {
     "capabilities": capabilities.render_table,
     "commands.all": commands.all_commands,
     "commands.compose": commands.compose_flags,
+    "commands.project": commands.project_flags,
     "commands.shared": commands.shared_flags,
     "compose.changes": compose.changes,
     "compose.differences": compose.list_differences,

@@ -5,7 +5,9 @@ from __future__ import annotations
 import argparse
 import functools
 import itertools
-from collections import Counter
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from dray.cli.parser.builder import (
@@ -14,7 +16,7 @@ from dray.cli.parser.builder import (
     import_command,
     list_examples,
 )
-from dray.cli.parser.tree import NEW_SPELLING_BY_OLD, VERB_HELP_GROUPS, VERBS
+from dray.cli.parser.tree import NEW_SPELLING_BY_OLD, VERB_HELP_GROUPS
 from tests.tools.manual.markdown import table
 
 # Global flags: the page's introduction covers them.
@@ -23,7 +25,32 @@ _SHARED_MIN: Final = 4  # commands with the same flag and meaning: it is listed 
 _REPEATED_WORDS_MAX: Final = 9  # a longer meaning is a link to the first command that has it
 # Meanings of positional arguments that add nothing to the usage line.
 _OBVIOUS: Final = ("", "the service", "the project", "the target's name")
-_COMPOSE_FLAGS: Final = ("-f", "-p", "--project-directory", "--profile", "--env-file")
+_FILE_FLAGS: Final = ("--file", "--project-name", "--project-directory", "--profile", "--env-file")
+# These flags have two sets of meanings. Each is listed once, as this command has it.
+_FLAG_GROUP_LINKS: Final = {
+    "up": "[Compose file flags](#compose-file-flags)",
+    "stop": "[project flags](#project-flags)",
+}
+# These guides say all that the command's help does after its first paragraph.
+_GUIDE_LINKS: Final = {
+    "backup-target": "[Back up and restore data](../guides/backups.md)",
+    "bundle": "[Install dray](../guides/install.md)",
+    "cluster ca": "[Rotate the cluster's keys](../guides/rotate-keys.md)",
+    "cluster network": "[Encrypt traffic between nodes](../guides/encryption.md)",
+    "cluster protect": "[Protect all data](../guides/protection-defaults.md)",
+    "cluster reboot": "[Drain and reboot a node](../guides/node-maintenance.md)",
+    "cluster upgrade": "[Upgrade dray](../guides/upgrade.md)",
+    "deploy-key": "[Give CI access](../guides/deploy-from-ci.md)",
+    "init": "[Install dray](../guides/install.md) and "
+    "[Use an external etcd](../guides/external-etcd.md)",
+    "readdress": "[Add, remove and change nodes](../guides/operate-a-cluster.md)",
+    "secrets": "[Use secrets](../guides/secrets.md) and "
+    "[Rotate the cluster's keys](../guides/rotate-keys.md)",
+    "secure": "[Use an external etcd](../guides/external-etcd.md#move-to-the-managed-etcd)",
+    "sync": "[Deploy from git](../guides/deploy-from-git.md)",
+}
+# Epilogs that another page of the reference replaces.
+_EPILOGS: Final = {"ps": "[Task states](task-states.md) explains each state."}
 
 
 def all_commands() -> str:
@@ -46,26 +73,46 @@ def paragraphs_of(verb: str) -> list[str]:
 
 def shared_flags() -> str:
     """Return the flags that many commands have, each with the meaning that most of them give it."""
-    return table(("flag", "meaning"), _shared())
+    return _tabulate(_shared())
 
 
 def compose_flags() -> str:
     """Return the flags of the commands that load a Compose file."""
-    return table(("flag", "meaning"), _list_compose_lines())
+    return _tabulate(_list_group_lines("up"))
+
+
+def project_flags() -> str:
+    """Return the flags of the commands that only need the name of a project."""
+    return _tabulate(_list_group_lines("stop"))
+
+
+def _tabulate(lines: Iterable[tuple[str, str]]) -> str:
+    return table(("flag", "meaning"), ((_shorten(name), text) for name, text in lines))
+
+
+def _shorten(name: str) -> str:
+    """Return the spellings of a flag, with its value after only the last one."""
+    return re.sub(r" [^`]+`, ", "`, ", name)
 
 
 @functools.cache
-def _list_compose_lines() -> list[tuple[str, str]]:
-    return [line for line in _lines(build_verb_parser("up")) if _first_flag(line) in _COMPOSE_FLAGS]
+def _list_group_lines(verb: str) -> list[tuple[str, str]]:
+    return [line for line in _lines(build_verb_parser(verb)) if _last_flag(line) in _FILE_FLAGS]
 
 
 def _first_flag(line: tuple[str, str]) -> str:
     return line[0].split(", ")[0].split()[0].strip("`")
 
 
+def _last_flag(line: tuple[str, str]) -> str:
+    return line[0].split(", ")[-1].split()[0].strip("`")
+
+
 def _shared() -> list[tuple[str, str]]:
     lines = Counter(
-        line for verb in VERBS for line in _lines(build_verb_parser(verb)) if line[0][1] == "-"
+        line
+        for _, line in _list_arguments()
+        if line[0][1] == "-" and _last_flag(line) not in _FILE_FLAGS
     )
     most: Counter[str] = Counter()
     for (flag, _), count in lines.items():
@@ -75,7 +122,10 @@ def _shared() -> list[tuple[str, str]]:
 
 def _section(verb: str, shared: list[tuple[str, str]]) -> str:
     parser = build_verb_parser(verb)
-    parts = [f"### `dray {verb}`\n", *(f"{text}\n" for text in paragraphs_of(verb))]
+    paragraphs = paragraphs_of(verb)
+    if verb in _GUIDE_LINKS:
+        paragraphs = [f"{paragraphs[0]} See {_GUIDE_LINKS[verb]}."]
+    parts = [f"### `dray {verb}`\n", *(f"{text}\n" for text in paragraphs)]
     if parser.actions is None:
         return "\n".join([*parts, *_details(verb, parser, shared)])
     for action in parser.actions._choices_actions:
@@ -89,47 +139,65 @@ def _details(
     command: str, parser: argparse.ArgumentParser, shared: list[tuple[str, str]]
 ) -> list[str]:
     """Return the examples and arguments of a command or action."""
-    parts = [f"Usage: `dray {command}{_usage(parser)}`\n"] if _usage(parser) else []
+    lines = [line for line in _lines(parser) if line[1] not in _OBVIOUS or line[0].startswith("`-")]
+    lines.sort(key=lambda line: line[0].startswith("`-"))
+    usage = _usage(parser).strip()
+    # The entry of a sole positional argument says all that a usage line would.
+    needs_usage = usage and f"`{usage}`" not in dict(lines)
+    parts = [f"Usage: `dray {command} {usage}`\n"] if needs_usage else []
     examples = list(list_examples(command))
     # The comment of a sole example would repeat the description above it.
     script = f"{examples[0]}\n" if len(examples) == 1 else format_examples(command)
     parts.append(f"```sh\n{script}```\n")
-    lines = [line for line in _lines(parser) if line[1] not in _OBVIOUS or line[0].startswith("`-")]
-    loads_files = all(line in lines for line in _list_compose_lines())
-    if loads_files:
-        lines = [line for line in lines if line not in _list_compose_lines()]
-    if own := [line for line in lines if line not in shared]:
-        parts.append("".join(_format_argument(command, line) for line in own))
     others = [f"`{_first_flag(line)}`" for line in lines if line in shared]
-    if loads_files:
-        others.append("and those that [load a Compose file](#flags-that-load-a-compose-file)")
+    own = [line for line in lines if line not in shared]
+    for verb, link in _FLAG_GROUP_LINKS.items():
+        group = _list_group_lines(verb)
+        has_all = set(_FILE_FLAGS) <= {_last_flag(line) for line in lines}
+        if has_all and sum(line in own for line in group) > len(group) / 2:
+            own = [line for line in own if line not in group]
+            others.append(link)
+    if own:
+        parts.append(_format_arguments(command, own))
     if others:
-        parts.append(f"[Shared flags](#shared-flags): {', '.join(others).removeprefix('and ')}.\n")
+        parts.append(f"[Shared flags](#shared-flags): {', '.join(others)}.\n")
     if parser.epilog:
-        parts.append(f"{parser.epilog}\n")
+        parts.append(f"{_EPILOGS.get(command, parser.epilog)}\n")
     return parts
 
 
-def _format_argument(command: str, line: tuple[str, str]) -> str:
-    name, text = line
-    first = _map_first_commands()[line]
-    if first != command and len(text.split()) > _REPEATED_WORDS_MAX:
-        text = f"as for [`{first}`](#dray-{first.replace(' ', '-')})"
-    return f"- {name}: {text}\n" if text else f"- {name}\n"
+def _format_arguments(command: str, lines: list[tuple[str, str]]) -> str:
+    """Return a list with one entry for all arguments that have the same text."""
+    first = _map_first_commands()
+    linked = {first[line] for line in lines if len(line[1].split()) > _REPEATED_WORDS_MAX}
+    names: dict[str, list[str]] = defaultdict(list)
+    for name, text in lines:
+        source = first[name, text]
+        link = f"as for [`{source}`](#dray-{source.replace(' ', '-')})"
+        names[link if source in linked - {command} else text].append(_shorten(name))
+    return "".join(
+        f"- {(' and ' if len(group) == 2 else ', ').join(group)}{': ' if text else ''}{text}\n"
+        for text, group in names.items()
+    )
 
 
 @functools.cache
 def _map_first_commands() -> dict[tuple[str, str], str]:
     """Return the first command of the page that has each argument with this meaning."""
     first: dict[tuple[str, str], str] = {}
+    for command, line in _list_arguments():
+        first.setdefault(line, command)
+    return first
+
+
+def _list_arguments() -> Iterator[tuple[str, tuple[str, str]]]:
+    """Yield each command or action with each of its arguments, in the order of the page."""
     for verb in itertools.chain.from_iterable(VERB_HELP_GROUPS.values()):
         parser = build_verb_parser(verb)
         actions = parser.actions._choices_actions if parser.actions else []
         parsers = {f"{verb} {a.dest}": parser.actions.choices[a.dest] for a in actions}
         for command, command_parser in (parsers or {verb: parser}).items():
-            for line in _lines(command_parser):
-                first.setdefault(line, command)
-    return first
+            yield from ((command, line) for line in _lines(command_parser))
 
 
 def _lines(parser: argparse.ArgumentParser) -> list[tuple[str, str]]:

@@ -16,7 +16,7 @@ from dray.compose.schema.support import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE
 from dray.compose.schema.value_types import KeySupport, SupportStatus
 from dray.model import ProjectSpec
 from tests.differential.scenario import load_differences
-from tests.tools.manual.markdown import table
+from tests.tools.manual.markdown import merge_rows, table
 
 _SECTIONS: Final = {
     "File": "",
@@ -54,17 +54,18 @@ def keys() -> str:
     for title, prefix in _SECTIONS.items():
         lines = list(_key_lines(prefix))
         plain = [line for line in lines if line[1:] == ("works", "")]
+        others = merge_rows(line for line in lines if line not in plain)
         parts += [
             f"### {title}\n",
             f"These work: {', '.join(line[0] for line in plain)}.\n",
-            table(("key", "support", "notes"), (line for line in lines if line not in plain)),
+            table(("key", "support", "notes"), others),
         ]
     return "\n".join(parts)
 
 
 def values() -> str:
     """Return the values that are treated in another way than their key."""
-    return table(("key", "value", "support", "notes"), _value_lines())
+    return table(("key", "value", "support", "notes"), merge_rows(_value_lines()))
 
 
 def changes() -> str:

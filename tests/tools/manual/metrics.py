@@ -63,13 +63,9 @@ def format_name(family: Metric) -> str:
 
 
 def _tabulate(families: Iterable[Metric], common_labels: tuple[str, ...] = ()) -> str:
-    rows = (
-        (
-            f"`{format_name(family)}`",
-            family.type,
-            ", ".join(f"`{name}`" for name in family._labelnames if name not in common_labels),
-            family.documentation.removesuffix("."),
-        )
-        for family in sorted(families, key=format_name)
-    )
-    return table(("metric", "type", "labels", "meaning"), rows)
+    rows = []
+    for family in sorted(families, key=format_name):
+        labels = ",".join(name for name in family._labelnames if name not in common_labels)
+        series = f"{format_name(family)}{{{labels}}}" if labels else format_name(family)
+        rows.append((f"`{series}`", family.type, family.documentation.removesuffix(".")))
+    return table(("metric", "type", "meaning"), rows)

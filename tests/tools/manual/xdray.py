@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
+from typing import Final
 
 from dray.compose.changes.effects import TaskImpact
 from dray.compose.schema.xdray_keys import (
@@ -15,6 +17,9 @@ from dray.compose.schema.xdray_keys import (
 )
 from tests.tools.manual.compose import effects
 from tests.tools.manual.markdown import table
+
+_HEAD: Final = ("key", "value", "meaning")
+_REPLACED: Final = "replaces the tasks"
 
 
 def of_project() -> str:
@@ -29,23 +34,33 @@ def of_service() -> str:
 
 def of_backup() -> str:
     """Return the keys of `backup`; `after` has the same keys as `before`."""
-    lines = (line[:3] for line in _lines("", BACKUP_KEYS) if not line[0].startswith("`after."))
-    return table(("key", "value", "meaning"), lines)
+    lines = (line for line in _lines("", BACKUP_KEYS) if not line[0].startswith("`after."))
+    return table(_HEAD, lines)
 
 
 def of_replication() -> str:
     """Return the keys of a replicated volume."""
-    return table(("key", "value", "meaning"), (line[:3] for line in _lines("", REPLICATION_KEYS)))
+    return table(_HEAD, _lines("", REPLICATION_KEYS))
 
 
 def _table(words: tuple[KeySpec, ...]) -> str:
-    return table(("key", "value", "meaning", "on a change, running tasks"), _lines("", words))
+    """Return the keys, then what a change of each does to running tasks."""
+    names: dict[str, list[str]] = defaultdict(list)
+    for word in words:
+        if effect := _on_change(word.name):
+            names[effect].append(f"`{word.name}`")
+    replacing = ", ".join(names.pop(_REPLACED, []))
+    summary = f"Changing any of {replacing} replaces the tasks. " if replacing else ""
+    summary += f"Tasks keep running when these {'other ' if replacing else ''}keys change:"
+    rows = ((", ".join(group), effect) for effect, group in names.items())
+    changes = table(("changed key", "what happens"), rows)
+    return f"{table(_HEAD, _lines('', words))}\n{summary}\n\n{changes}"
 
 
 def _lines(prefix: str, words: tuple[KeySpec, ...]) -> Iterator[tuple[str, ...]]:
     for word in words:
         path = f"{prefix}{word.name}"
-        yield f"`{path}`", _takes(word), word.description, "" if prefix else _on_change(word.name)
+        yield f"`{path}`", _takes(word), word.description
         if word.name != "anti_affinity":  # same keys as affinity
             item = "[]" if word.kind is XDrayValueKind.STRING_OR_MAPPING_LIST else ""
             yield from _lines(f"{path}{item}.", word.nested_keys)
@@ -58,7 +73,7 @@ def _on_change(word: str) -> str:
     for key, effect in effects().items():
         if key == name or key.startswith(f"{name}."):
             is_replaced = effect.consequence is TaskImpact.NEW_TASK
-            return "are replaced" if is_replaced else f"keep running; {effect.remark}"
+            return _REPLACED if is_replaced else effect.remark.replace("also for", "also affects")
     return ""
 
 
@@ -72,35 +87,35 @@ def _takes(word: KeySpec) -> str:
     needed = ", required" if word.required else ""
     match word.kind:
         case XDrayValueKind.BOOLEAN:
-            return "true or false" + needed
+            return "boolean" + needed
         case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER:
             return _range(word) + needed
         case XDrayValueKind.CHOICE:
-            return " or ".join(f"`{choice}`" for choice in word.choices) + needed
+            return ", ".join(f"`{choice}`" for choice in word.choices) + needed
         case XDrayValueKind.CHOICE_OR_DURATION:
             return ", ".join(f"`{choice}`" for choice in word.choices) + " or a duration"
         case XDrayValueKind.STRING:
-            return "a string" + needed
+            return "string" + needed
         case XDrayValueKind.SIZE:
-            return "a size, such as `10g`"
+            return "size, such as `10g`"
         case XDrayValueKind.STRING_LIST:
-            return "a list of strings"
+            return "list of strings"
         case XDrayValueKind.INTEGER_LIST:
-            return f"a list of integers, {_range(word)}"
+            return f"list of integers, {_range(word)}"
         case XDrayValueKind.LABELS:
-            return "a mapping of strings"
+            return "mapping of strings"
         case XDrayValueKind.MAPPING:
-            return "a mapping"
+            return "mapping"
         case XDrayValueKind.FALSE_OR_MAPPING:
-            return "false or a mapping"
+            return "false or mapping"
         case XDrayValueKind.STRING_OR_MAPPING:
-            return "a string or a mapping"
+            return "string or mapping"
         case XDrayValueKind.BOOLEAN_STRING_OR_MAPPING:
-            return "true, false, a name or a mapping"
+            return "boolean, name or mapping"
         case XDrayValueKind.STRING_OR_MAPPING_LIST:
-            return "a list of names or mappings"
+            return "list of names or mappings"
         case XDrayValueKind.COMMAND:
-            forms = "a string, a list or a mapping" if word.nested_keys else "a string or a list"
+            forms = "string, list or mapping" if word.nested_keys else "string or list"
             return forms + needed
         case XDrayValueKind.VARIABLES:
-            return "a mapping or a list"
+            return "mapping or list"
