@@ -303,11 +303,7 @@ async def test_after_a_reboot_services_start_without_a_leader_and_jobs_wait_for_
     ],
 )
 async def test_a_failure_is_reported_with_its_log_tail(
-    rig: FakeRig,
-    monkeypatch: pytest.MonkeyPatch,
-    is_job: bool,
-    exit_code: int,
-    restart: RestartPolicy,
+    rig: FakeRig, monkeypatch, is_job: bool, exit_code: int, restart: RestartPolicy
 ) -> None:
     """From the first report on: a leader tells each failure once. What ends well is not read."""
     lengthen_log_tail_timeout(monkeypatch)
@@ -410,9 +406,7 @@ async def test_exits_during_daemon_downtime_are_in_the_first_report(rig: FakeRig
         assert (await rig.reached(S.FAILED)).reason == "it failed with exit code 3"
 
 
-async def test_a_pending_exit_report_does_not_delay_a_stop(
-    rig: FakeRig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_pending_exit_report_does_not_delay_a_stop(rig: FakeRig, monkeypatch) -> None:
     """Who is told to stop after a crash is reported as stopped at once."""
     monkeypatch.setattr("dray.node.agent.agent.EXIT_REPORT_HOLD_S", 600.0)
     async with rig.daemon():
