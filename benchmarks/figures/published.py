@@ -68,8 +68,9 @@ EVERYDAY: Final = Benchmark(
     "traffic and starts a new replica before it stops the old one, and Swarm does neither. "
     "The kernel lacks WireGuard and IP_VS, so dray uses the slower wireguard-go, and Swarm uses "
     "DNS round robin. Swarm restarts a container after its default delay of 5 s. "
-    "dray does its update's work in a third of the time, so its requests compete more for the two "
-    "cores, and their p99 latency varies severalfold between turns.",
+    "The times of the update follow from the defaults too: with equal `update_config`, neither is "
+    "faster. dray's requests compete with the same work in less time, so on two cores their p99 "
+    "latency is higher, and varies severalfold between turns.",
     (
         *(
             compare_with_swarm(*row, is_in_readme=True)
