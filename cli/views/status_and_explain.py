@@ -312,6 +312,7 @@ class ExplainView:
         for activity in diagnosis.activities:
             lines += wrap_line(format_activity(activity), width)
         is_settled = service is not None and service.is_converged and not service.problems
+        is_settled &= not any(activity.kind == "port" for activity in diagnosis.activities)
         if is_settled and not (diagnosis.problems or self.reply.pending or self.reply.job):
             has_looped = any(map(_has_crash_looped, self.reply.restarting))
             return ["it runs again after a crash loop" if has_looped else "it runs as it should"]

@@ -376,11 +376,12 @@ def test_a_server_that_listens_on_localhost_only_is_not_healthy():
 @pytest.mark.parametrize("given", [{}, {"listening": (), "loopback": (80,)}])
 def test_a_closed_port_in_the_first_minute_is_neither_a_failure_nor_health(given):
     """It may be a slow start."""
-    diagnosis = run_diagnosis(build_listener(age_s=30.0, **given))
+    state = build_listener(age_s=30.0, **given)
+    diagnosis = run_diagnosis(state)
     assert diagnosis.verdict is Verdict.CHANGING
-    assert [item.headline for item in diagnosis.activities] == [
-        "shop/web does not listen on its port yet"
-    ]
+    service = replace(state.service_view(state.snapshot.services[a_key()]), is_converged=True)
+    lines = ExplainView(ExplainServiceResponse(service=service, diagnosis=diagnosis), NOW_S).lines()
+    assert lines[1].startswith("shop/web does not listen on its port yet: ")
 
 
 @pytest.mark.parametrize("is_down", [False, True])
