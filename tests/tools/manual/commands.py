@@ -36,10 +36,8 @@ _GUIDE_LINKS: Final = {
     "backup-target": "[Back up and restore data](../guides/backups.md)",
     "bundle": "[Install dray](../guides/install.md)",
     "cluster ca": "[Rotate the cluster's keys](../guides/rotate-keys.md)",
-    "cluster network": "[Encrypt traffic between nodes](../guides/encryption.md)",
     "cluster protect": "[Protect all data](../guides/protection-defaults.md)",
     "cluster reboot": "[Drain and reboot a node](../guides/node-maintenance.md)",
-    "cluster upgrade": "[Upgrade dray](../guides/upgrade.md)",
     "deploy-key": "[Give CI access](../guides/deploy-from-ci.md)",
     "init": "[Install dray](../guides/install.md) and "
     "[Use an external etcd](../guides/external-etcd.md)",
