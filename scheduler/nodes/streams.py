@@ -219,7 +219,7 @@ class NodeStreams:
         before_s, self._boot_unix_s = self._boot_unix_s, now_unix_s - self._clock.boottime_s()
         if abs(step_s := self._boot_unix_s - before_s) >= CLOCK_STEP_MIN_S:
             self._log.warning("the clock was set", duration_ms=round(step_s * 1000))
-            self.observations.shift_clock(step_s)
+            self.observations.shift_clock(step_s, now_unix_s)
             for link in self._connections.values():
                 link.put(Ping(0))  # nodes compare their clocks with each message
             self._round_needed.set()

@@ -245,6 +245,7 @@ class Observations:
         self._clone_seen_unix_s: dict[NodeId, float] = {}  # when each node's clone last connected
         self._clock_step_count = 0
         self._is_clock_set_back = False
+        self._clock_set_unix_s = 0.0
         self._is_warmup_over = False
         self._false_alarm_at_s = -math.inf
         self._few_reporters_since_s: float | None = None
@@ -347,10 +348,11 @@ class Observations:
                 if (node := self._nodes.get(node_id)) is not None:
                     node.clone_fault, node.cached_observation = None, None
 
-    def shift_clock(self, step_s: float) -> None:
+    def shift_clock(self, step_s: float, now_unix_s: float) -> None:
         """Keep all ages as they are: the leader's wall clock was set forward by `step_s`."""
         self._clock_step_count += 1
         self._is_clock_set_back = step_s < 0
+        self._clock_set_unix_s = now_unix_s
         for node in self._nodes.values():
             node.since_unix_s = shift_time(node.since_unix_s, step_s)
             node.lease_expires_unix_s = shift_time(node.lease_expires_unix_s, step_s)
@@ -600,6 +602,7 @@ class Observations:
             self._clock_step_count,
             self._is_clock_set_back,
             self.task_usage(),
+            clock_set_unix_s=self._clock_set_unix_s,
         )
 
     def task_usage(self) -> Mapping[TaskId, TaskUsage]:

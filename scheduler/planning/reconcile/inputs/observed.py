@@ -121,6 +121,7 @@ class ObservedState:
         is_clock_set_back: Whether the last of these steps went back.
         usage: The last measurements of each task. A change of them starts no round.
         node_checks: What nodes have responded to needs. None, in a preview: none is waited for.
+        clock_set_unix_s: What the leader's wall clock was last set to; 0: it was not set.
     """
 
     nodes: Mapping[NodeId, NodeObservation] = field(default_factory=dict)
@@ -132,6 +133,7 @@ class ObservedState:
     is_clock_set_back: bool = False
     usage: Mapping[TaskId, TaskUsage] = field(default_factory=dict)
     node_checks: Mapping[NodeNeed, NodeCheck] | None = None
+    clock_set_unix_s: float = 0.0
 
     def is_task_broken(self, task_id: TaskId) -> bool:
         """Return whether a task's last report says that it does not serve; False if unknown."""

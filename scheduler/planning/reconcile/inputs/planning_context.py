@@ -10,6 +10,7 @@ run, the replacement is stopped instead.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -140,7 +141,7 @@ class PlanningContext:
         verdict = self.snapshot.node_verdicts.get(node_id)
         times = (
             node.condition_since_unix_s,
-            verdict.down_since_unix_s if verdict else node.condition_since_unix_s,
+            self._find_wait_start(verdict.down_since_unix_s) if verdict else math.inf,
         )
         since_unix_s = min((at_s for at_s in times if at_s <= self.now_unix_s), default=0.0)
         record = self.snapshot.services.get(service)
@@ -216,9 +217,12 @@ class PlanningContext:
         verdict = self.snapshot.node_verdicts.get(item.node_id)
         if verdict is None or not is_singleton:
             return True
-        return self.has_passed_else_wake_at(
-            (verdict.down_since_unix_s or self.now_unix_s) + SINGLETON_FAILOVER_WAIT_S
-        )
+        since_unix_s = self._find_wait_start(verdict.down_since_unix_s or self.now_unix_s)
+        return self.has_passed_else_wake_at(since_unix_s + SINGLETON_FAILOVER_WAIT_S)
+
+    def _find_wait_start(self, stored_unix_s: float) -> float:
+        """Return when a stored wait began, since a step of the clock must not shorten it."""
+        return max(stored_unix_s, self.observed.clock_set_unix_s)
 
     def has_singleton_lease_expired(self, node_id: NodeId) -> bool:
         """Return whether a node has been unreachable for so long that its singletons have stopped.

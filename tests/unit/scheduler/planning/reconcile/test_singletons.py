@@ -1,4 +1,4 @@
-"""When a singleton may start elsewhere after its node was removed by force."""
+"""When a singleton or another task may start elsewhere after its node was lost or removed."""
 
 from __future__ import annotations
 
@@ -105,6 +105,30 @@ def test_a_singleton_leaves_an_older_node_only_once_that_node_is_down(
     }
     plan = reconcile(snapshot, ObservedState(nodes), NOW_S, CountingIds())
     assert any(isinstance(each, MoveTask) for each in plan.actions) is moves
+
+
+def test_a_step_of_the_clock_does_not_end_the_wait_for_a_removed_nodes_singleton() -> None:
+    """The node may still run it."""
+    snapshot, set_s = removed(NodeCondition.DOWN, NOW_S - 2.0), NOW_S + 86_400.0
+    nodes = {node_id(2): NodeObservation(NodeCondition.READY, 0.0, an_info(2))}
+    plan = reconcile(snapshot, ObservedState(nodes, clock_set_unix_s=set_s), set_s, CountingIds())
+    assert (plan.actions, plan.wake_at_unix_s) == ((), set_s + SINGLETON_FAILOVER_WAIT_S)
+
+
+def test_a_step_of_the_clock_does_not_end_a_failover_delay() -> None:
+    """Observed times move with the clock, but the stored verdict does not."""
+    record = a_record(a_service(replicas=1, dray=ServiceExtensions(failover_delay_s=60.0)))
+    snapshot = replace(
+        a_snapshot([record], {1: [a_task(1)]}, nodes=[a_node(1), a_node(2)]),
+        node_verdicts={node_id(1): NodeVerdict(node_id(1), NOW_S - 20.0)},
+    )
+    set_s = NOW_S + 86_400.0
+    nodes = {
+        node_id(1): NodeObservation(NodeCondition.DOWN, set_s - 20.0, an_info(1)),
+        node_id(2): NodeObservation(NodeCondition.READY, 0.0, an_info(2)),
+    }
+    plan = reconcile(snapshot, ObservedState(nodes, clock_set_unix_s=set_s), set_s, CountingIds())
+    assert (plan.actions, plan.wake_at_unix_s) == ((), set_s + 40.0)
 
 
 def test_a_non_singleton_on_a_removed_node_moves_at_once() -> None:
