@@ -375,11 +375,11 @@ YEAR: Final = Benchmark(
 YEAR_PROJECTS: Final = Benchmark(
     "year_projects",
     "Short-lived projects",
-    "cluster.year --only projects --scale 0.12",
-    3,
-    "What grew in that year were the sets, chains and rules of nftables. This run of 12 projects "
-    "has the fix; the whole year has not run with it. It is too brief for the other verdicts, and "
-    "reports etcd's size and wireguard-go's heap as growing.",
+    "cluster.year --only projects",
+    22,
+    "What grew in that year were the sets, chains and rules of nftables. This run has the fix, and "
+    "repeats the 100 projects and 6 node replacements without the builds and jobs. It reports one "
+    "quantity as growing, because the manager's first daily backup falls after its first third.",
     (
         Figure(
             "quantities of nftables that grew",
