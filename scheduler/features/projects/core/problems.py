@@ -124,7 +124,7 @@ def _list_proxy_symptoms(state: ClusterState, record: ServiceRecord) -> Iterator
     cause = "every ingress node is down" if is_lost else "no ingress node runs a proxy"
     action = suggest("dray ingress enable --nodes NODE", "with your other flags; point DNS there")
     problem = _describe("route", PROXY, "", cause, "runs nowhere, so all routes are down", action)
-    activity = "" if is_lost else "the ingress proxies are starting"
+    activity = "" if is_lost else "the routes have no proxy yet"
     yield Symptom("proxies", ROUTE_GRACE_S, problem, activity=activity)
 
 

@@ -399,6 +399,19 @@ def test_routes_without_a_proxy_on_a_live_node_are_a_problem(is_down):
     assert [item.cause for item in routes] == ["every ingress node is down"] * is_down
 
 
+def test_routes_whose_only_ingress_node_is_drained_are_not_well():
+    """A drain removes the proxy's task, so no replica is missing."""
+    routed = a_service(replicas=1, dray=ServiceExtensions(ingress=(IngressRoute("shop.test", 80),)))
+    spec = replace(a_service(PROXY.service), mode=ServiceMode(ServiceModeKind.GLOBAL))
+    records = [a_record(routed), a_record(spec, project=PROXY.project)]
+    snapshot = a_snapshot(records, {}, nodes=[replace(a_node(1), availability=Availability.DRAIN)])
+    observed = ObservedState({node_id(1): READY})
+    state = ClusterState(snapshot, TaskIndex(), LeaderState(observed), NOW_S)
+    (symptom,) = (item for item in list_symptoms(FEATURES, state, ()) if item.topic == "proxies")
+    assert (symptom.activity, symptom.grace_s) == ("the routes have no proxy yet", 60.0)
+    assert symptom.problem.cause == "no ingress node runs a proxy"
+
+
 ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",)))
 
 
