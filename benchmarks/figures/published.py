@@ -68,8 +68,8 @@ EVERYDAY: Final = Benchmark(
     "traffic and starts a new replica before it stops the old one, and Swarm does neither. "
     "The kernel lacks WireGuard and IP_VS, so dray uses the slower wireguard-go, and Swarm uses "
     "DNS round robin. Swarm restarts a container after its default delay of 5 s. "
-    "The times of the update follow from the defaults too: with equal `update_config`, neither is "
-    "faster. dray's requests compete with the same work in less time, so on two cores their p99 "
+    "The times of the update reflect each tool's default `update_config`, rather than its "
+    "speed. dray's requests compete with the same work in less time, so on two cores their p99 "
     "latency is higher, and varies severalfold between turns.",
     (
         *(
