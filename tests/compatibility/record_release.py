@@ -50,6 +50,27 @@ with serve_https(root) as (url, certificate):
     (root / "url").write_text(url)
     signal.pause()
 """
+# A project of Compose, with a directory in place and a database in an anonymous volume.
+_ALBUM: Final = r"""
+mkdir -p /var/lib/album/data && cd /var/lib/album
+echo 'services: {app: {image: dray-test/web:1, volumes: [./data:/data, /db]}}' >compose.yaml
+docker-compose up -d
+docker-compose exec -T app sh -c 'mkdir /db/base /db/global; echo 17 >/db/PG_VERSION'
+"""
+# A checkout whose files are sent to another node: a directory, a file, a tree and a secret.
+_BLOG: Final = r"""
+mkdir -p /var/lib/blog/uploads /var/lib/blog/theme/empty && cd /var/lib/blog
+echo logo >uploads/logo; echo a >app.ini; echo b >theme/style; echo c >password
+cat >compose.yaml <<END
+services:
+  app:
+    image: dray-test/web:1
+    volumes: [./uploads:/uploads, ./app.ini:/app.ini, ./theme:/theme:ro]
+    secrets: [password]
+    deploy: {placement: {constraints: [node.hostname == host2]}}
+secrets: {password: {file: password}}
+END
+"""
 _POOL_RECORDS: Final = ("pool/mount/owners/*", "pool/mount/snapshots/*/*/record.json")
 
 
@@ -73,6 +94,7 @@ def main(folder: Path) -> None:
         ):
             _use(cluster)
             _use_sync(cluster)
+            _use_directories(cluster)
             _use_volumes(cluster)
             stored = json.loads(_etcdctl(cluster, "get", "--prefix", "/dray/", "-w", "json"))
             nodes = [_node(cluster, index) for index in (1, 2)]
@@ -127,6 +149,16 @@ def _use_sync(cluster: Cluster) -> None:
         server.end()
 
 
+def _use_directories(cluster: Cluster) -> None:
+    """Store an import from Compose, local directories, a replaced secret and defaults."""
+    for script in (_ALBUM, _BLOG):
+        cluster.lab.host(1).exec(["sh", "-ec", script])
+    cluster.dray("import", "compose", "album", "--yes", "--timeout", "90s")
+    cluster.dray("up", "-f", "/var/lib/blog/compose.yaml", "--timeout", "90s")
+    cluster.dray("secrets", "set", "blog/password", "--from-file", "/var/lib/blog/app.ini")
+    cluster.dray("cluster", "protect", "-p", "blog", "--copies", "1", "--no-backup", "--yes")
+
+
 def _use_volumes(cluster: Cluster) -> None:
     """Leave a volume with leases, a promotion and a verified backup, and an unfinished revert."""
     replicated_volume_projects.add_backup_target(cluster)
@@ -160,6 +192,8 @@ def _node(cluster: Cluster, index: int) -> dict[str, Any]:
     host = cluster.lab.host(index)
     folder = host.outside_path("/var/lib/dray/node")
     files = {path.name: path.read_text() for path in sorted(folder.glob("*.json"))}
+    for path in sorted(folder.glob("directories/*/manifests/*")):
+        files[str(path.relative_to(folder))] = path.read_text()
     # The pool is mounted only inside the host. One with only replicas has no owners.
     script = f"cd /var/lib/dray/node && grep -H '' {' '.join(_POOL_RECORDS)}"
     lines = host.exec(["sh", "-c", script], check=False).stdout.splitlines()

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from dray.cluster.directories import parse_manifest
 from dray.daemon.log import get_logger
 from dray.model import StoreRevision
 from dray.node.agent.disk import disk_format as stored
@@ -45,6 +46,8 @@ def read(kept: Mapping[str, Any]) -> dict[str, Any]:
         for name, text in node["files"].items():
             if name in _FILES:
                 found[f"host{index}/{name}"] = plain(_FILES[name](text.encode()))
+            elif "/manifests/" in name:
+                found[f"host{index}/{name}"] = plain(parse_manifest(text.encode()))
         for name, value in _read_volume_files(node["files"]).items():
             found[f"host{index}/{name}"] = plain(value)
         for number, answer in enumerate(node["containers"], start=1):
