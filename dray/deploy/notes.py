@@ -13,8 +13,8 @@ from dray.cluster.directories import is_directory_key
 from dray.cluster.notices import VARIABLE_KINDS, Notice, NoticeKind
 from dray.compose import Loaded
 from dray.compose.changes.diff import Change, diff_backups, diff_replication
-from dray.compose.checks.backups import find_source_problem, merge_backups, normalize_volume
-from dray.compose.checks.databases import find_database_mounts
+from dray.data.backups import find_source_problem, merge_backups, normalize_volume
+from dray.data.databases import find_database_mounts
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dray.cluster.notices import Notice, NoticeKind
-from dray.compose.checks.databases import is_known_server
+from dray.data.databases import is_known_server
 from dray.model import ProjectSpec, PublishedPort, PublishMode, ServiceSpec
 
 # PostgreSQL, MySQL, SQL Server, Oracle, MongoDB, Redis, Memcached, Elasticsearch, Cassandra,

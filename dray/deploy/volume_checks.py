@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.clock import Clock, SystemClock
 from dray.compose.changes.diff import diff_replication
-from dray.compose.checks.databases import find_database_mounts
+from dray.data.databases import find_database_mounts
 from dray.deploy.notes import ProtectedSources
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.model import JOB_KINDS, MountKind, ProjectSpec

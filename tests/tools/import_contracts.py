@@ -141,6 +141,16 @@ def contracts(modules: list[str], table: dict[str, Any]) -> list[Contract | Laye
         ),
     ]
     daemons = table["layers"][-1]
+    found.append(
+        Contract(
+            "the daemons use the loader's checks only to validate requests",
+            tuple(
+                m for m in modules if matches(m, daemons) and m not in table["compose_check_users"]
+            ),
+            tuple(m for m in modules if matches(m, ["dray.compose.checks"])),
+            is_direct_only=True,
+        )
+    )
     for root, absent in table["not_installed"].items():
         inside = tuple(
             m for m in modules if matches(m, [root]) and (m in library) is (root == "dray")

@@ -16,17 +16,12 @@ from dray.cli.workflows.swarm.core.suspension import (
     is_suspended,
     restore_original_spec,
 )
+from dray.data.catalogue import NETWORK_FILE_SYSTEMS
 from dray.docker_api.core.values import Json, get_object, get_objects, get_string
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest
 from dray.machine.engine_client import EngineClient, EngineSession
 
 _PROC_MOUNTS_PATH: Final = Path("/proc/self/mounts")
-_NETWORK_FILE_SYSTEMS: Final = frozenset(
-    {
-        "ceph", "cifs", "fuse.glusterfs", "fuse.juicefs", "fuse.sshfs", "lustre", "nfs", "nfs4",
-        "smb3",
-    }
-)  # fmt: skip
 _PREDEFINED_NETWORKS: Final = ("host", "none", "bridge")  # each engine has them; a Swarm lists none
 
 
@@ -137,4 +132,4 @@ def _read_network_mount_points() -> tuple[str, ...]:
     mounts = (
         line.split(" ") for line in _PROC_MOUNTS_PATH.read_text("utf-8", "replace").splitlines()
     )
-    return tuple(sorted(fields[1] for fields in mounts if fields[2] in _NETWORK_FILE_SYSTEMS))
+    return tuple(sorted(fields[1] for fields in mounts if fields[2] in NETWORK_FILE_SYSTEMS))

@@ -19,7 +19,8 @@ from urllib.parse import urlsplit
 
 from dray.addresses import static_address_problem
 from dray.cluster.port_ranges import expand_ports
-from dray.compose.checks.engine import engine_problems, stop_first_reason
+from dray.cluster.stop_first import stop_first_reason
+from dray.compose.checks.engine import engine_problems
 from dray.compose.checks.exposure import (
     PortListeners,
     find_route_conflicts,
@@ -30,6 +31,9 @@ from dray.compose.checks.network_limits import find_network_limit_problems
 from dray.compose.checks.placeholders import find_placeholder_errors
 from dray.compose.schema.support import find_unapplied_keys
 from dray.compose.schema.xdray_keys import X_DRAY_KEY, suggest_alternative
+from dray.data.kinds import (
+    classify_volume,
+)
 from dray.model import (
     GLOBAL_KINDS,
     AffinityTarget,
@@ -426,8 +430,7 @@ def _singleton_problems(service: ServiceSpec) -> Iterator[tuple[str, str]]:
 
 def is_node_local_volume(volume: VolumeSpec) -> bool:
     """Return whether a volume's data is on the node where it was made, and nowhere else."""
-    is_shared = dict(volume.driver_opts).get("type", "") in ("nfs", "nfs4", "cifs")
-    is_local = not volume.external and volume.driver in ("", "local") and not is_shared
+    is_local = classify_volume(volume).pins_service
     return is_local and value_scope(volume.name) is ValueScope.SERVICE
 
 

@@ -35,16 +35,6 @@ COPIED_DIRECTORY_FILES_MAX: Final = 100  # that are copied of one mounted direct
 COPIED_DIRECTORY_BYTES_MAX: Final = 1_000_000  # of all of them
 # Files that only keep an empty directory in version control.
 PLACEHOLDER_FILE_NAMES: Final = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
-_SQLITE_MAGIC: Final = b"SQLite format 3\0"
-_BOLTDB_MAGIC: Final = b"\xed\xda\x0c\xed"  # from byte 16 on
-# Traefik keeps its certificates in the first; the others are Redis'.
-_DATA_FILE_NAMES: Final = frozenset({"acme.json", "dump.rdb", "appendonly.aof"})
-
-
-def is_data_file(name: str, head: bytes) -> bool:
-    """Return whether a file with this name and beginning looks like a program's own data."""
-    is_database = head.startswith(_SQLITE_MAGIC) or head[16:20] == _BOLTDB_MAGIC
-    return bool(head) and (is_database or name in _DATA_FILE_NAMES)
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,9 +21,10 @@ from typing import Final, NamedTuple
 
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose import Position, Problem
-from dray.compose.checks.databases import find_database_mounts
-from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind, is_data_file
+from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose.parse.tree import mark_at
+from dray.data.catalogue import is_data_file
+from dray.data.databases import find_database_mounts
 from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec, ServiceSpec
 
 _NODE_IDENTITY_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id", "node.ip"})

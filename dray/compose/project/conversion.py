@@ -7,7 +7,8 @@ from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Final
 
-from dray.compose.checks.engine import engine_problems, stop_first_reason
+from dray.cluster.stop_first import stop_first_reason
+from dray.compose.checks.engine import engine_problems
 from dray.compose.project.containers.container import default_image_name
 from dray.compose.project.contradictions import report_contradictions
 from dray.compose.project.extensions import xdray

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import os
 import posixpath
-import re
 import stat
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
@@ -22,17 +21,10 @@ from dray.cluster.directories import (
     Manifest,
 )
 from dray.compose.mounts.directory_plan import ShippedPath
-from dray.compose.mounts.local_mounts import is_data_file
+from dray.data.catalogue import SQLITE_JOURNAL_SUFFIXES, is_data_file, is_directory_marker
 from dray.errors import FailedPrecondition
 
 PIECE_BYTES: Final = 1_048_576
-# A file with such a name makes its whole directory that of a database or a broker.
-_DATABASE_MARKER: Final = re.compile(
-    r"PG_VERSION|ibdata1|mysql\.ibd|aria_log_control|WiredTiger|MANIFEST-\d{6}|node\.lock"
-    r"|queries\.active|influxd\.bolt|_dbs\.couch|\.erlang\.cookie|recovery-point-offset-checkpoint"
-    r"|appendonly\.aof\.manifest|\.minio\.sys|raft\.db|format_schemas"
-)
-_JOURNAL_SUFFIXES: Final = ("-wal", "-shm", "-journal")  # of SQLite
 
 
 class Status(NamedTuple):
@@ -208,7 +200,7 @@ class _Scan:
                     raise
                 self._leave_out(name, path)
                 continue
-            is_data = is_data or any(map(_DATABASE_MARKER.fullmatch, names))
+            is_data = is_data or any(map(is_directory_marker, names))
             if is_data and not self._options.sends_data:
                 self._leave_out(name, path)
             else:
@@ -237,7 +229,9 @@ class _Scan:
                 entry = self._make_entry(name, EntryKind.LINK, status)
                 self._entries[name] = entry._replace(content=self._source.read_link(path), mode=0)
             elif stat.S_ISREG(status.mode):  # a socket or a pipe belongs to a local process
-                is_journal = any(child.removesuffix(end) in databases for end in _JOURNAL_SUFFIXES)
+                is_journal = any(
+                    child.removesuffix(end) in databases for end in SQLITE_JOURNAL_SUFFIXES
+                )
                 if is_database := is_data or is_journal or self._is_data_file(path, status):
                     databases.add(child)
                 self._add_file(name, path, status, is_data=is_database)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from dray.cluster.ingress import PROXY
-from dray.compose.checks.databases import has_database_files
+from dray.data.databases import has_database_files
 from dray.model import TaskSpecEntry, has_data
 
 NEW_FOR_S: Final = 60.0

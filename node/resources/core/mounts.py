@@ -12,19 +12,14 @@ import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from dray.data.catalogue import NETWORK_FILE_SYSTEMS
 from dray.model import NetworkMount
 
 MOUNTS_MAX: Final = 64
 """Mounts that are reported; a network one that lies beyond counts as local, with all below it."""
 
 _PATH_LENGTH_MAX: Final = 1_024  # characters of a path or an export
-_NETWORK_FS_TYPES: Final = frozenset(
-    {
-        "ceph", "cifs", "fuse.glusterfs", "fuse.juicefs", "fuse.sshfs", "lustre", "nfs", "nfs4",
-        "smb3",
-    }
-)  # fmt: skip
-"""File system types whose source identifies the data, regardless of the client."""
+
 
 # A localhost server is a different one on each host. With Gluster it is the same pool.
 _LOCAL_SERVER_PATTERN: Final = re.compile(r"(//|.*@)?(localhost|127\.[\d.]+|\[?::1\]?)([:/]|$)")
@@ -49,7 +44,7 @@ def parse_network_mounts(mountinfo: str) -> tuple[NetworkMount, ...]:
     Args:
         mountinfo: The text of /proc/self/mountinfo.
     """
-    if not any(f" - {kind} " in mountinfo for kind in _NETWORK_FS_TYPES):
+    if not any(f" - {kind} " in mountinfo for kind in NETWORK_FILE_SYSTEMS):
         return ()
     mounts = {
         parsed.mount_id: parsed for line in mountinfo.splitlines() if (parsed := _parse_line(line))
@@ -124,7 +119,7 @@ def _find_visible_mount(
 
 def _format_export_id(mount: _Mount) -> str:
     """Return the identifier of a mount's shared data; empty if it is local."""
-    if mount.fs_type not in _NETWORK_FS_TYPES:
+    if mount.fs_type not in NETWORK_FILE_SYSTEMS:
         return ""
     if mount.fs_type != "fuse.glusterfs" and _LOCAL_SERVER_PATTERN.match(mount.source):
         return ""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dray.compose.checks.databases import get_image_name, identify_engine, identify_program
+from dray.data.databases import get_image_name, identify_engine, identify_program
 from dray.node.runtime.setups import ContainerSetup
 
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from dray.clock import Clock
 from dray.cluster.anonymous_volumes import is_generated_name, parse_anonymous_key
-from dray.compose.checks.databases import find_database_mounts, identify_engine, locate_database
+from dray.data.databases import find_database_mounts, identify_engine, locate_database
 from dray.errors import DrayError
 from dray.model import Mount, MountKind, is_everywhere, is_in_engine
 from dray.node.resources.core.mounts import parse_network_mounts

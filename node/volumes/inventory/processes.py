@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from dray.compose.checks.databases import get_program_engine
+from dray.data.databases import get_program_engine
 
 # These servers change into their data directory.
 _ENGINES_IN_DIRECTORY: Final = frozenset({"MySQL", "PostgreSQL", "Redis"})

@@ -16,7 +16,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from dray.compose.checks.engine import stop_first_reason
+from dray.cluster.stop_first import stop_first_reason
 from dray.model import AffinityTarget, Assignment, RebalanceMode, ServiceKey, ServiceSpec, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement import (

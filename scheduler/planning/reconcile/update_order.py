@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.compose.checks.engine import stop_first_reason
+from dray.cluster.stop_first import stop_first_reason
 from dray.model import GLOBAL_KINDS, MountKind, ServiceKey, ServiceSpec, UpdateOrder, has_data
 from dray.scheduler.planning.placement.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext

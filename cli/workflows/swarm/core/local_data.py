@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.cli.workflows.swarm.core.snapshot import SwarmSnapshot, get_node_host_name, is_node_down
+from dray.data.catalogue import NETWORK_FILE_SYSTEMS
 from dray.docker_api.core.values import Json, get_object, get_objects, get_string, get_string_map
 from dray.model import is_everywhere
 
@@ -17,7 +18,6 @@ _ACTIVE_TASK_STATES: Final = frozenset(
     }
 )  # fmt: skip
 _STARTED_TASK_STATES: Final = frozenset({"running", "complete", "shutdown", "failed"})
-_NETWORK_FILE_SYSTEM_TYPES: Final = frozenset({"nfs", "nfs4", "cifs"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +146,7 @@ def _is_on_shared_storage(
     driver = get_object(get_object(mount, "VolumeOptions"), "DriverConfig")
     if get_string(driver, "Name") not in ("", "local"):
         return True
-    return get_string_map(driver, "Options").get("type", "") in _NETWORK_FILE_SYSTEM_TYPES
+    return get_string_map(driver, "Options").get("type", "") in NETWORK_FILE_SYSTEMS
 
 
 def _find_last_task_node(service: Json, listing: SwarmSnapshot) -> tuple[str, ...]:

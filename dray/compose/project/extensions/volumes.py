@@ -8,16 +8,6 @@ from itertools import chain
 from typing import Final
 
 from dray.compose.canonical.short_syntax import ShortSyntaxError, split_command
-from dray.compose.checks.backups import (
-    find_policy_problems,
-    find_service_problems,
-    normalize_volume,
-)
-from dray.compose.checks.replication import (
-    EVERY_WITHOUT_COPIES,
-    find_replication_problems,
-    find_value_problems,
-)
 from dray.compose.project.containers.container import convert_environment
 from dray.compose.project.extensions.schedule import (
     expand_shorthand,
@@ -27,6 +17,16 @@ from dray.compose.project.extensions.schedule import (
 from dray.compose.project.extensions.xdray import validate_keys
 from dray.compose.project.reader import ConfigCursor
 from dray.compose.schema.xdray_keys import MOUNT_KEYS, REPLICATION_KEYS, X_DRAY_KEY
+from dray.data.backups import (
+    find_policy_problems,
+    find_service_problems,
+    normalize_volume,
+)
+from dray.data.replication import (
+    EVERY_WITHOUT_COPIES,
+    find_replication_problems,
+    find_value_problems,
+)
 from dray.model import ONLY_BY_HAND, BackupPolicy, Hook, ProjectSpec
 
 _DEFAULTS: Final = BackupPolicy("", "")

@@ -6,13 +6,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import chain
 
-from dray.compose.checks.backups import (
+from dray.compose.project.extensions.schedule import expand_shorthand
+from dray.data.backups import (
     BackupProblem,
     find_policy_problems,
     find_service_problems,
     merge_backups,
 )
-from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.errors import InvalidRequest
 from dray.model import ONLY_BY_HAND, BackupPolicy, ProjectSpec, ServiceSpec
 from dray.scheduler.planning.jobs.schedule import Schedule

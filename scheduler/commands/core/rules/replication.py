@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from dray.compose.checks.replication import (
+from dray.data.replication import (
     ReplicationProblem,
     find_replication_obstacle,
     find_replication_problems,

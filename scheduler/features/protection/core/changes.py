@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.checks.replication import LOSS_MAX_S, find_least_loss_s
 from dray.compose.project.extensions.schedule import expand_shorthand, schedule_problem
 from dray.compose.schema.xdray_keys import BACKUPS_KEPT_MAX, COPIES_MAX
+from dray.data.replication import LOSS_MAX_S, find_least_loss_s
 from dray.errors import FailedPrecondition, InvalidRequest, ResourceExhausted
 from dray.model import ONLY_BY_HAND, StoreRevision, VolumeSpec
 from dray.names import check_project_name

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
-from dray.compose.checks.backups import normalize_volume
+from dray.data.backups import normalize_volume
 from dray.machine.core.capabilities import Use
 from dray.model import BackupPolicy, VolumeSpec
 from dray.scheduler.features.volumes.core.health import explain_lost_quorum

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dray.cluster.directories import is_directory_key
-from dray.compose.checks.replication import find_replication_obstacle
+from dray.data.replication import find_replication_obstacle
 from dray.model import ServiceSpec, SlotKey, VolumeSpec
 from dray.scheduler.features.risks.core.losses import Baseline, Loss
 from dray.scheduler.planning.placement import RefusalReason

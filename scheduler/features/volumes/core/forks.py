@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dray.cluster.replication import PoolSnapshot
-from dray.compose.checks.backups import format_adoption_hint
+from dray.data.backups import format_adoption_hint
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import VolumeSpec, is_in_engine
 from dray.names import NodeId

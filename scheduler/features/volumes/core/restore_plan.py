@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.checks.backups import format_adoption_hint
+from dray.data.backups import format_adoption_hint
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
 from dray.model import (
     Availability,

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from dray.compose.checks.databases import find_database_mounts, identify_server, locate_database
+from dray.data.databases import find_database_mounts, identify_server, locate_database
 from dray.model import GLOBAL_KINDS, JOB_KINDS, MountKind, ServiceKey, ServiceRecord
 from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts, list_mounts
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume

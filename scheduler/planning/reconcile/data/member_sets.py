@@ -15,7 +15,8 @@ from functools import cached_property, lru_cache
 from itertools import product
 from typing import Final
 
-from dray.compose.checks.databases import get_image_name, identify_program, is_known_server
+from dray.data.catalogue import STORES, is_log_directory
+from dray.data.databases import get_image_name, identify_program, is_known_server
 from dray.images import is_sent
 from dray.model import (
     MountKind,
@@ -35,8 +36,7 @@ from dray.templates.swarm import ValueScope
 
 _INDEXES_MAX: Final = 3  # a write compares two snapshots, while the leader reads a third
 _NAMED_MEMBERS_MAX: Final = 5
-_LOG_DIRECTORY: Final = re.compile(r"^/var/log/|^(?!.*kafka).*/logs?/?$")  # Kafka's logs are data
-_STANDALONE_IMAGES: Final = frozenset({"mariadb", "mongo", "mysql", "postgres", "redis", "valkey"})
+_STANDALONE_IMAGES: Final = frozenset(name for store in STORES for name in store.standalone_images)
 _CLUSTER_OPTION: Final = re.compile(
     "(?i)cluster|conf|galera|gtid|master|patroni"
     "|primary|repl|server.id|shard|slave|standby|wal_|wsrep"
@@ -283,7 +283,7 @@ def _list_traits(snapshot: Snapshot, records: Sequence[ServiceRecord]) -> list[l
             mount.mount.target.rstrip("/")
             for mount in written
             if _is_per_replica(mount)
-            and not _LOG_DIRECTORY.search(mount.mount.target)
+            and not is_log_directory(mount.mount.target)
             and all(users[id_, mount.expand(1)] == 1 for id_ in ids)
         ]
         networks = [attachment.network for attachment in record.spec.task.networks] or [""]

@@ -15,9 +15,9 @@ from dataclasses import dataclass, fields, replace
 from functools import lru_cache
 from typing import Final
 
-from dray.compose.checks.backups import find_source_problem, normalize_volume
-from dray.compose.checks.replication import find_least_loss_s, find_replication_obstacle
 from dray.compose.project.extensions.schedule import expand_shorthand
+from dray.data.backups import find_source_problem, normalize_volume
+from dray.data.replication import find_least_loss_s, find_replication_obstacle
 from dray.model import (
     GLOBAL_KINDS,
     BackupPolicy,

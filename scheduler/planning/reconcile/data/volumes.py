@@ -25,6 +25,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.data.kinds import (
+    classify_volume,
+)
 from dray.model import (
     GLOBAL_KINDS,
     MountKind,
@@ -65,9 +68,6 @@ from dray.templates.swarm import (
 )
 
 VOLUME_LOSS_GRACE_S: Final = 30.0  # after the failover delay, so that a short outage loses no data
-_NETWORK_FS_TYPES: Final = frozenset(
-    {"nfs", "nfs4", "cifs"}
-)  # `type` of the local driver's options
 
 
 @dataclass(frozen=True, slots=True)
@@ -494,8 +494,7 @@ def _is_left_for(context: PlanningContext, pin: VolumePin, spec: ServiceSpec) ->
 
 def is_local_volume(volume: VolumeSpec) -> bool:
     """Return whether a volume's data is on one node; external volumes do not count."""
-    is_shared = dict(volume.driver_opts).get("type", "") in _NETWORK_FS_TYPES
-    return not volume.external and volume.driver in ("", "local") and not is_shared
+    return classify_volume(volume).pins_service
 
 
 def is_node_down_or_removed(context: PlanningContext, node_id: NodeId) -> bool:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dray.compose.checks.engine import stop_first_reason
+from dray.cluster.stop_first import stop_first_reason
 from dray.model import NetworkMode
 from tests.support.compose_cases.files import MemoryFiles
 from tests.support.compose_configs import a_config, project_of

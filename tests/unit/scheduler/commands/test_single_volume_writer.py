@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.compose.checks.databases import identify_server
+from dray.data.databases import identify_server
 from dray.errors import FailedPrecondition
 from dray.model import ServiceKey
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings

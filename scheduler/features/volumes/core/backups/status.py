@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from dray.compose.checks.backups import normalize_volume
+from dray.data.backups import normalize_volume
 from dray.model import EventKind, EventLevel, ProjectSpec
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations, pinned_node_name

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.cluster.directories import is_directory_key, make_directory_volume_name
-from dray.compose.checks.databases import find_database_mounts
+from dray.data.databases import find_database_mounts
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import (
     BackupPolicy,

@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 from dray.cluster.directories import is_directory_key
 from dray.cluster.notices import Notice, NoticeKind, format_notices
 from dray.cluster.upgrade_rules import format_names
-from dray.compose.checks.databases import (
+from dray.data.databases import (
     guess_engine,
     has_database_files,
     identify_server,

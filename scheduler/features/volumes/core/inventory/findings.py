@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from dray.cluster.upgrade_rules import format_names
-from dray.compose.checks.databases import find_database_mounts
+from dray.data.databases import find_database_mounts
 from dray.model import ContainerSpec, Mount, MountKind, ServiceKey, SlotKey, has_data
 from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from dray.compose.checks.databases import (
+from dray.data.databases import (
     find_chosen_directory,
     find_database_mounts,
     get_image_name,

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.cluster.directories import is_directory_key
-from dray.compose.checks.databases import find_database_mounts, has_database_files
+from dray.data.databases import find_database_mounts, has_database_files
 from dray.model import GLOBAL_KINDS, Mount, MountKind, ServiceRecord, is_everywhere, is_in_engine
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import may_be_eligible

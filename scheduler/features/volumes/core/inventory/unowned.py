@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.compose.checks.backups import format_adoption_hint
+from dray.data.backups import format_adoption_hint
 from dray.errors import FailedPrecondition
 from dray.model import NodeRecord, VolumeSpec
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations, volume_display_name

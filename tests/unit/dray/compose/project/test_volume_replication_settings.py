@@ -9,10 +9,10 @@ from dray.cluster.revisions import build_rollback_spec
 from dray.compose import Loaded
 from dray.compose.canonical.yaml_output import dump_config_yaml
 from dray.compose.changes.diff import ServiceEffect, diff_projects
-from dray.compose.checks.replication import find_failover_groups
 from dray.compose.export import export_project
 from dray.compose.schema.json_schema import compose_schema
 from dray.convert import from_bytes, to_bytes
+from dray.data.replication import find_failover_groups
 from dray.deploy.notes import list_replication_notes, list_unprotected_databases
 from dray.model import VolumeLoss, VolumeSpec
 from dray.views import Replica, ReplicatedVolume

@@ -10,8 +10,13 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from dray.compose.checks.backups import format_adoption_hint
 from dray.compose.schema.xdray_keys import COPIES_MAX, X_DRAY_KEY
+from dray.data.backups import format_adoption_hint
+from dray.data.kinds import (
+    DataKind,
+    classify_mount,
+    classify_volume,
+)
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -20,7 +25,6 @@ from dray.model import (
     ServiceSpec,
     VolumeLoss,
     VolumeSpec,
-    is_everywhere,
 )
 from dray.templates.swarm import REPLICA_VOLUME_SUFFIX, has_placeholders
 from dray.units import format_duration
@@ -31,7 +35,6 @@ _INTERVAL_MIN_S: Final = 5.0
 _INTERVAL_MAX_S: Final = 86_400.0
 LOSS_MAX_S: Final = 7 * 86_400.0
 _LOSS_MARGIN_S: Final = 15.0  # the writer's lease of 10 s, and 5 s to send a snapshot
-_NETWORK_FS_TYPES: Final = ("nfs", "nfs4", "cifs")
 
 
 class ReplicationProblem(NamedTuple):
@@ -128,12 +131,13 @@ def find_least_loss_s(volume: VolumeSpec) -> float:
 
 def find_replication_obstacle(volume: VolumeSpec) -> tuple[str, str] | None:
     """Return the message and hint if a volume cannot have replicas."""
-    if volume.external:
+    kind = classify_volume(volume)
+    if kind is DataKind.EXTERNAL_VOLUME:
         return (
             "cannot replicate an external volume",
             f"set it in the owner's file, or {format_adoption_hint(volume)}",
         )
-    if volume.driver not in ("", "local"):
+    if kind is DataKind.PLUGIN_VOLUME:
         message = f"cannot replicate a volume of the driver {volume.driver[:100]}"
         return message, "remove `driver`, or use the storage system's own replication"
     if volume.driver_opts:
@@ -239,8 +243,8 @@ def _check_pins(
     """Yield the mounts that keep a service of the group, and so the group, on its node."""
     for service in group.services:
         for mount in service.task.container.mounts:
-            if mount.kind is MountKind.BIND:
-                if is_everywhere(mount.source) or may_be_copied(mount.source):
+            if classify_mount(mount) is DataKind.HOST_PATH:
+                if may_be_copied(mount.source):
                     continue
                 data = f"the host path {mount.source[:200]}"
                 hint = "use a named volume with `copies` or a config, or remove `volume_loss`"
@@ -257,8 +261,4 @@ def _check_pins(
 
 
 def _is_single_copy(volume: VolumeSpec | None) -> bool:
-    """Return whether a volume pins its services to one node; the planner has the same rule."""
-    if volume is None or volume.external or volume.copies > 1:
-        return False
-    is_shared = dict(volume.driver_opts).get("type", "") in _NETWORK_FS_TYPES
-    return volume.driver in ("", "local") and not is_shared
+    return volume is not None and volume.copies <= 1 and classify_volume(volume).pins_service

@@ -14,6 +14,11 @@ from typing import Final, NamedTuple
 
 from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.compose.schema.xdray_keys import BACKUPS_KEPT_MAX, suggest_alternative
+from dray.data.kinds import (
+    DataKind,
+    classify_path,
+    classify_volume,
+)
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -22,7 +27,6 @@ from dray.model import (
     ProjectSpec,
     ServiceSpec,
     VolumeSpec,
-    is_everywhere,
 )
 from dray.templates.swarm import ValueScope, value_scope
 
@@ -70,22 +74,23 @@ def find_policy_problems(project: ProjectSpec) -> Iterator[BackupProblem]:
 def find_source_problem(source: str, volume: VolumeSpec | None) -> tuple[str, str] | None:
     """Return the message and hint if a path, or a key with its volume, cannot be backed up."""
     if source.startswith("/"):
-        if is_everywhere(normalize_volume(source)):
+        if classify_path(normalize_volume(source)) is DataKind.SYSTEM_PATH:
             message = f"cannot back up {source[:200]}, a system path that every node has"
             return message, "mount the directory with the service's data"
         return _PLACEHOLDER_PROBLEM if value_scope(source) is ValueScope.TASK else None
     if volume is None:
         return "names no volume of the project", "use a key under `volumes:`, or an absolute path"
-    if volume.external:
+    kind = classify_volume(volume)
+    if kind is DataKind.EXTERNAL_VOLUME:
         return (
             "cannot back up an external volume on a schedule",
             f"set it in the owner's file, or {format_adoption_hint(volume)}",
         )
-    if volume.driver not in ("", "local"):
+    if kind is DataKind.PLUGIN_VOLUME:
         message = f"cannot back up a volume of the driver {volume.driver[:100]}"
         return message, "use the storage system's own backups"
-    if dict(volume.driver_opts).get("device"):
-        return _describe_device(dict(volume.driver_opts))
+    if not kind.is_managed:
+        return _describe_device(kind, dict(volume.driver_opts))
     return _PLACEHOLDER_PROBLEM if value_scope(volume.name) is ValueScope.TASK else None
 
 
@@ -94,14 +99,14 @@ def format_adoption_hint(volume: VolumeSpec) -> str:
     return f"replace `external: true` by `name: {volume.name[:255]}`, so that `dray up` adopts it"
 
 
-def _describe_device(options: dict[str, str]) -> tuple[str, str]:
+def _describe_device(kind: DataKind, options: dict[str, str]) -> tuple[str, str]:
     """Return the message and hint for a local volume that only mounts something else."""
-    if not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(",")):
+    if kind is DataKind.BOUND_VOLUME:
         return (
             "cannot back up a volume that only binds a directory",
             f"use a bind mount of {options['device'][:200]}, and set x-dray.backup on that mount",
         )
-    if options.get("type") == "tmpfs":
+    if kind is DataKind.TMPFS_VOLUME:
         return "cannot back up a tmpfs", "remove driver_opts to keep the data on disk"
     return "cannot back up a network share or a device", "use the storage system's own backups"
 

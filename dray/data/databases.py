@@ -11,69 +11,20 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import Final
 
+from dray.data.catalogue import (
+    POSTGRESQL,
+    STORE_BY_IMAGE,
+    STORE_BY_PROGRAM,
+    is_data_directory,
+    is_disposable_path,
+)
 from dray.model import ContainerSpec, Mount, MountKind
 
 _IMAGE_SERVER: Final = "database server"
-_DATA_DIRECTORIES: Final = frozenset(
-    {
-        "/bitnami/mariadb",
-        "/bitnami/mongodb",
-        "/bitnami/mysql",
-        "/bitnami/mysql/data",
-        "/bitnami/postgresql",
-        "/bitnami/redis/data",
-        "/bitnami/postgresql/data",
-        "/data/db",
-        "/usr/share/elasticsearch/data",
-        "/usr/share/opensearch/data",
-        "/var/lib/clickhouse",
-        "/var/lib/etcd",
-        "/var/lib/mysql",
-        "/var/lib/pgsql/data",
-        "/var/lib/postgresql",
-        "/var/lib/postgresql/data",
-        "/var/lib/rabbitmq",
-        "/var/lib/redis",
-        "/var/opt/mssql",
-    }
-)
-# With a version since PostgreSQL 18; in the user's home directory with TimescaleDB and Spilo.
-_POSTGRES_DIRECTORY: Final = re.compile(
-    r"/var/lib/postgresql/[0-9.]+(?:/(?:data|docker|main))?|.*/postgres/pgdata(?:/data)?"
-)
 _DIRECTORY_OPTION: Final = re.compile(
     r"(?:^| )(?:-D ?|(?:--(?:datadir|data-dir|dbpath|dir)|data_directory)[= ])(/[\w./-]+)(?: |$)"
 )
-# These declare a `VOLUME`, so they have data without any mount.
-_DATABASE_IMAGES: Final = frozenset({"mariadb", "mongo", "mysql", "postgis", "postgres"})
-# These are often caches: their data counts only if the file mounts it.
-_CACHE_IMAGES: Final = frozenset({"redis", "valkey"})
-_SERVER_IMAGES: Final = frozenset(
-    {
-        *_DATABASE_IMAGES,
-        *_CACHE_IMAGES,
-        *("clickhouse-server", "elasticsearch", "etcd", "mongodb", "opensearch", "percona"),
-        *("percona-server", "pgvector", "postgresql", "rabbitmq", "timescaledb"),
-        "timescaledb-ha",
-    }
-)
-# Forks share a name, as they share their files.
-_SERVER_PROGRAMS: Final = {
-    **dict.fromkeys(("patroni", "postgres", "postmaster"), "PostgreSQL"),
-    **dict.fromkeys(("mariadbd", "mariadbd-safe", "mysqld", "mysqld_safe"), "MySQL"),
-    **dict.fromkeys(("elasticsearch", "opensearch"), "Elasticsearch"),
-    **dict.fromkeys(("redis-server", "valkey-server"), "Redis"),
-    "clickhouse-server": "ClickHouse",
-    "etcd": "etcd",
-    "mongod": "MongoDB",
-    "rabbitmq-server": "RabbitMQ",
-    "sqlservr": "SQL Server",
-}
-_ENGINE_BY_IMAGE: Final = {
-    **dict.fromkeys(("mariadb", "mysql", "percona", "percona-server"), "MySQL"),
-    **dict.fromkeys(_CACHE_IMAGES, "Redis"),
-    "mongo": "MongoDB",
-}
+_PERSISTENCE_OPTION: Final = re.compile(r"""--appendonly ["']?yes|--save ["']?[0-9]""")
 _NO_SERVER_OPTIONS: Final = frozenset({"--help", "--sentinel", "--version", "-V"})
 _COMMAND_SEPARATOR: Final = re.compile(r"[;&|\n]")
 _SUBCOMMAND: Final = re.compile(r"[a-z][a-z_-]*|\S+\.(?:jar|js|php|py|rb)")
@@ -88,8 +39,22 @@ def has_database_files(container: ContainerSpec) -> bool:
     """Return whether a container is known to write a database's files, by its image or a mount."""
     mounts = _find_data_directory_mounts(container)
     if not mounts:
-        return get_image_name(container) in _DATABASE_IMAGES
+        name = get_image_name(container)
+        return name in STORE_BY_IMAGE and name in STORE_BY_IMAGE[name].volume_images
     return any(m.kind is not MountKind.TMPFS and not m.read_only for m in mounts)
+
+
+def is_disposable(container: ContainerSpec, path: str) -> bool:
+    """Return whether a container's directory holds only known caches, logs or temporary data."""
+    return is_disposable_path(
+        path, "" if asks_for_persistence(container) else get_image_name(container)
+    )
+
+
+def asks_for_persistence(container: ContainerSpec) -> bool:
+    """Return whether a command tells Redis to keep its data, which is then more than a cache."""
+    words = (*(container.entrypoint or ()), *(container.command or ()))
+    return bool(_PERSISTENCE_OPTION.search(" ".join(words)))
 
 
 def find_database_mounts(container: ContainerSpec) -> list[Mount]:
@@ -109,14 +74,14 @@ def identify_server(container: ContainerSpec) -> str:
         return ""
     words = (*(container.entrypoint or ()), *(container.command or ()))
     for program, options in _split_commands(container):
-        if program in _SERVER_PROGRAMS:
+        if program in STORE_BY_PROGRAM:
             return "database" if _NO_SERVER_OPTIONS.isdisjoint(options) else ""
     # The images' entry points pass options on to their server.
     is_default = not words or (words[0].startswith("-") and _NO_SERVER_OPTIONS.isdisjoint(words))
     if not is_default:
         return ""
     name = get_image_name(container)
-    return "database" if name in _SERVER_IMAGES else f"image {name}"
+    return "database" if name in STORE_BY_IMAGE else f"image {name}"
 
 
 def identify_engine(container: ContainerSpec) -> str:
@@ -127,10 +92,10 @@ def identify_engine(container: ContainerSpec) -> str:
     for program, options in _split_commands(container):
         if program.startswith("-"):  # the images' entry points pass options on to their server
             options.append(program)
-            engine = _ENGINE_BY_IMAGE.get(get_image_name(container), "")
-            engine = engine or ("PostgreSQL" if _get_pgdata(container) else "")
+            engine = _get_image_engine(get_image_name(container))
+            engine = engine or (POSTGRESQL.name if _get_pgdata(container) else "")
         else:
-            engine = _SERVER_PROGRAMS.get(program, "")
+            engine = get_program_engine(program)
         if engine:
             return engine if _NO_SERVER_OPTIONS.isdisjoint(options) else ""
     return ""
@@ -138,14 +103,18 @@ def identify_engine(container: ContainerSpec) -> str:
 
 def get_program_engine(program: str) -> str:
     """Return the database whose server has this program name; empty: none."""
-    return _SERVER_PROGRAMS.get(program, "")
+    return store.name if (store := STORE_BY_PROGRAM.get(program)) else ""
+
+
+def _get_image_engine(image_name: str) -> str:
+    return store.name if (store := STORE_BY_IMAGE.get(image_name)) else ""
 
 
 def guess_engine(container: ContainerSpec) -> str:
     """Like `identify_engine`, but also by the name of an image whose command is not known."""
     name = get_image_name(container)
     is_postgres = name.startswith(("postg", "pgvector", "timescaledb"))
-    by_image = "PostgreSQL" if is_postgres else _ENGINE_BY_IMAGE.get(name, "")
+    by_image = POSTGRESQL.name if is_postgres else _get_image_engine(name)
     return identify_engine(container) or by_image
 
 
@@ -155,12 +124,12 @@ def identify_program(container: ContainerSpec) -> str:
     A script counts as the known server that it starts, or else as its last command.
     """
     commands, image = list(_split_commands(container)), get_image_name(container)
-    servers = [command for command in commands if command[0] in _SERVER_PROGRAMS]
+    servers = [command for command in commands if command[0] in STORE_BY_PROGRAM]
     program, options = (servers or commands or [("", [])])[-1]
     if "--sentinel" in (program, *options):
         return "redis-sentinel"
     if servers or not program or program.startswith("-"):
-        if image in _SERVER_IMAGES:
+        if image in STORE_BY_IMAGE:
             return _IMAGE_SERVER
         # Without a program, the command may be one of several entry point scripts.
         return program if servers else "" if program else " ".join(container.command or ())
@@ -170,7 +139,7 @@ def identify_program(container: ContainerSpec) -> str:
 
 def is_known_server(container: ContainerSpec) -> bool:
     """Return whether a container runs a well-known database or broker."""
-    return identify_program(container) in {_IMAGE_SERVER, *_SERVER_PROGRAMS}
+    return identify_program(container) in {_IMAGE_SERVER, *STORE_BY_PROGRAM}
 
 
 def _split_commands(container: ContainerSpec) -> Iterator[tuple[str, list[str]]]:
@@ -205,8 +174,8 @@ def _get_pgdata(container: ContainerSpec) -> str:
 def find_chosen_directory(container: ContainerSpec) -> str:
     """Return the data directory that a server's options or `PGDATA` name; empty: the default."""
     for program, options in _split_commands(container):
-        is_passed_on = program.startswith("-") and get_image_name(container) in _SERVER_IMAGES
-        if (is_passed_on or program in _SERVER_PROGRAMS) and (
+        is_passed_on = program.startswith("-") and get_image_name(container) in STORE_BY_IMAGE
+        if (is_passed_on or program in STORE_BY_PROGRAM) and (
             option := _DIRECTORY_OPTION.search(" ".join((program, *options)))
         ):
             return option[1]
@@ -218,11 +187,5 @@ def _find_data_directory_mounts(container: ContainerSpec) -> list[Mount]:
         above = [m for m in container.mounts if f"{chosen}/".startswith(f"{m.target.rstrip('/')}/")]
         if above:
             return [max(above, key=lambda mount: len(mount.target))]
-    is_cache = get_image_name(container) in _CACHE_IMAGES
-    directories = _DATA_DIRECTORIES | {"/data"} if is_cache else _DATA_DIRECTORIES
-    return [
-        mount
-        for mount in container.mounts
-        if (target := posixpath.normpath(mount.target)) in directories
-        or _POSTGRES_DIRECTORY.fullmatch(target)
-    ]
+    image_name = get_image_name(container)
+    return [mount for mount in container.mounts if is_data_directory(mount.target, image_name)]
