@@ -89,6 +89,7 @@ class NoticeKind(enum.Enum):
     DATA_NOT_SENT = _Style(
         Importance.DANGER, "not sent, because it looks like data (--send-data sends it): {names}"
     )
+    RETIRED_PATH = _Style(Importance.UNMET)  # noqa: PIE796 - styles are compared by identity
     NOT_COPIED = _Style(
         Importance.UNMET,
         "already mounted from the node's disk, and not copied from this host{cause}: {names}",

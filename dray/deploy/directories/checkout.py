@@ -108,9 +108,8 @@ class CheckoutDirectories:
         )
         self._shipping = Shipping(self._project, shipments, self._source, self._output.warn)
         self._describe_new()
-        adopted = {key for key, location in self._locations.items() if location.left_unix_s}
-        unsent = (item for item in shipments if not (item.volume and item.volume.key in adopted))
-        data = [self._label(path) for item in unsent for path in item.version.data_paths]
+        self._describe_retired()
+        data = [self._label(path) for item in shipments for path in item.version.data_paths]
         if not self._cluster.is_takeover:
             self.notices += [Notice(NoticeKind.DATA_NOT_SENT, path) for path in data]
         return project
@@ -206,11 +205,15 @@ class CheckoutDirectories:
                 return None if is_here and not path.is_file else self._scan(path, baseline)
             except FailedPrecondition:  # a later `up` reports it
                 return None
-        if location.is_in_place and is_here:
+        if (location.is_in_place and is_here) or self._is_retired(path):
             return None
-        if location.left_unix_s and not path.is_file:
-            options = replace(options, edited_since_unix_s=location.left_unix_s, sends_data=False)
         return self._scan(path, options)
+
+    def _is_retired(self, path: ShippedPath) -> bool:
+        """Return whether a directory of this host was its volume, until the data left it."""
+        location = self._locations.get(path.key, DirectoryReport())
+        # A file also leaves its volume when an editor replaces it, and that edit must be sent.
+        return bool(location.left_unix_s) and not path.is_file
 
     def _scan(self, path: ShippedPath, options: ScanOptions) -> LocalVersion:
         if (path.path, options) not in self._scans:
@@ -229,6 +232,15 @@ class CheckoutDirectories:
         services = deployed.services if deployed else ()
         is_deployed = any(m.source == volume.key for s in services for m in s.task.container.mounts)
         return is_deployed or volume.name in self._cluster.stored_volumes
+
+    def _describe_retired(self) -> None:
+        for path in filter(self._is_retired, self._selected or ()):
+            text = (
+                f"nothing is sent from {path.key}, which is retired: its data is now in volume "
+                f"{self._project}/{path.key} on {self._locations[path.key].node}. To change a "
+                "file, use `dray volume cp`, or deploy from another checkout"
+            )
+            self.notices.append(Notice(NoticeKind.RETIRED_PATH, path.key, text))
 
     def _describe_new(self) -> None:
         new = sorted(
