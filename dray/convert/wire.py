@@ -9,7 +9,7 @@ from typing import Final
 
 from dray.errors import InvalidRequest
 
-WIRE_MINOR: Final = 17  # raised with every addition that a peer must detect before using it
+WIRE_MINOR: Final = 18  # raised with every addition that a peer must detect before using it
 ATTACH_WIRE_MINOR: Final = 15  # the first with attached runs, and with runs of a caller's spec
 MESSAGE_BYTES_MAX: Final = 4_194_304  # gRPC's own default of what a receiver takes
 PAGE_ITEMS_MAX: Final = 1_000  # items of one page: about 1 MiB of tasks, well below a message

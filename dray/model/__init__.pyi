@@ -25,6 +25,7 @@ from .container import Mount as Mount
 from .container import MountKind as MountKind
 from .container import PullPolicy as PullPolicy
 from .container import Security as Security
+from .container import ServerDirectory as ServerDirectory
 from .container import TmpfsOptions as TmpfsOptions
 from .container import VolumeOptions as VolumeOptions
 from .encryption import NO_KEY as NO_KEY

@@ -29,6 +29,7 @@ __all__ = [
     "MountKind",
     "PullPolicy",
     "Security",
+    "ServerDirectory",
     "TmpfsOptions",
     "VolumeOptions",
 ]
@@ -117,6 +118,21 @@ class TmpfsOptions:
 
 
 @dataclass(frozen=True, slots=True)
+class ServerDirectory:
+    """A directory of one node that containers only read. Other nodes get a mirror of it.
+
+    Attributes:
+        node: Name of the node.
+        path: The absolute path on that node.
+        key: The path relative to the project's directory: "./certs".
+    """
+
+    node: str
+    path: str
+    key: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Mount:
     """A file system inside the container (`volumes`, `tmpfs`).
 
@@ -133,6 +149,7 @@ class Mount:
         image_subpath: Path inside the image of IMAGE.
         files_digest: The version of a local path. TMPFS: its files take the place of the tmpfs,
             read-only. VOLUME: that of a single file, so that an edit replaces the container.
+        server_directory: TMPFS: this directory takes the place of the tmpfs, read-only.
     """
 
     kind: MountKind
@@ -145,6 +162,7 @@ class Mount:
     tmpfs: TmpfsOptions | None = None
     image_subpath: str = ""
     files_digest: str = ""
+    server_directory: ServerDirectory | None = None
 
     @property
     def is_shipped(self) -> bool:

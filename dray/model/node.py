@@ -198,6 +198,11 @@ class NodeInfo:
         """Whether it fills local directories; older releases would mount empty ones."""
         return self.wire_minor >= 17
 
+    @property
+    def knows_mirrors(self) -> bool:
+        """Whether it mounts a server's directory; with older releases, such a task waits."""
+        return self.wire_minor >= 18
+
 
 @dataclass(frozen=True, slots=True)
 class NodeRecord:

@@ -7,6 +7,7 @@ import enum
 from dataclasses import dataclass
 
 from dray.model import VolumeSpec
+from dray.names import TaskId
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
@@ -15,6 +16,7 @@ __all__ = [
     "DirectoryCommand",
     "DirectoryReport",
     "LocateDirectoriesResponse",
+    "MirrorState",
     "SendDirectoryResponse",
     "UpdateDirectoryResponse",
 ]
@@ -40,6 +42,26 @@ class DirectoryAction(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class MirrorState:
+    """A version of a server's directory.
+
+    Attributes:
+        digest: The SHA-256 of its manifest, in hex; empty: there is none.
+        sequence: A later version has a higher number.
+        task_ids: In a command: the node's tasks that were assigned before the directory was read.
+        content_digest: In a report: identifies the names and contents of the files, without their
+            owners and modes.
+        is_missing: In a report: the directory no longer exists, or its node was removed.
+    """
+
+    digest: str = ""
+    sequence: int = 0
+    task_ids: tuple[TaskId, ...] = ()
+    content_digest: str = ""
+    is_missing: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class DirectoryCommand:
     """The leader's request to a node.
 
@@ -50,6 +72,10 @@ class DirectoryCommand:
         volume: The volume, for the actions that concern one.
         path: An absolute path on the node.
         wanted: As `DirectoryReport.missing`; empty: only the manifest is wanted.
+        mirror: The command concerns a server's directory, and `project` is the name of its mirror.
+            `ADOPT` stores the files at `path` as a version, `CHECK` only reads them, `UPDATE` gives
+            the node's mirror a version, and `LOCATE` reports the one that it has. Since wire minor
+            18.
     """
 
     action: DirectoryAction
@@ -58,6 +84,7 @@ class DirectoryCommand:
     volume: VolumeSpec | None = None
     path: str = ""
     wanted: bytes = b""
+    mirror: MirrorState | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +105,7 @@ class DirectoryReport:
         left_unix_s: When the volume's data was last known to be at the path; 0: never, or it still
             is.
         problem: Why the node could not be asked; the scheduler fills it in.
+        mirror: The response to a command with a `mirror`.
     """
 
     node: str = ""
@@ -90,6 +118,7 @@ class DirectoryReport:
     is_in_place: bool = False
     left_unix_s: float = 0.0
     problem: str = ""
+    mirror: MirrorState | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +134,8 @@ class DirectoryClaim:
         prefers_caller_node: A new volume uses the path on `caller_node`.
         has_local_content: The caller has files for a new volume, so only a path that containers
             have used counts.
+        may_use_caller_node: A new volume uses the path on `caller_node`, unless the project's data
+            is on another node or that node takes no tasks.
     """
 
     volume: VolumeSpec
@@ -114,6 +145,7 @@ class DirectoryClaim:
     caller_node: str = ""
     prefers_caller_node: bool = False
     has_local_content: bool = False
+    may_use_caller_node: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +160,9 @@ class LocateDirectoriesResponse:
             none has.
         is_tenant: The caller is a tenant, for whom no path on a node is used.
         older_nodes: Nodes with a release that knows no local directories.
+        server_directories: One for each of the request's `server_directories`, with a `mirror` or a
+            `problem`.
+        has_mirrors: All nodes can mirror a server's directory.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -135,6 +170,8 @@ class LocateDirectoriesResponse:
     locations: tuple[DirectoryReport, ...] = ()
     is_tenant: bool = False
     older_nodes: tuple[str, ...] = ()
+    server_directories: tuple[DirectoryReport, ...] = ()
+    has_mirrors: bool = False
 
 
 @dataclass(frozen=True, slots=True)

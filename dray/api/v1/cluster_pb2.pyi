@@ -7467,6 +7467,7 @@ class LocateDirectoriesRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     CLAIMS_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    SERVER_DIRECTORIES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project, which need not exist."""
     dry_run: _builtins.bool
@@ -7479,6 +7480,10 @@ class LocateDirectoriesRequest(_message.Message):
     def claims(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryClaim]:
         """At most 1,000."""
 
+    @_builtins.property
+    def server_directories(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.ServerDirectory]:
+        """Directories that their nodes are asked to read; at most 1,000."""
+
     def __init__(
         self,
         *,
@@ -7486,10 +7491,11 @@ class LocateDirectoriesRequest(_message.Message):
         project: _builtins.str = ...,
         claims: _abc.Iterable[_directories_pb2.DirectoryClaim] | None = ...,
         dry_run: _builtins.bool = ...,
+        server_directories: _abc.Iterable[_spec_pb2.ServerDirectory] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "dry_run", b"dry_run", "header", b"header", "project", b"project"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "dry_run", b"dry_run", "header", b"header", "project", b"project", "server_directories", b"server_directories"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -7506,8 +7512,12 @@ class LocateDirectoriesResponse(_message.Message):
     LOCATIONS_FIELD_NUMBER: _builtins.int
     IS_TENANT_FIELD_NUMBER: _builtins.int
     OLDER_NODES_FIELD_NUMBER: _builtins.int
+    SERVER_DIRECTORIES_FIELD_NUMBER: _builtins.int
+    HAS_MIRRORS_FIELD_NUMBER: _builtins.int
     is_tenant: _builtins.bool
     """The caller is a tenant, for whom no path on a node is used."""
+    has_mirrors: _builtins.bool
+    """All nodes can mirror a server's directory."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -7524,6 +7534,10 @@ class LocateDirectoriesResponse(_message.Message):
     def older_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes with a release that knows no local directories."""
 
+    @_builtins.property
+    def server_directories(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryReport]:
+        """One for each of the request's `server_directories`, with a `mirror` or a `problem`."""
+
     def __init__(
         self,
         *,
@@ -7532,10 +7546,12 @@ class LocateDirectoriesResponse(_message.Message):
         locations: _abc.Iterable[_directories_pb2.DirectoryReport] | None = ...,
         is_tenant: _builtins.bool = ...,
         older_nodes: _abc.Iterable[_builtins.str] | None = ...,
+        server_directories: _abc.Iterable[_directories_pb2.DirectoryReport] | None = ...,
+        has_mirrors: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_tenant", b"is_tenant", "locations", b"locations", "older_nodes", b"older_nodes", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_mirrors", b"has_mirrors", "header", b"header", "is_tenant", b"is_tenant", "locations", b"locations", "older_nodes", b"older_nodes", "server_directories", b"server_directories", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -25,19 +25,21 @@ _sym_db = _symbol_database.Default()
 from dray.api.v1 import spec_pb2 as dray_dot_api_dot_v1_dot_spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x64ray/api/v1/directories.proto\x12\x0b\x64ray.api.v1\x1a\x16\x64ray/api/v1/spec.proto\"\xa8\x01\n\x10\x44irectoryCommand\x12,\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32\x1c.dray.api.v1.DirectoryAction\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\x0e\n\x06\x64igest\x18\x03 \x01(\t\x12\'\n\x06volume\x18\x04 \x01(\x0b\x32\x17.dray.api.v1.VolumeSpec\x12\x0c\n\x04path\x18\x05 \x01(\t\x12\x0e\n\x06wanted\x18\x06 \x01(\x0c\"\xd4\x01\n\x0f\x44irectoryReport\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x16\n\x0elacks_manifest\x18\x02 \x01(\x08\x12\x0f\n\x07missing\x18\x03 \x01(\x0c\x12\x15\n\rchanged_count\x18\x04 \x01(\x05\x12\x11\n\tconflicts\x18\x05 \x03(\t\x12\x0c\n\x04kept\x18\x06 \x03(\t\x12\x17\n\x0funknown_digests\x18\x07 \x03(\t\x12\x13\n\x0bis_in_place\x18\x08 \x01(\x08\x12\x13\n\x0bleft_unix_s\x18\t \x01(\x01\x12\x0f\n\x07problem\x18\n \x01(\t\"\xb8\x01\n\x0e\x44irectoryClaim\x12\'\n\x06volume\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.VolumeSpec\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\r\n\x05nodes\x18\x03 \x03(\t\x12\x13\n\x0bis_required\x18\x04 \x01(\x08\x12\x13\n\x0b\x63\x61ller_node\x18\x05 \x01(\t\x12\x1b\n\x13prefers_caller_node\x18\x06 \x01(\x08\x12\x19\n\x11has_local_content\x18\x07 \x01(\x08*\x81\x02\n\x0f\x44irectoryAction\x12 \n\x1c\x44IRECTORY_ACTION_UNSPECIFIED\x10\x00\x12!\n\x1d\x44IRECTORY_ACTION_LIST_MISSING\x10\x01\x12\x1c\n\x18\x44IRECTORY_ACTION_RECEIVE\x10\x02\x12\x19\n\x15\x44IRECTORY_ACTION_SEND\x10\x03\x12\x1a\n\x16\x44IRECTORY_ACTION_CHECK\x10\x04\x12\x1b\n\x17\x44IRECTORY_ACTION_UPDATE\x10\x05\x12\x1a\n\x16\x44IRECTORY_ACTION_ADOPT\x10\x06\x12\x1b\n\x17\x44IRECTORY_ACTION_LOCATE\x10\x07\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x64ray/api/v1/directories.proto\x12\x0b\x64ray.api.v1\x1a\x16\x64ray/api/v1/spec.proto\"\xd2\x01\n\x10\x44irectoryCommand\x12,\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32\x1c.dray.api.v1.DirectoryAction\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\x0e\n\x06\x64igest\x18\x03 \x01(\t\x12\'\n\x06volume\x18\x04 \x01(\x0b\x32\x17.dray.api.v1.VolumeSpec\x12\x0c\n\x04path\x18\x05 \x01(\t\x12\x0e\n\x06wanted\x18\x06 \x01(\x0c\x12(\n\x06mirror\x18\x14 \x01(\x0b\x32\x18.dray.api.v1.MirrorState\"m\n\x0bMirrorState\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x10\n\x08sequence\x18\x02 \x01(\x03\x12\x10\n\x08task_ids\x18\x03 \x03(\x0c\x12\x16\n\x0e\x63ontent_digest\x18\x04 \x01(\t\x12\x12\n\nis_missing\x18\x05 \x01(\x08\"\xfe\x01\n\x0f\x44irectoryReport\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x16\n\x0elacks_manifest\x18\x02 \x01(\x08\x12\x0f\n\x07missing\x18\x03 \x01(\x0c\x12\x15\n\rchanged_count\x18\x04 \x01(\x05\x12\x11\n\tconflicts\x18\x05 \x03(\t\x12\x0c\n\x04kept\x18\x06 \x03(\t\x12\x17\n\x0funknown_digests\x18\x07 \x03(\t\x12\x13\n\x0bis_in_place\x18\x08 \x01(\x08\x12\x13\n\x0bleft_unix_s\x18\t \x01(\x01\x12\x0f\n\x07problem\x18\n \x01(\t\x12(\n\x06mirror\x18\x14 \x01(\x0b\x32\x18.dray.api.v1.MirrorState\"\xd5\x01\n\x0e\x44irectoryClaim\x12\'\n\x06volume\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.VolumeSpec\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\r\n\x05nodes\x18\x03 \x03(\t\x12\x13\n\x0bis_required\x18\x04 \x01(\x08\x12\x13\n\x0b\x63\x61ller_node\x18\x05 \x01(\t\x12\x1b\n\x13prefers_caller_node\x18\x06 \x01(\x08\x12\x19\n\x11has_local_content\x18\x07 \x01(\x08\x12\x1b\n\x13may_use_caller_node\x18\x08 \x01(\x08*\x81\x02\n\x0f\x44irectoryAction\x12 \n\x1c\x44IRECTORY_ACTION_UNSPECIFIED\x10\x00\x12!\n\x1d\x44IRECTORY_ACTION_LIST_MISSING\x10\x01\x12\x1c\n\x18\x44IRECTORY_ACTION_RECEIVE\x10\x02\x12\x19\n\x15\x44IRECTORY_ACTION_SEND\x10\x03\x12\x1a\n\x16\x44IRECTORY_ACTION_CHECK\x10\x04\x12\x1b\n\x17\x44IRECTORY_ACTION_UPDATE\x10\x05\x12\x1a\n\x16\x44IRECTORY_ACTION_ADOPT\x10\x06\x12\x1b\n\x17\x44IRECTORY_ACTION_LOCATE\x10\x07\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dray.api.v1.directories_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_DIRECTORYACTION']._serialized_start=644
-  _globals['_DIRECTORYACTION']._serialized_end=901
+  _globals['_DIRECTORYACTION']._serialized_start=868
+  _globals['_DIRECTORYACTION']._serialized_end=1125
   _globals['_DIRECTORYCOMMAND']._serialized_start=71
-  _globals['_DIRECTORYCOMMAND']._serialized_end=239
-  _globals['_DIRECTORYREPORT']._serialized_start=242
-  _globals['_DIRECTORYREPORT']._serialized_end=454
-  _globals['_DIRECTORYCLAIM']._serialized_start=457
-  _globals['_DIRECTORYCLAIM']._serialized_end=641
+  _globals['_DIRECTORYCOMMAND']._serialized_end=281
+  _globals['_MIRRORSTATE']._serialized_start=283
+  _globals['_MIRRORSTATE']._serialized_end=392
+  _globals['_DIRECTORYREPORT']._serialized_start=395
+  _globals['_DIRECTORYREPORT']._serialized_end=649
+  _globals['_DIRECTORYCLAIM']._serialized_start=652
+  _globals['_DIRECTORYCLAIM']._serialized_end=865
 # @@protoc_insertion_point(module_scope)

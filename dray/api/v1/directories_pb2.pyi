@@ -83,6 +83,7 @@ class DirectoryCommand(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
     WANTED_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
     action: Global___DirectoryAction.ValueType
     """What to do."""
     project: _builtins.str
@@ -97,6 +98,13 @@ class DirectoryCommand(_message.Message):
     def volume(self) -> _spec_pb2.VolumeSpec:
         """The volume, for the actions that concern one."""
 
+    @_builtins.property
+    def mirror(self) -> Global___MirrorState:
+        """The command concerns a server's directory, and `project` is the name of its mirror. `ADOPT`
+        stores the files at `path` as a version, `CHECK` only reads them, `UPDATE` gives the node's
+        mirror a version, and `LOCATE` reports the one that it has. Since wire minor 18.
+        """
+
     def __init__(
         self,
         *,
@@ -106,14 +114,55 @@ class DirectoryCommand(_message.Message):
         volume: _spec_pb2.VolumeSpec | None = ...,
         path: _builtins.str = ...,
         wanted: _builtins.bytes = ...,
+        mirror: Global___MirrorState | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "digest", b"digest", "path", b"path", "project", b"project", "volume", b"volume", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "digest", b"digest", "mirror", b"mirror", "path", b"path", "project", b"project", "volume", b"volume", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DirectoryCommand: _TypeAlias = DirectoryCommand  # noqa: Y015
+
+@_typing.final
+class MirrorState(_message.Message):
+    """A version of a server's directory."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIGEST_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    TASK_IDS_FIELD_NUMBER: _builtins.int
+    CONTENT_DIGEST_FIELD_NUMBER: _builtins.int
+    IS_MISSING_FIELD_NUMBER: _builtins.int
+    digest: _builtins.str
+    """The SHA-256 of its manifest, in hex; empty: there is none."""
+    sequence: _builtins.int
+    """A later version has a higher number."""
+    content_digest: _builtins.str
+    """In a report: identifies the names and contents of the files, without their owners and modes."""
+    is_missing: _builtins.bool
+    """In a report: the directory no longer exists, or its node was removed."""
+    @_builtins.property
+    def task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """In a command: the node's tasks that were assigned before the directory was read."""
+
+    def __init__(
+        self,
+        *,
+        digest: _builtins.str = ...,
+        sequence: _builtins.int = ...,
+        task_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        content_digest: _builtins.str = ...,
+        is_missing: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_digest", b"content_digest", "digest", b"digest", "is_missing", b"is_missing", "sequence", b"sequence", "task_ids", b"task_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorState: _TypeAlias = MirrorState  # noqa: Y015
 
 @_typing.final
 class DirectoryReport(_message.Message):
@@ -131,6 +180,7 @@ class DirectoryReport(_message.Message):
     IS_IN_PLACE_FIELD_NUMBER: _builtins.int
     LEFT_UNIX_S_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """Name of the node; the scheduler fills it in."""
     lacks_manifest: _builtins.bool
@@ -157,6 +207,10 @@ class DirectoryReport(_message.Message):
     def unknown_digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Versions that the volume has received, and whose manifests the node lacks."""
 
+    @_builtins.property
+    def mirror(self) -> Global___MirrorState:
+        """The response to a command with a `mirror`."""
+
     def __init__(
         self,
         *,
@@ -170,10 +224,11 @@ class DirectoryReport(_message.Message):
         is_in_place: _builtins.bool = ...,
         left_unix_s: _builtins.float = ...,
         problem: _builtins.str = ...,
+        mirror: Global___MirrorState | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "conflicts", b"conflicts", "is_in_place", b"is_in_place", "kept", b"kept", "lacks_manifest", b"lacks_manifest", "left_unix_s", b"left_unix_s", "missing", b"missing", "node", b"node", "problem", b"problem", "unknown_digests", b"unknown_digests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "conflicts", b"conflicts", "is_in_place", b"is_in_place", "kept", b"kept", "lacks_manifest", b"lacks_manifest", "left_unix_s", b"left_unix_s", "mirror", b"mirror", "missing", b"missing", "node", b"node", "problem", b"problem", "unknown_digests", b"unknown_digests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -194,6 +249,7 @@ class DirectoryClaim(_message.Message):
     CALLER_NODE_FIELD_NUMBER: _builtins.int
     PREFERS_CALLER_NODE_FIELD_NUMBER: _builtins.int
     HAS_LOCAL_CONTENT_FIELD_NUMBER: _builtins.int
+    MAY_USE_CALLER_NODE_FIELD_NUMBER: _builtins.int
     path: _builtins.str
     """The absolute path."""
     is_required: _builtins.bool
@@ -204,6 +260,10 @@ class DirectoryClaim(_message.Message):
     """A new volume uses the path on `caller_node`."""
     has_local_content: _builtins.bool
     """The caller has files for a new volume, so only a path that containers have used counts."""
+    may_use_caller_node: _builtins.bool
+    """A new volume uses the path on `caller_node`, unless the project's data is on another node or
+    that node takes no tasks.
+    """
     @_builtins.property
     def volume(self) -> _spec_pb2.VolumeSpec:
         """The directory's volume."""
@@ -222,10 +282,11 @@ class DirectoryClaim(_message.Message):
         caller_node: _builtins.str = ...,
         prefers_caller_node: _builtins.bool = ...,
         has_local_content: _builtins.bool = ...,
+        may_use_caller_node: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller_node", b"caller_node", "has_local_content", b"has_local_content", "is_required", b"is_required", "nodes", b"nodes", "path", b"path", "prefers_caller_node", b"prefers_caller_node", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller_node", b"caller_node", "has_local_content", b"has_local_content", "is_required", b"is_required", "may_use_caller_node", b"may_use_caller_node", "nodes", b"nodes", "path", b"path", "prefers_caller_node", b"prefers_caller_node", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1961,6 +1961,7 @@ class Mount(_message.Message):
     TMPFS_FIELD_NUMBER: _builtins.int
     IMAGE_SUBPATH_FIELD_NUMBER: _builtins.int
     FILES_DIGEST_FIELD_NUMBER: _builtins.int
+    SERVER_DIRECTORY_FIELD_NUMBER: _builtins.int
     kind: Global___MountKind.ValueType
     """What it is. Refused when absent."""
     source: _builtins.str
@@ -1991,6 +1992,10 @@ class Mount(_message.Message):
     def tmpfs(self) -> Global___TmpfsOptions:
         """Options of TMPFS."""
 
+    @_builtins.property
+    def server_directory(self) -> Global___ServerDirectory:
+        """TMPFS: this directory takes the place of the tmpfs, read-only. Since wire minor 18."""
+
     def __init__(
         self,
         *,
@@ -2004,14 +2009,45 @@ class Mount(_message.Message):
         tmpfs: Global___TmpfsOptions | None = ...,
         image_subpath: _builtins.str = ...,
         files_digest: _builtins.str = ...,
+        server_directory: Global___ServerDirectory | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["bind", b"bind", "tmpfs", b"tmpfs", "volume", b"volume"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["bind", b"bind", "server_directory", b"server_directory", "tmpfs", b"tmpfs", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind", b"bind", "consistency", b"consistency", "files_digest", b"files_digest", "image_subpath", b"image_subpath", "kind", b"kind", "read_only", b"read_only", "source", b"source", "target", b"target", "tmpfs", b"tmpfs", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind", b"bind", "consistency", b"consistency", "files_digest", b"files_digest", "image_subpath", b"image_subpath", "kind", b"kind", "read_only", b"read_only", "server_directory", b"server_directory", "source", b"source", "target", b"target", "tmpfs", b"tmpfs", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Mount: _TypeAlias = Mount  # noqa: Y015
+
+@_typing.final
+class ServerDirectory(_message.Message):
+    """A directory of one node that containers only read. Other nodes get a mirror of it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """Name of the node."""
+    path: _builtins.str
+    """The absolute path on that node."""
+    key: _builtins.str
+    """The path relative to the project's directory: "./certs"."""
+    def __init__(
+        self,
+        *,
+        node: _builtins.str = ...,
+        path: _builtins.str = ...,
+        key: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "node", b"node", "path", b"path"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServerDirectory: _TypeAlias = ServerDirectory  # noqa: Y015
 
 @_typing.final
 class FileMount(_message.Message):

@@ -208,10 +208,12 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.ImageOptions: _classify("reference platform pull_policy pull_refresh_after_s"),
     model.EnvVar: _classify("name value"),
     model.Mount: _classify(
-        "kind source target read_only bind volume tmpfs files_digest",  # see `ContainerSpec.mounts`
+        # See `ContainerSpec.mounts`.
+        "kind source target read_only bind volume tmpfs files_digest server_directory",
         consistency=_require_each("volumes", "mount_option", "default|consistent|cached|delegated"),
         image_subpath=_SUBPATH,
     ),
+    model.ServerDirectory: _classify("node path key"),
     model.BindOptions: _classify(
         "create_host_path",
         propagation=_require_each("volumes", "mount_option", "r?private"),

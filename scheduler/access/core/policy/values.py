@@ -88,6 +88,10 @@ def judge_security_options(security: Security, _project: str) -> Iterator[str]:
 def judge_mounts(container: ContainerSpec, _project: str) -> Iterator[str]:
     """Yield the mounts of anything but a volume or a tmpfs."""
     for mount in container.mounts:
+        if mount.server_directory is not None:
+            yield from _judge_bind_mount(
+                Mount(MountKind.BIND, mount.server_directory.path, mount.target, read_only=True)
+            )
         if "{{" in mount.source:  # the node would expand it after this check
             yield Forbidden("a template in the source of a mount")
         elif is_socket_mount(mount):
