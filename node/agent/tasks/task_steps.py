@@ -87,6 +87,7 @@ from dray.node.runtime.interface import (
     StartResult,
     VolumeRequest,
 )
+from dray.node.volumes.inventory.core import ACCEPT_UNKNOWN_LABEL
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.keeping import VolumeKeeping
 from dray.node.volumes.local.directories import LocalDirectories
@@ -565,7 +566,10 @@ class TaskStepExecutor:
         if not has_data(entry.template.container):
             return await self._start_with_leases(work, state)
         async with self._data_inspector.guard_start(
-            state.container_id, is_job=entry.is_job, is_tenant=entry.confinement is not None
+            state.container_id,
+            is_job=entry.is_job,
+            is_tenant=entry.confinement is not None,
+            accepts_unknown=ACCEPT_UNKNOWN_LABEL in entry.template.container.labels,
         ) as rival:
             if rival:
                 return StepFailed(f"waits: {rival}", RIVAL_POLL_INTERVAL_S)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import os
 import stat
 import threading
@@ -15,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 READ_TIMEOUT_S: Final = 1.5
+LATE_RESULT_TTL_S: Final = 30.0  # several retries of a task that waits
 THREADS_MAX: Final = 256  # those that hang never end
 ENTRIES_MAX: Final = 5_000
 _TOP_ENTRIES_MAX: Final = 8  # a database's volume has few; this runs for each volume every minute
@@ -53,7 +55,22 @@ class Contents:
     modified_unix_s: float = 0.0
 
 
-def read_contents(path: str) -> Contents:
+@dataclass(frozen=True, slots=True)
+class Unknown:
+    """The result of a read that has failed or not ended; it is neither true nor false.
+
+    Attributes:
+        is_top_readable: Only the access to a subdirectory was denied.
+    """
+
+    cause: str
+    is_top_readable: bool = False
+
+    def __bool__(self) -> bool:
+        raise AssertionError("an unknown result was used as yes or no")
+
+
+def read_contents(path: str, timeout_s: float = _WALK_TIMEOUT_S) -> Contents:
     """Return what a file or a directory contains, without following links below it; blocks.
 
     Raises:
@@ -65,25 +82,35 @@ def read_contents(path: str) -> Contents:
         return Contents()
     if not stat.S_ISDIR(root.st_mode):
         return Contents(True, True, size_bytes=root.st_size, modified_unix_s=root.st_mtime)
-    deadline_s = time.monotonic() + _WALK_TIMEOUT_S
+    deadline_s = time.monotonic() + timeout_s
     # By name first: the walk may end before it has listed a large directory.
     known = (kind for name, kind in _DATABASE_BY_FILE.items() if os.path.lexists(f"{path}/{name}"))
     database, directory = next(known, ""), "."
     has_files, is_partial, size_bytes, modified_unix_s = False, False, 0, 0.0
-    for count, (parents, name, status) in enumerate(_walk(path, root.st_dev)):
-        kind = _DATABASE_BY_FILE.get(name, "") if len(parents) <= _DATABASE_DEPTH_MAX else ""
-        # An all-in-one image has a cache beside its database.
-        if kind and (not database or (database == "Redis" != kind and directory != ".")):
-            database, directory = kind, "/".join(parents) or "."
-        if stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
-            has_files, size_bytes = True, size_bytes + status.st_size
-            modified_unix_s = max(modified_unix_s, status.st_mtime)
-        if count >= ENTRIES_MAX or (has_files and time.monotonic() > deadline_s):
-            is_partial = True
-            break
+    try:
+        for count, (parents, name, status) in enumerate(_walk(path, root.st_dev)):
+            kind = _DATABASE_BY_FILE.get(name, "") if len(parents) <= _DATABASE_DEPTH_MAX else ""
+            # An all-in-one image has a cache beside its database.
+            if kind and (not database or (database == "Redis" != kind and directory != ".")):
+                database, directory = kind, "/".join(parents) or "."
+            if stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
+                has_files, size_bytes = True, size_bytes + status.st_size
+                modified_unix_s = max(modified_unix_s, status.st_mtime)
+            if count >= ENTRIES_MAX or (has_files and time.monotonic() > deadline_s):
+                is_partial = True
+                break
+    except PermissionError:  # as on NFS with `root_squash`
+        if not database:
+            raise
+        is_partial = True
     return Contents(
         True, has_files or is_partial, database, directory, size_bytes, is_partial, modified_unix_s
     )
+
+
+def read_contents_without_timeout(path: str) -> Contents:
+    """Like `read_contents`, with a result that does not depend on the speed of the disk."""
+    return read_contents(path, math.inf)
 
 
 def has_lasting_database(directory: str) -> bool:
@@ -117,7 +144,8 @@ def _walk(path: str, device: int) -> Iterator[tuple[tuple[str, ...], str, os.sta
                 except FileNotFoundError:
                     continue
                 yield parents, entry.name, status
-                if stat.S_ISDIR(status.st_mode) and status.st_dev == device:
+                is_reserved = entry.name == "lost+found" and not os.access(entry.path, os.R_OK)
+                if stat.S_ISDIR(status.st_mode) and status.st_dev == device and not is_reserved:
                     pending.append((*parents, entry.name))
 
 
@@ -125,32 +153,45 @@ class PathReader:
     """Calls blocking functions of a path, outside the event loop's shared pool of threads.
 
     Callers share a running call, so a path that hangs takes one thread and delays them only once.
+    A result that arrives after the timeout is kept for a while, so a caller that retries gets it.
     """
 
     def __init__(self, timeout_s: float = READ_TIMEOUT_S) -> None:
         self._timeout_s = timeout_s
-        self._running: dict[tuple[object, str], tuple[asyncio.Future[Any], float]] = {}
+        self._calls: dict[tuple[object, str], tuple[asyncio.Future[Any], float]] = {}
 
-    async def call(self, function: Callable[[str], _Result], path: str) -> _Result | None:
-        """Return the function's result; None: it timed out, or raised `OSError`."""
+    async def call(self, function: Callable[[str], _Result], path: str) -> _Result | Unknown:
+        """Return the function's result, or why there is none: a timeout or an `OSError`."""
         loop, key = asyncio.get_running_loop(), (function, path)
 
-        def finish(result: _Result | None) -> None:
-            self._running.pop(key)[0].set_result(result)
+        def finish(result: _Result | Unknown) -> None:
+            future.set_result(result)
+            if loop.time() >= deadline_s:
+                loop.call_later(LATE_RESULT_TTL_S, self._calls.pop, key)
+            else:
+                del self._calls[key]
 
         def run() -> None:
-            result = None
-            # None tells the caller that it is unreadable.
-            with contextlib.suppress(OSError, ValueError):
-                result = function(path)
+            result = _call_blocking(function, path)
             with contextlib.suppress(RuntimeError):  # the loop has closed
                 loop.call_soon_threadsafe(finish, result)
 
-        if key not in self._running:
-            if len(self._running) >= THREADS_MAX:
-                return None
-            self._running[key] = (loop.create_future(), loop.time() + self._timeout_s)
+        if key not in self._calls:
+            if sum(not call.done() for call, _ in self._calls.values()) >= THREADS_MAX:
+                return Unknown("too many other reads hang")
             threading.Thread(target=run, name="read-path", daemon=True).start()
-        future, deadline_s = self._running[key]
+            self._calls[key] = (loop.create_future(), loop.time() + self._timeout_s)
+        future, deadline_s = self._calls[key]
         await asyncio.wait({future}, timeout=max(0.0, deadline_s - loop.time()))
-        return future.result() if future.done() else None
+        return future.result() if future.done() else Unknown("no response yet")
+
+
+def _call_blocking(function: Callable[[str], _Result], path: str) -> _Result | Unknown:
+    try:
+        return function(path)
+    except OSError as error:
+        is_below = str(error.filename).startswith(f"{path}/")
+        cause = error.strerror or type(error).__name__
+        return Unknown(cause, is_top_readable=is_below and isinstance(error, PermissionError))
+    except ValueError:
+        return Unknown("invalid path")

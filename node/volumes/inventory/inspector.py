@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import os
 import posixpath
-import weakref
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from dataclasses import replace
@@ -23,13 +22,23 @@ from dray.node.runtime.core.volumes import LABEL_VOLUME_PROJECT
 from dray.node.runtime.interface import Runtime
 from dray.node.runtime.setups import ContainerSetup
 from dray.node.volumes.capture.mounts import is_within
-from dray.node.volumes.inventory.core import DatabaseUse, describe_rival, find_rival
+from dray.node.volumes.inventory.core import (
+    ANY_ENGINE,
+    DatabaseUse,
+    Location,
+    describe_rival,
+    find_possible_rival,
+    find_rival,
+    may_share_files,
+)
 from dray.node.volumes.inventory.files import (
     Contents,
     PathReader,
+    Unknown,
     has_database_near_top,
     has_lasting_database,
     read_contents,
+    read_contents_without_timeout,
 )
 from dray.node.volumes.inventory.processes import (
     ServerProcess,
@@ -44,6 +53,7 @@ _ORPHANS_MAX: Final = 10
 _ORPHANS_TIMEOUT_S: Final = 1.0
 _SECOND_SERVERS_MAX: Final = 100
 _CONCURRENT_READS_MAX: Final = 16  # of one query
+_NO_SERVERS: Final = frozenset[ServerProcess]()
 _SERVER_START_S: Final = 60.0  # for a container's script to start its server
 
 
@@ -55,8 +65,8 @@ class DataInspector:
         self._clock = clock
         self._proc = proc
         self._paths = PathReader()
-        self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
-        self._sharing: tuple[list[str], frozenset[ServerProcess]] = ([], frozenset())
+        self._starting: dict[asyncio.Event, Sequence[DatabaseUse]] = {}
+        self._sharing: tuple[list[str], frozenset[ServerProcess] | Unknown] | None = None
         self._shared_uses: list[DatabaseUse] = []
         self._volume_directories: dict[tuple[str, float], str] = {}
         self.database_volumes: set[tuple[str, float]] = set()
@@ -70,27 +80,28 @@ class DataInspector:
         mounted = (mount.source for setup in composed for mount in _list_written(setup))
         orphans = await self._list_orphans(query) if query.with_orphans else ()
         names = list(dict.fromkeys((*query.names, *mounted, *orphans)))[:NAMES_MAX]
-        mountinfo = await asyncio.to_thread(Path("/proc/self/mountinfo").read_bytes)
-        exports = {m.path: m.export for m in parse_network_mounts(os.fsdecode(mountinfo))}
+        exports = await asyncio.to_thread(_read_exports)
         entries: dict[str, tuple[str, DataEntry]] = {}
         unread: list[str] = []
         semaphore = asyncio.Semaphore(_CONCURRENT_READS_MAX)
 
         async def read(name: str, path: str, owner: str) -> None:
-            above = max((top for top in exports if is_within(path, top)), key=len, default="")
-            if not path or exports.get(above):
+            if not path or _find_export(exports, path):
                 entries[name] = ("", DataEntry(name, is_remote=True, project=owner))
                 return
             async with semaphore:
-                contents = await self._paths.call(read_contents, path)
-            if contents is None:
+                contents, real_path = await asyncio.gather(
+                    self._paths.call(read_contents, path), self._paths.call(os.path.realpath, path)
+                )
+            if isinstance(contents, Unknown) or isinstance(real_path, Unknown):
                 unread.append(name)
             elif contents.exists:
-                entries[name] = (await self._resolve(path), _build_entry(name, owner, contents))
+                entries[name] = (real_path, _build_entry(name, owner, contents))
 
         located = [(name, *place) for name in names if (place := await self._locate(name))]
         await asyncio.gather(*(read(*place) for place in located))
-        running = await self._list_users([path for path, _ in entries.values() if path])
+        paths = [path for path, _ in entries.values() if path]
+        running = await self._list_users(paths)
         writers = await self._list_writers({s.name: s for s in (*running, *composed)}.values())
         return DataInventory(
             tuple(
@@ -102,32 +113,71 @@ class DataInspector:
 
     @contextlib.asynccontextmanager
     async def guard_start(
-        self, container_id: str, *, is_job: bool, is_tenant: bool
+        self, container_id: str, *, is_job: bool, is_tenant: bool, accepts_unknown: bool = False
     ) -> AsyncIterator[str]:
         """Give the reason why a created container must not start; empty: it may, in the block.
 
-        No other task starts on the same database during the block.
+        It must not while another server uses its database, or while that is unknown. No other task
+        starts on the same database during the block.
         """
         setup = await self._runtime.read_setup(container_id)
         uses = await self._list_databases(setup) if setup and not setup.is_running else []
-        async with contextlib.AsyncExitStack() as stack:
-            for directory in sorted({use.directory for use in uses}):
-                await stack.enter_async_context(self._locks.setdefault(directory, asyncio.Lock()))
-            users = await self._list_users([use.directory for use in uses])
-            running = [use for user in users for use in await self._list_databases(user)]
-            if running:
-                processes = await self._paths.call(read_server_processes, self._proc)
-                now_s = self._clock.unix_s()
-                running = [
-                    replace(use, may_serve=processes is None or _is_starting(use, now_s))
-                    for use in await self._mark_served(running, processes or ())
-                ]
+        async with self._lock(uses):
+            running = await self._list_neighbors(uses)
+            checks = (find_rival,) if accepts_unknown else (find_rival, find_possible_rival)
             reasons = (
                 describe_rival(use, rival, is_tenant=is_tenant)
+                for check in checks
                 for use in uses
-                if (rival := find_rival(use, running, is_job=is_job))
+                if (rival := check(use, running, is_job=is_job))
             )
             yield next(reasons, "")
+
+    @contextlib.asynccontextmanager
+    async def _lock(self, uses: Sequence[DatabaseUse]) -> AsyncIterator[None]:
+        """Wait for the starts of possible rivals, and make later ones wait for the block."""
+
+        def is_conflict(first: DatabaseUse, second: DatabaseUse) -> bool:
+            if not (first.unread or second.unread):
+                return first.directory == second.directory
+            started = replace(second, may_serve=True)
+            return find_possible_rival(first, [started], is_job=False) is not None
+
+        earlier = [
+            event
+            for event, others in self._starting.items()
+            if any(is_conflict(use, other) for use in uses for other in others)
+        ]
+        done = asyncio.Event()
+        self._starting[done] = uses
+        try:
+            for event in earlier:
+                await event.wait()
+            yield
+        finally:
+            del self._starting[done]
+            done.set()
+
+    async def _list_neighbors(self, uses: Sequence[DatabaseUse]) -> list[DatabaseUse]:
+        """Return how running containers use, or may use, the same databases."""
+        users = await self._list_users(
+            [use.directory for use in uses],
+            below=[
+                "/" if use.location is Location.ANYWHERE else use.directory
+                for use in uses
+                if use.location is not Location.EXACT
+            ],
+        )
+        running = [
+            replace(other, may_serve=_is_starting(other, self._clock.unix_s()))
+            for user in users
+            for other in await self._list_databases(user)
+            if any(may_share_files(use, other) for use in uses)
+        ]
+        if not running:
+            return []
+        processes = await self._paths.call(read_server_processes, self._proc)
+        return [await self._mark_served(use, processes) for use in running]
 
     async def list_second_servers(
         self, task_ids: Collection[str], tenant_ids: Collection[str]
@@ -139,11 +189,19 @@ class DataInspector:
         containers = await self._runtime.list_mounts() if task_ids else ()
         counts = Counter(path for container in containers for path in container.writable_paths)
         ids = [c.container_id for c in containers if any(counts[p] > 1 for p in c.writable_paths)]
-        seen = await self._paths.call(read_server_processes, self._proc) if ids else None
-        if (sharing := (ids, seen or frozenset())) != self._sharing:
-            setups = await self._read_setups(ids)
-            uses = [use for setup in setups for use in await self._list_databases(setup)]
-            self._shared_uses, self._sharing = await self._mark_served(uses, seen or ()), sharing
+        seen = await self._paths.call(read_server_processes, self._proc) if ids else _NO_SERVERS
+        if (ids, seen) != self._sharing:
+            uses = [
+                await self._mark_served(use, seen)
+                for setup in await self._read_setups(ids)
+                for use in await self._list_databases(setup)
+            ]
+            # A container that cannot be read keeps its last result, and is read again next time.
+            unread = {use.setup.container_id for use in uses if use.unread}
+            kept = [use for use in self._shared_uses if use.setup.container_id in unread]
+            known = (use for use in (*kept, *uses) if not use.unread)
+            self._shared_uses = list({(u.setup.name, u.directory): u for u in known}.values())
+            self._sharing = None if unread else (ids, seen)
         return tuple(
             SecondServer(
                 use.setup.project,
@@ -168,19 +226,33 @@ class DataInspector:
                 known[key] = place[0] if place else ""
             if not known[key]:
                 continue
-            if await self._paths.call(has_database_near_top, known[key]):
+            if await self._paths.call(has_database_near_top, known[key]) is True:
                 self.database_volumes.add(key)
 
     async def _mark_served(
-        self, uses: Iterable[DatabaseUse], processes: Collection[ServerProcess]
-    ) -> list[DatabaseUse]:
-        """Return the uses with the servers that their containers run on them."""
-        marked = []
-        for use in uses:
-            place = await self._paths.call(read_directory_id, use.directory) if processes else None
-            is_served = any(p.serves(use.setup.container_id, use.files, place) for p in processes)
-            marked.append(replace(use, served_engine=use.files if is_served else ""))
-        return marked
+        self, use: DatabaseUse, processes: Collection[ServerProcess] | Unknown
+    ) -> DatabaseUse:
+        """Return a use with the server that its container runs on it."""
+        if identify_engine(use.setup.spec) or not use.files:
+            return use
+        if isinstance(processes, Unknown):
+            unread = use.unread or f"the list of processes ({processes.cause})"
+            return replace(use, served_engine=use.files, unread=unread)
+        served = replace(use, served_engine=use.files)
+        for process in processes:
+            is_same_engine = use.files in (process.engine, ANY_ENGINE)
+            if not (is_same_engine and process.is_in(use.setup.container_id)):
+                continue
+            if use.unread or not process.directory_link:
+                return served
+            paths = (use.directory, process.directory_link)
+            first, second = [await self._paths.call(read_directory_id, path) for path in paths]
+            for result in (first, second):
+                if isinstance(result, Unknown):
+                    return replace(served, unread=f"a server's directory ({result.cause})")
+            if first == second:
+                return served
+        return use
 
     async def _list_orphans(self, query: DataQuery) -> list[str]:
         """Return unused volumes with a database that a project may have had before.
@@ -203,7 +275,8 @@ class DataInspector:
                         is_renamed or (is_anonymous and volume.project in ("", project))
                     ):
                         continue
-                    if await self._paths.call(has_lasting_database, f"{root}/{volume.name}/_data"):
+                    directory = f"{root}/{volume.name}/_data"
+                    if await self._paths.call(has_lasting_database, directory) is True:
                         names.append(volume.name)
         return names[:_ORPHANS_MAX]
 
@@ -219,20 +292,27 @@ class DataInspector:
         is_bind = not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(","))
         return options.get("device", "") if is_bind else "", project
 
-    async def _resolve(self, path: str) -> str:
-        return await self._paths.call(os.path.realpath, path) or posixpath.normpath(path)
+    async def _resolve(self, path: str) -> str | Unknown:
+        """Return a path without links."""
+        real_path = await self._paths.call(os.path.realpath, path)
+        if isinstance(real_path, Unknown):
+            # A file server that hangs must not hold back the tasks whose data is elsewhere.
+            exports = await asyncio.to_thread(_read_exports)
+            return posixpath.normpath(path) if _find_export(exports, path) else real_path
+        return real_path
 
     async def _locate_mount(self, setup: ContainerSetup, mount: Mount) -> str:
-        """Return the real path of a mount's volume or directory; empty: it has none."""
+        """Return the path of a mount's volume or directory; empty: it has none."""
         place = await self._locate(mount.source)
-        path = (place[0] if place else "") or setup.mount_points.get(mount.source, "")
-        return await self._resolve(path) if path else ""
+        return (place[0] if place else "") or setup.mount_points.get(mount.source, "")
 
     async def _read_setups(self, container_ids: Iterable[str]) -> list[ContainerSetup]:
         return [setup for key in container_ids if (setup := await self._runtime.read_setup(key))]
 
-    async def _list_users(self, directories: Collection[str]) -> list[ContainerSetup]:
-        """Return the running containers that may write to one of these real directories."""
+    async def _list_users(
+        self, directories: Collection[str], below: Collection[str] = ()
+    ) -> list[ContainerSetup]:
+        """Return the running containers that may write to some real directories or below others."""
         if not directories:
             return []
         containers = await self._runtime.list_mounts()
@@ -240,11 +320,16 @@ class DataInspector:
         real_root = await self._resolve(volumes_root)
         relevant = set()
         for path in {path for container in containers for path in container.writable_paths} - {"/"}:
-            if is_within(path, volumes_root):  # most are, and need no thread each
-                real = real_root + path.removeprefix(volumes_root)
+            # Most paths are volumes, which need no thread each.
+            if isinstance(real_root, str) and is_within(path, volumes_root):
+                real: str | Unknown = real_root + path.removeprefix(volumes_root)
             else:
                 real = await self._resolve(path)
-            if any(is_within(directory, real) for directory in directories):
+            if (
+                isinstance(real, Unknown)
+                or any(is_within(directory, real) for directory in directories)
+                or any(is_within(real, directory) for directory in below)
+            ):
                 relevant.add(path)
         ids = (c.container_id for c in containers if not relevant.isdisjoint(c.writable_paths))
         return [setup for setup in await self._read_setups(ids) if setup.is_running]
@@ -266,26 +351,65 @@ class DataInspector:
                     bool(setup.task_id),
                 )
                 if path := await self._locate_mount(setup, mount):
-                    writers.setdefault(path, []).append(writer)
+                    real = await self._resolve(path)
+                    writers.setdefault(path if isinstance(real, Unknown) else real, []).append(
+                        writer
+                    )
         return writers
 
     async def _list_databases(self, setup: ContainerSetup) -> list[DatabaseUse]:
         """Return the databases of a container: by its configuration, or else by their files."""
-        configured, engine = find_database_mounts(setup.spec), identify_engine(setup.spec)
-        uses = []
-        for mount in configured or _list_written(setup):
-            if not (root := await self._locate_mount(setup, mount)):
-                continue
-            path = posixpath.normpath(f"{root}/{locate_database(setup.spec, mount)}")
-            contents = await self._paths.call(read_contents, path) or Contents()
-            is_nested = contents.database_directory != "."
-            if configured:
-                files = "" if is_nested else contents.database
-                uses.append(DatabaseUse(setup, path, mount.source, files))
-            elif contents.database and engine in ("", contents.database):
-                path = posixpath.normpath(f"{path}/{contents.database_directory}")
-                uses.append(DatabaseUse(setup, path, mount.source, contents.database, is_nested))
-        return uses
+        configured = find_database_mounts(setup.spec)
+        return [
+            use
+            for mount in configured or _list_written(setup)
+            if (use := await self._find_database(setup, mount, is_configured=bool(configured)))
+        ]
+
+    async def _find_database(
+        self, setup: ContainerSetup, mount: Mount, *, is_configured: bool
+    ) -> DatabaseUse | None:
+        """Return the database that a mount has or may have; None: it is known to have none."""
+        if not (source := await self._locate_mount(setup, mount)):
+            return None
+        engine, root = identify_engine(setup.spec), await self._resolve(source)
+        use = DatabaseUse(setup, source, mount.source, engine or ANY_ENGINE)
+        if isinstance(root, Unknown):
+            return replace(use, unread=f"a mount's path ({root.cause})", location=Location.ANYWHERE)
+        path = posixpath.normpath(f"{root}/{locate_database(setup.spec, mount)}")
+        use = replace(use, directory=path)
+        if is_configured and engine:  # the files would add nothing
+            return use
+        contents = await self._paths.call(read_contents, path)
+        if isinstance(contents, Contents) and contents.is_partial:
+            is_at_top = bool(contents.database) and contents.database_directory == "."
+            if not (is_at_top or is_configured):
+                contents = await self._paths.call(read_contents_without_timeout, path)
+        if isinstance(contents, Unknown):
+            return replace(
+                use,
+                is_nested=contents.is_top_readable and not is_configured,
+                unread=f"the files ({contents.cause})",
+                location=Location.EXACT if is_configured else Location.AT_OR_BELOW,
+            )
+        is_nested = contents.database_directory != "."
+        if is_configured:
+            return replace(use, files="" if is_nested else contents.database)
+        if not contents.database or engine not in ("", contents.database):
+            return None
+        path = posixpath.normpath(f"{path}/{contents.database_directory}")
+        return DatabaseUse(setup, path, mount.source, contents.database, is_nested)
+
+
+def _read_exports() -> dict[str, str]:
+    mountinfo = os.fsdecode(Path("/proc/self/mountinfo").read_bytes())
+    return {mount.path: mount.export for mount in parse_network_mounts(mountinfo)}
+
+
+def _find_export(exports: dict[str, str], path: str) -> str:
+    """Return the network file system that has a path; empty: it is local."""
+    above = max((top for top in exports if is_within(path, top)), key=len, default="")
+    return exports.get(above, "")
 
 
 def _is_starting(use: DatabaseUse, now_unix_s: float) -> bool:

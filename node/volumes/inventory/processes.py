@@ -20,34 +20,35 @@ class ServerProcess:
 
     Attributes:
         cgroups: Its control groups, whose paths contain its container's id.
-        directory_id: The device and inode of its data directory; None: not known.
+        directory_link: A link to its data directory; empty: the process does not reveal it.
     """
 
     engine: str
     cgroups: str
-    directory_id: tuple[int, int] | None
+    directory_link: str
 
-    def serves(self, container_id: str, engine: str, directory_id: tuple[int, int] | None) -> bool:
-        """Return whether it is a container's server on the files in a directory."""
-        is_own = bool(container_id) and container_id in self.cgroups
-        return is_own and self.engine == engine and self.directory_id in (None, directory_id)
+    def is_in(self, container_id: str) -> bool:
+        """Return whether it runs in a container."""
+        return bool(container_id) and container_id in self.cgroups
 
 
 def read_server_processes(proc: str) -> frozenset[ServerProcess]:
-    """Return the servers in a proc file system; blocks, also on a server's hanging mount."""
+    """Return the servers in a proc file system; blocks, but touches none of their mounts."""
     servers = set()
     for pid in filter(str.isdecimal, os.listdir(proc)):
         process = Path(proc, pid)
-        with contextlib.suppress(OSError):  # it has exited
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has exited
             if engine := get_program_engine(os.fsdecode((process / "comm").read_bytes()).strip()):
                 cgroups = os.fsdecode((process / "cgroup").read_bytes())
-                is_located = engine in _ENGINES_IN_DIRECTORY
-                directory_id = read_directory_id(f"{process}/cwd") if is_located else None
-                servers.add(ServerProcess(engine, cgroups, directory_id))
+                link = f"{process}/cwd" if engine in _ENGINES_IN_DIRECTORY else ""
+                servers.add(ServerProcess(engine, cgroups, link))
     return frozenset(servers)
 
 
-def read_directory_id(path: str) -> tuple[int, int]:
-    """Return a directory's device and inode, which are the same in each of its mounts; blocks."""
-    status = os.stat(path)
+def read_directory_id(path: str) -> tuple[int, int] | None:
+    """Return a directory's device and inode, which all its mounts share; None: it is gone."""
+    try:
+        status = os.stat(path)
+    except (FileNotFoundError, ProcessLookupError):
+        return None
     return status.st_dev, status.st_ino

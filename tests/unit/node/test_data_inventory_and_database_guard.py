@@ -14,7 +14,7 @@ from dray.clock import SystemClock
 from dray.node.runtime.docker.core.setups import parse_setup
 from dray.node.runtime.interface import ContainerMounts
 from dray.node.volumes.inventory import files
-from dray.node.volumes.inventory.files import PathReader, read_contents
+from dray.node.volumes.inventory.files import PathReader, Unknown, read_contents
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.views import DataQuery, DataWriter, StorageAnswer, StoredVolume
 from tests.support.deadlines import HANG_TIMEOUT_S
@@ -25,9 +25,8 @@ COMPOSED = {"com.docker.compose.project": "shop", "com.docker.compose.service": 
 
 @pytest.fixture(autouse=True)
 def _long_timeouts(monkeypatch):
-    """The inspector leaves out what it cannot read within 0.2 to 1.5 s."""
+    """These tests ask once, and expect yes or no; `test_database_guard_unknown.py` retries."""
     module = "dray.node.volumes.inventory.inspector"
-    monkeypatch.setattr(files, "_WALK_TIMEOUT_S", HANG_TIMEOUT_S)
     monkeypatch.setattr(f"{module}._ORPHANS_TIMEOUT_S", HANG_TIMEOUT_S)
     monkeypatch.setattr(f"{module}.PathReader", lambda: PathReader(HANG_TIMEOUT_S))
 
@@ -241,7 +240,7 @@ def test_a_postgres_directory_is_reported_in_preference_to_a_redis_dump(tmp_path
     for path in ("redis/dump.rdb", "postgres/15/PG_VERSION"):
         (tmp_path / path).parent.mkdir(parents=True)
         (tmp_path / path).write_text("x")
-    assert read_contents(str(tmp_path)).database_directory == "postgres/15"
+    assert files.read_contents_without_timeout(str(tmp_path)).database_directory == "postgres/15"
 
 
 async def test_repeated_reads_of_a_hanging_path_time_out_using_one_thread():
@@ -253,7 +252,7 @@ async def test_repeated_reads_of_a_hanging_path_time_out_using_one_thread():
         return released.wait()
 
     reader = PathReader(timeout_s=0.01)
-    assert [await reader.call(hang, "/nfs") for _ in range(3)] == [None] * 3
+    assert [await reader.call(hang, "/nfs") for _ in range(3)] == [Unknown("no response yet")] * 3
     released.set()
     while not threads:
         await asyncio.sleep(0)
