@@ -1,7 +1,7 @@
 """Set and list secrets, or rotate the key that encrypts them in etcd.
 
 A value that is set stays in the cluster: `dray up` keeps it wherever the secret's file or variable
-is absent. No command prints it.
+is absent, or still has an earlier value. No command prints it.
 
 To rotate the key, run `dray secrets rotate`. When `dray secrets show` reports that nothing needs
 the old key, run `dray secrets rotate --finish`.

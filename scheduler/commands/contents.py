@@ -10,7 +10,7 @@ from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.core.rules.contents import StoredContents
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.keys import content_key
+from dray.scheduler.store.core.keys import KeyKind, content_key, prefix_of
 from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
 from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.interface import Put, Store, Txn
@@ -42,6 +42,26 @@ class ProjectContentStore:
         return {
             lookup_key: content for lookup_key, content in contents.items() if content is not None
         }
+
+    async def read_legacy_values(
+        self, project: str, known: StoredContents
+    ) -> dict[str, list[bytes]]:
+        """Return the earlier values that the store still has of secrets without a history, by key.
+
+        Schedulers up to 70e288b2 recorded no history, but a replaced value stays in the store until
+        its project's next write.
+        """
+        prefix, values = prefix_of(KeyKind.CONTENT, project), dict[str, list[bytes]]()
+        contents = self._environment.mirror.snapshot.contents
+        for key, ref in [item for item in contents.items() if item[0].startswith(prefix)]:
+            current = known.get((ref.kind, ref.key)) if ref.kind is ContentKind.SECRET else None
+            if current is None or current.history or current.ref.digest == ref.digest:
+                continue
+            other = await self._read_and_decrypt(key)
+            # A newer one is from an apply that was refused, and may be retried.
+            if other is not None and other.created_unix_s < current.created_unix_s:
+                values.setdefault(ref.key, []).append(other.content)
+        return values
 
     async def read_credentials(self, project: str, registry: str) -> bytes:
         """Return the credentials that a project has for a registry; empty: none."""

@@ -98,6 +98,7 @@ class ApplyRequest:
         reverted_from: If it undoes an apply, the restored revisions by service; else None.
         source: The files that `spec` was loaded from; None: the stored source stays.
         orphans: The deployed services that those files do not have; empty if unknown.
+        warnings: About requested values that `spec` no longer has; a sync stores them.
     """
 
     spec: ProjectSpec
@@ -109,6 +110,7 @@ class ApplyRequest:
     reverted_from: Mapping[str, int] | None = None
     source: ProjectSource | None = None
     orphans: frozenset[str] = frozenset()
+    warnings: tuple[str, ...] = ()
 
 
 # --- apply ---

@@ -32,7 +32,11 @@ class SecretHandlers(Handlers):
         apply.project.name = request.project
         intent = WriteIntent.from_request(request_id_of(request.write), request)
         result = await self._app.get(ProjectWriteHandlers).apply_spec(
-            apply, spec, dataclasses.replace(intent, method="ApplyProject"), apply_with_users
+            apply,
+            spec,
+            dataclasses.replace(intent, method="ApplyProject"),
+            apply_with_users,
+            sets_secrets=True,
         )
         applied = result.reply
         response = SetSecretResponse(

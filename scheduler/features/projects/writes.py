@@ -25,6 +25,7 @@ from dray.scheduler.commands.core.releases import promote_service, revert_projec
 from dray.scheduler.commands.core.rules.autoscaled_replicas import manual_scale_warnings
 from dray.scheduler.commands.core.rules.checks import check_project, list_ipv6_warnings
 from dray.scheduler.commands.core.rules.contents import (
+    StoredContents,
     plan_contents,
     with_relabeled_entries,
     with_stored_secrets,
@@ -34,6 +35,7 @@ from dray.scheduler.commands.core.rules.directories import (
     check_run_mounts_directories,
     list_unused_directory_warnings,
 )
+from dray.scheduler.commands.core.rules.secret_history import choose_secret_values
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
 from dray.scheduler.features.images.lost_builds import commit_revert
@@ -85,6 +87,8 @@ class ProjectWriteHandlers(Handlers):
         spec: ProjectSpec,
         intent: WriteIntent,
         draft_apply: ApplyDrafter | None = None,
+        *,
+        sets_secrets: bool = False,
     ) -> HandlerResult:
         """Apply the project `spec`, or preview the result.
 
@@ -92,6 +96,7 @@ class ProjectWriteHandlers(Handlers):
             request: How it is applied; its own `project` is not looked at.
             intent: What makes the call one that may be repeated.
             draft_apply: Wraps `projects.apply_project`, and runs in a thread.
+            sets_secrets: Its secrets replace the stored ones in any case, and retire their values.
         """
         has_templates = any(config.template_driver for config in spec.configs)
         has_templates |= any(secret.template_driver for secret in spec.secrets)
@@ -105,7 +110,12 @@ class ProjectWriteHandlers(Handlers):
             before = self._environment.mirror.snapshot
             try:
                 result = await self._store_contents_and_apply(
-                    request, spec, intent, draft_apply or projects.apply_project, is_large=is_large
+                    request,
+                    spec,
+                    intent,
+                    draft_apply or projects.apply_project,
+                    is_large=is_large,
+                    sets_secrets=sets_secrets,
                 )
             except _ContentsChangedError:
                 continue  # compare with what is there now
@@ -140,26 +150,29 @@ class ProjectWriteHandlers(Handlers):
         draft_apply: ApplyDrafter,
         *,
         is_large: bool,
+        sets_secrets: bool,
     ) -> HandlerResult:
         """Store the contents that are new, then the project that refers to them."""
         before = _content_refs_of(self._environment.mirror.snapshot, spec.name)
         known = await self._contents.read_stored(spec, parse_user_name(request.header.caller))
-        spec = with_stored_secrets(
-            spec, self._environment.mirror.snapshot.projects.get(spec.name), known
+        values = choose_secret_values(
+            _with_stored_contents(self._environment.mirror.snapshot, request, spec, known),
+            known,
+            await self._contents.read_legacy_values(spec.name, known),
+            is_set=sets_secrets,
+            random_bytes=self._environment.random_bytes,
         )
-        if request.relabeled_configs or request.relabeled_secrets:
-            record = find_project(self._environment.mirror.snapshot, spec.name)
-            spec = with_relabeled_entries(spec, _parse_relabeled(request), record.spec, known)
         contents = plan_contents(
-            spec,
+            values.spec,
             {login.registry: login.auth for login in request.registry_credentials},
             known,
             now_unix_s=self._environment.clock.unix_s(),
             random_bytes=self._environment.random_bytes,
             seal=self._environment.sealer.seal,
+            histories=values.histories,
         )
         wanted = projects.ApplyRequest(
-            spec,
+            values.spec,
             contents.refs,
             request.remove_absent_services,
             request.force_replace,
@@ -167,6 +180,7 @@ class ProjectWriteHandlers(Handlers):
             frozenset(request.removed),
             source=_parse_source(request),
             orphans=frozenset(request.orphans),
+            warnings=values.warnings,
         )
         stored = {} if request.write.dry_run else await self._contents.write_all(contents.puts)
 
@@ -186,10 +200,8 @@ class ProjectWriteHandlers(Handlers):
         result = await self._app.get(InventoryHandlers).commit_with_existing_data(
             request, _with_data_snapshot(draft, taken.snapshot_id), intent=intent, is_large=is_large
         )
-        if not taken.problem:
-            return result
         note = f"`dray revert --with-data` cannot undo this: no snapshot was taken: {taken.problem}"
-        return result.with_warnings([note])
+        return result.with_warnings((*values.warnings, note) if taken.problem else values.warnings)
 
     async def _snapshot_before_apply(
         self, request: cluster_pb2.ApplyProjectRequest, project: str, draft: DraftMaker
@@ -363,6 +375,20 @@ class ProjectWriteHandlers(Handlers):
         specs = (*asked, *(record.spec for record in stored))
         has_zones = any(spec.dray.schedule_timezone for spec in specs)  # they are read from files
         return has_zones or max(len(asked), len(stored)) > _INLINE_SERVICES_MAX
+
+
+def _with_stored_contents(
+    snapshot: Snapshot,
+    request: cluster_pb2.ApplyProjectRequest,
+    spec: ProjectSpec,
+    known: StoredContents,
+) -> ProjectSpec:
+    """Add the contents that a request refers to, and does not carry."""
+    spec = with_stored_secrets(spec, snapshot.projects.get(spec.name), known)
+    if request.relabeled_configs or request.relabeled_secrets:
+        record = find_project(snapshot, spec.name)
+        spec = with_relabeled_entries(spec, _parse_relabeled(request), record.spec, known)
+    return spec
 
 
 def _with_data_snapshot(draft: DraftMaker, snapshot_id: str) -> DraftMaker:

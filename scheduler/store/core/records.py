@@ -216,6 +216,8 @@ class ContentRecord:
         salt: Salt of the digest; empty for configs.
         sealed_by: Number of the key that encrypted it; 0: it is not encrypted.
         created_unix_s: When it was stored.
+        history: Fingerprints of a secret's earlier values, encrypted like `content`; empty: none
+            are recorded.
     """
 
     ref: ContentRef
@@ -223,6 +225,7 @@ class ContentRecord:
     salt: bytes = b""
     sealed_by: int = 0
     created_unix_s: float = 0.0
+    history: bytes = b""
 
     def __repr__(self) -> str:
         """Return what it is and its size, never its bytes."""

@@ -9,6 +9,7 @@ During key rotation the file holds several keys in a row: the first encrypts, an
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 import hashlib
 from collections.abc import Callable
@@ -29,6 +30,7 @@ KEY_BYTES: Final = 32
 KEYS_MAX: Final = 8
 _NONCE_BYTES: Final = 12
 _KEY_ID_BYTES: Final = 4  # of the key's digest: identifies a key without revealing it
+_HISTORY_PREFIX: Final = b"history of "
 _SAME_KEY_HINT: Final = "all schedulers need the same --secrets-key"
 
 SealedRecord: TypeAlias = (
@@ -124,8 +126,11 @@ class Sealer:
         if isinstance(record, ContentRecord) and record.ref.kind is ContentKind.CONFIG:
             return dataclasses.replace(record, sealed_by=0)
         field, _, bound_to = _describe_secret(record)
-        secret, number = self.seal_bytes(getattr(record, field), bound_to)
+        sealer = copy.copy(self)  # both fields need the same key, even if it is rotated meanwhile
+        secret, number = sealer.seal_bytes(getattr(record, field), bound_to)
         changes: dict[str, Any] = {field: secret, "sealed_by": number}
+        if isinstance(record, ContentRecord) and record.history:
+            changes["history"], _ = sealer.seal_bytes(record.history, _HISTORY_PREFIX + bound_to)
         return dataclasses.replace(record, **changes)
 
     def unseal(self, record: _Sealed) -> _Sealed:
@@ -137,6 +142,10 @@ class Sealer:
         field, name, bound_to = _describe_secret(record)
         secret = self.unseal_bytes(getattr(record, field), bound_to, record.sealed_by, name)
         changes: dict[str, Any] = {field: secret, "sealed_by": 0}
+        if isinstance(record, ContentRecord) and record.history:
+            changes["history"] = self.unseal_bytes(
+                record.history, _HISTORY_PREFIX + bound_to, record.sealed_by, name
+            )
         return dataclasses.replace(record, **changes)
 
 

@@ -420,6 +420,7 @@ class ContentRecord(_message.Message):
     SALT_FIELD_NUMBER: _builtins.int
     SEALED_BY_FIELD_NUMBER: _builtins.int
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    HISTORY_FIELD_NUMBER: _builtins.int
     content: _builtins.bytes
     """The bytes; sealed for secrets and credentials."""
     salt: _builtins.bytes
@@ -428,6 +429,8 @@ class ContentRecord(_message.Message):
     """Number of the key that sealed it; 0: it is not sealed."""
     created_unix_s: _builtins.float
     """When it was stored."""
+    history: _builtins.bytes
+    """Fingerprints of a secret's earlier values, sealed like `content`. Empty: none are recorded."""
     @_builtins.property
     def ref(self) -> _state_pb2.ContentRef:
         """What it is."""
@@ -440,10 +443,11 @@ class ContentRecord(_message.Message):
         salt: _builtins.bytes = ...,
         sealed_by: _builtins.int = ...,
         created_unix_s: _builtins.float = ...,
+        history: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ref", b"ref"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "created_unix_s", b"created_unix_s", "ref", b"ref", "salt", b"salt", "sealed_by", b"sealed_by"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "created_unix_s", b"created_unix_s", "history", b"history", "ref", b"ref", "salt", b"salt", "sealed_by", b"sealed_by"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

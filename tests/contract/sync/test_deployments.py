@@ -289,3 +289,15 @@ async def test_sync_commands_add_pause_resume_run_list_and_remove(remote):
         assert "--force is not retried" in err
         await run_command(rig.made, "sync", "rm", "shop")
         assert (rig.snapshot.syncs, rig.images) == ({}, {"web": "app:2"})
+
+
+async def test_a_commit_does_not_undo_a_secret_that_was_set(remote):
+    """The rest of the commit is deployed, and the sync has the warning."""
+    options = {"top": {"secrets": {"key": {"file": "key.txt"}}}, "secrets": ["key"]}
+    async with sync_rig(remote) as rig:
+        await rig.add({**compose(1, **options), "key.txt": "old"})
+        await rig.client.set_secret("shop", "key", b"new")
+        contents = rig.snapshot.projects["shop"].contents
+        sync = await rig.push(compose(2, **options))
+        assert (sync.state, rig.snapshot.projects["shop"].contents) == (SyncState.SYNCED, contents)
+        assert "dray secrets set shop/key" in sync.warnings[0]

@@ -127,6 +127,7 @@ def plan_contents(
     now_unix_s: float,
     random_bytes: Callable[[int], bytes],
     seal: Callable[[ContentRecord], ContentRecord] = lambda record: record,
+    histories: Mapping[str, bytes] | None = None,
 ) -> ContentsChange:
     """Return what a project refers to.
 
@@ -134,6 +135,7 @@ def plan_contents(
         spec: The project as asked for, with its contents.
         credentials: By registry; an empty one is forgotten, one that is not named stays.
         seal: Turns a record into the form that is stored.
+        histories: The new `ContentRecord.history` of secrets, by key.
 
     Raises:
         InvalidRequest: A registry's name or its credentials are malformed.
@@ -145,6 +147,8 @@ def plan_contents(
     def keep(record: ContentRecord) -> None:
         ref = record.ref
         refs.append(ref)
+        if ref.kind is ContentKind.SECRET and histories and ref.key in histories:
+            record = dataclasses.replace(record, history=histories[ref.key])
         if known.get((ref.kind, ref.key)) != record:
             key = content_key(spec.name, ref.kind, ref.key, ref.digest)
             puts.append(Put(key, encode(seal(record))))

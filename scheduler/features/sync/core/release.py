@@ -26,6 +26,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, Put
 from dray.views import SyncCredentials, Task, User
 
+_VALUE_WARNINGS_MAX: Final = 10
 _SERVICES_MAX: Final = 1_000  # each takes about 100 bytes of the sync's record
 
 
@@ -145,7 +146,10 @@ def draft_release(
         record = replace(
             finish_run(sync, began_as, commit),
             deployment=replace(
-                release.deployment, deployed_unix_s=call.now_unix_s, services=services
+                release.deployment,
+                deployed_unix_s=call.now_unix_s,
+                services=services,
+                warnings=(*wanted.warnings[:_VALUE_WARNINGS_MAX], *release.deployment.warnings),
             ),
             rolled_back_commits=tuple(other for other in rolled_back if other != commit),
         )
