@@ -7,6 +7,7 @@ exited then run again, and Ctrl-C stops the services.
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from dataclasses import replace
 from functools import partial
@@ -92,6 +93,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         ("--quiet-build", "hide the output of builds, unless they fail"),
     ):
         parser.add_argument(flag, action="store_true", help=text)
+    parser.add_argument(
+        "--overwrite",
+        action="append",
+        default=[],
+        metavar="PATH",
+        help="let a local file or directory replace files in the cluster that dray did not write",
+    )
     parser.add_argument(
         "-w",
         "--watch",
@@ -200,6 +208,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         remove_orphans=args.remove_orphans,
         force_recreate=args.force_recreate,
         send_data=args.send_data,
+        overwrite=[os.path.abspath(path) for path in args.overwrite],
         timeout_s=args.timeout,
         stop_grace_s=read_stop_grace_s(args, context.warn),
         recreate_deps=args.always_recreate_deps,

@@ -251,11 +251,19 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         return from_proto(reply, views.SendDirectoryResponse)
 
     async def update_directory(
-        self, project: str, volume: VolumeSpec, *, dry_run: bool = False
+        self,
+        project: str,
+        volume: VolumeSpec,
+        *,
+        dry_run: bool = False,
+        overwrite: Sequence[str] = (),
     ) -> views.UpdateDirectoryResponse:
         """Bring uploaded edits into the volume of a local directory; `up` does that."""
         request = cluster_pb2.UpdateDirectoryRequest(
-            project=project, volume=to_proto(volume, spec_pb2.VolumeSpec), dry_run=dry_run
+            project=project,
+            volume=to_proto(volume, spec_pb2.VolumeSpec),
+            dry_run=dry_run,
+            overwrite=overwrite,
         )
         return await self._call(request, views.UpdateDirectoryResponse, extra_s=_DIRECTORY_S)
 

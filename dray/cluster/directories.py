@@ -21,6 +21,7 @@ from dray.errors import InvalidRequest
 FILES_MAX: Final = 250_000  # of one directory, with subdirectories and links
 BYTES_MAX: Final = 20_000_000_000  # of its files together
 MANIFEST_BYTES_MAX: Final = 64_000_000
+RECOVERY_DAYS: Final = 14  # for which a node keeps the files that an update replaces or removes
 FRAME_HEADER: Final = struct.Struct("!32sQ")  # the digest and the size of the content that follows
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 _VOLUME_NAME_END: Final = re.compile(r"-[0-9a-f]{8}$")
@@ -82,12 +83,14 @@ class Manifest:
 
     Attributes:
         entries: Sorted by path, so parents come first.
-        origin: Identifies the checkout. Only the one that shipped a file can remove it: others
-            lack whatever is not in version control.
+        origin: Identifies the checkout. A missing file was deleted only if the same checkout had
+            it before: others lack whatever is not in version control.
         left_out: Paths that exist locally, and were not shipped.
         is_baseline: It only tells later versions what has been edited; it changes no file.
-        edited_since_unix_s: The directory was the volume itself until then, and only its later
-            edits are listed; 0: it never was.
+        edited_since_unix_s: Not 0: an earlier client has read it from a directory that the data
+            had left. Such a version changes no file.
+        writer_user: The `user` of the service that gets the files of the checkout's owner; empty:
+            a service with its image's user; None: they keep that owner.
     """
 
     entries: tuple[Entry, ...] = (MISSING_ROOT,)
@@ -95,11 +98,24 @@ class Manifest:
     left_out: tuple[str, ...] = ()
     is_baseline: bool = False
     edited_since_unix_s: float = 0.0
+    writer_user: str | None = None
 
     def encode(self) -> bytes:
         """Return lines of JSON; equal manifests have equal bytes."""
         head = (self.origin, self.left_out, self.is_baseline, self.edited_since_unix_s)
-        return "\n".join(map(json.dumps, (head, *self.entries))).encode()
+        optional = () if self.writer_user is None else (self.writer_user,)
+        return "\n".join(map(json.dumps, ((*head, *optional), *self.entries))).encode()
+
+    def compute_ownerless_digest(self) -> str:
+        """Return a digest that a read-only tree has in the checkouts of all users."""
+        root = self.entries[-1] if self.entries[-1].flags & EntryFlag.MOUNTED else self.entries[0]
+        entries = (
+            entry._replace(uid=0, gid=0)
+            if entry.uid == root.uid or is_public(entry.mode)
+            else entry
+            for entry in self.entries
+        )
+        return sha256(Manifest(tuple(entries)).encode()).hexdigest()
 
     def list_contents(self) -> list[tuple[str, int]]:
         """Return the digest and size of each distinct content that nodes need, sorted."""
@@ -115,10 +131,15 @@ def parse_manifest(data: bytes) -> Manifest:
     """
     try:
         first, *lines = data.split(b"\n", FILES_MAX + 10_000)  # with the paths of mounts
-        origin, left_out, is_baseline, since, *_ = json.loads(first)
+        origin, left_out, is_baseline, since, *optional = json.loads(first)
         entries = tuple(_parse_entry(json.loads(line)) for line in lines)
         manifest = Manifest(
-            entries, str(origin)[:16], tuple(map(str, left_out)), bool(is_baseline), float(since)
+            entries,
+            str(origin)[:16],
+            tuple(map(str, left_out)),
+            bool(is_baseline),
+            float(since),
+            str(optional[0]) if optional else None,
         )
         _check_tree(entries)
     except (ValueError, TypeError, KeyError, IndexError, RecursionError) as error:
@@ -154,6 +175,11 @@ def _check_tree(entries: tuple[Entry, ...]) -> None:
         previous = entry.path
     if sum(entry.size_bytes for entry in entries) > BYTES_MAX:
         raise ValueError(f"its files exceed {BYTES_MAX // 10**9} GB")
+
+
+def is_public(mode: int) -> bool:
+    """Return whether the owner of a read-only file makes no difference to its readers."""
+    return not (mode >> 6 | mode >> 3) & ~mode & 0o5 and not mode & 0o4000
 
 
 def is_digest(text: str) -> bool:

@@ -43,6 +43,7 @@ class ComposeClient(Client):
         timeout_s: float = 300.0,
         progress: TextIO | None = None,
         send_data: bool = False,
+        overwrite: _Path | Sequence[_Path] = (),
     ) -> UpResult:
         """Deploy Compose files as `dray up` does, and wait until their services run.
 
@@ -64,6 +65,8 @@ class ComposeClient(Client):
             timeout_s: How long to wait for the services, after images are built and pulled.
             progress: Receives progress and the output of builds, for example `sys.stderr`.
             send_data: Also send the files of local directories that look like databases.
+            overwrite: Local files or directories, relative to the project directory, that may
+                replace files in the cluster that dray did not write.
 
         Raises:
             InvalidCompose: The files have errors. Nothing was changed.
@@ -86,6 +89,7 @@ class ComposeClient(Client):
             services=_to_list(services), no_deps=no_deps, scale=scale or {}, build=bool(build),
             no_build=build is False, pull=pull or "", dry_run=dry_run, timeout_s=timeout_s,
             remove_orphans=remove_orphans, force_recreate=force_recreate, send_data=send_data,
+            overwrite=_to_list(overwrite),
         )  # fmt: skip
         return await deploy_project(
             self, selection, options, variables=variables or {}, wait=wait, progress=progress

@@ -27,6 +27,7 @@ from dray.compose.mounts.local_mounts import (
 )
 from dray.compose.mounts.mount_plan import ClusterFacts, plan_mounts
 from dray.convert.wire import CONTENT_BYTES_MAX
+from dray.deploy.directories.owners import settle_copy_owners
 from dray.errors import DrayError, ErrorCode, Unimplemented
 from dray.files import DiskFiles
 from dray.machine.local_addresses import parse_local_addresses
@@ -293,9 +294,12 @@ def _apply_mount_plan(
     notices.add(plan.notices)
     if cluster.is_only_this_host and not plan.copied_mounts:
         return loaded
-    return dataclasses.replace(
-        loaded, project=replace_mounts_with_copies(project, files, plan.copied_mounts)
-    )
+    copied = replace_mounts_with_copies(project, files, plan.copied_mounts)
+    if plan.copied_mounts:
+        checkout = os.stat(files.project_directory)
+        deployed = None if is_recreated else cluster.deployed_project
+        copied = settle_copy_owners(copied, project, deployed, (checkout.st_uid, checkout.st_gid))
+    return dataclasses.replace(loaded, project=copied)
 
 
 def build_cluster_facts(

@@ -40,6 +40,7 @@ class DeployOptions:
     send_data: bool = False
     all_notices: bool = False
     existing_directory: ExistingDirectory | None = None
+    overwrite: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         """Refuse options that contradict each other."""

@@ -57,6 +57,7 @@ from .deploy_keys import RemoveDeployKeyResponse as RemoveDeployKeyResponse
 from .directories import DirectoryAction as DirectoryAction
 from .directories import DirectoryClaim as DirectoryClaim
 from .directories import DirectoryCommand as DirectoryCommand
+from .directories import DirectoryFiles as DirectoryFiles
 from .directories import DirectoryReport as DirectoryReport
 from .directories import LocateDirectoriesResponse as LocateDirectoriesResponse
 from .directories import MirrorState as MirrorState

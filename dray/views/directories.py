@@ -14,6 +14,7 @@ __all__ = [
     "DirectoryAction",
     "DirectoryClaim",
     "DirectoryCommand",
+    "DirectoryFiles",
     "DirectoryReport",
     "LocateDirectoriesResponse",
     "MirrorState",
@@ -72,6 +73,9 @@ class DirectoryCommand:
         volume: The volume, for the actions that concern one.
         path: An absolute path on the node.
         wanted: As `DirectoryReport.missing`; empty: only the manifest is wanted.
+        overwrite: Paths inside the volume whose files the user wants replaced, even if dray did not
+            write them; an empty one means all. `CHECK` assumes that permission. `UPDATE` only
+            records it, for the files as they are now, and the next update writes them.
         mirror: The command concerns a server's directory, and `project` is the name of its mirror.
             `ADOPT` stores the files at `path` as a version, `CHECK` only reads them, `UPDATE` gives
             the node's mirror a version, and `LOCATE` reports the one that it has. Since wire minor
@@ -84,7 +88,21 @@ class DirectoryCommand:
     volume: VolumeSpec | None = None
     path: str = ""
     wanted: bytes = b""
+    overwrite: tuple[str, ...] = ()
     mirror: MirrorState | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryFiles:
+    """Some files of a local directory.
+
+    Attributes:
+        paths: The first 100, sorted.
+        count: How many there are.
+    """
+
+    paths: tuple[str, ...] = ()
+    count: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,8 +115,8 @@ class DirectoryReport:
         missing: A bit for each of the manifest's distinct contents that the node lacks; empty: it
             has all.
         changed_count: How many files are written or removed.
-        conflicts: Paths that have changed both locally and in the volume, at most 100. Nothing was
-            changed.
+        conflicts: Paths that were edited locally, and that dray may not replace; at most 100.
+            Nothing was changed.
         kept: Paths that were shipped, no longer exist locally, and stay in the volume; at most 100.
         unknown_digests: Versions that the volume has received, and whose manifests the node lacks.
         is_in_place: The path is the volume's data.
@@ -106,6 +124,16 @@ class DirectoryReport:
             is.
         problem: Why the node could not be asked; the scheduler fills it in.
         mirror: The response to a command with a `mirror`.
+        added: The files that are new in the volume. None: the node runs an earlier release.
+        replaced: Those that get another content.
+        removed: Those that are removed.
+        adjusted: Those that only get another owner or mode.
+        differing: Those that stay unlike the local ones, because something else has changed or
+            removed them.
+        recovery_path: The node's directory that keeps the replaced and the removed files for 14
+            days.
+        ownerless_digest: Of `LIST_MISSING`: a digest of the version that does not depend on its
+            checkout's owner.
     """
 
     node: str = ""
@@ -119,6 +147,13 @@ class DirectoryReport:
     left_unix_s: float = 0.0
     problem: str = ""
     mirror: MirrorState | None = None
+    added: DirectoryFiles | None = None
+    replaced: DirectoryFiles | None = None
+    removed: DirectoryFiles | None = None
+    adjusted: DirectoryFiles | None = None
+    differing: DirectoryFiles | None = None
+    recovery_path: str = ""
+    ownerless_digest: str = ""
 
 
 @dataclass(frozen=True, slots=True)

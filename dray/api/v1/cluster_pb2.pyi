@@ -7667,6 +7667,7 @@ class UpdateDirectoryRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    OVERWRITE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     dry_run: _builtins.bool
@@ -7679,6 +7680,10 @@ class UpdateDirectoryRequest(_message.Message):
     def volume(self) -> _spec_pb2.VolumeSpec:
         """The volume, with the version. Except in a dry run, the project must have both."""
 
+    @_builtins.property
+    def overwrite(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in `DirectoryCommand`, at most 1,000. With it, the version need not be deployed."""
+
     def __init__(
         self,
         *,
@@ -7686,10 +7691,11 @@ class UpdateDirectoryRequest(_message.Message):
         project: _builtins.str = ...,
         volume: _spec_pb2.VolumeSpec | None = ...,
         dry_run: _builtins.bool = ...,
+        overwrite: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "header", b"header", "project", b"project", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "header", b"header", "overwrite", b"overwrite", "project", b"project", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -83,6 +83,7 @@ class DirectoryCommand(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
     WANTED_FIELD_NUMBER: _builtins.int
+    OVERWRITE_FIELD_NUMBER: _builtins.int
     MIRROR_FIELD_NUMBER: _builtins.int
     action: Global___DirectoryAction.ValueType
     """What to do."""
@@ -97,6 +98,13 @@ class DirectoryCommand(_message.Message):
     @_builtins.property
     def volume(self) -> _spec_pb2.VolumeSpec:
         """The volume, for the actions that concern one."""
+
+    @_builtins.property
+    def overwrite(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Paths inside the volume whose files the user wants replaced, even if dray did not write them;
+        an empty one means all. `CHECK` assumes that permission. `UPDATE` only records it, for the
+        files as they are now, and the next update writes them.
+        """
 
     @_builtins.property
     def mirror(self) -> Global___MirrorState:
@@ -114,11 +122,12 @@ class DirectoryCommand(_message.Message):
         volume: _spec_pb2.VolumeSpec | None = ...,
         path: _builtins.str = ...,
         wanted: _builtins.bytes = ...,
+        overwrite: _abc.Iterable[_builtins.str] | None = ...,
         mirror: Global___MirrorState | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "digest", b"digest", "mirror", b"mirror", "path", b"path", "project", b"project", "volume", b"volume", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "digest", b"digest", "mirror", b"mirror", "overwrite", b"overwrite", "path", b"path", "project", b"project", "volume", b"volume", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -165,6 +174,34 @@ class MirrorState(_message.Message):
 Global___MirrorState: _TypeAlias = MirrorState  # noqa: Y015
 
 @_typing.final
+class DirectoryFiles(_message.Message):
+    """Some files of a local directory."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATHS_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
+    """How many there are."""
+    @_builtins.property
+    def paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The first 100, sorted."""
+
+    def __init__(
+        self,
+        *,
+        paths: _abc.Iterable[_builtins.str] | None = ...,
+        count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "paths", b"paths"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DirectoryFiles: _TypeAlias = DirectoryFiles  # noqa: Y015
+
+@_typing.final
 class DirectoryReport(_message.Message):
     """A node's response to a `DirectoryCommand`."""
 
@@ -181,6 +218,13 @@ class DirectoryReport(_message.Message):
     LEFT_UNIX_S_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     MIRROR_FIELD_NUMBER: _builtins.int
+    ADDED_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    ADJUSTED_FIELD_NUMBER: _builtins.int
+    DIFFERING_FIELD_NUMBER: _builtins.int
+    RECOVERY_PATH_FIELD_NUMBER: _builtins.int
+    OWNERLESS_DIGEST_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """Name of the node; the scheduler fills it in."""
     lacks_manifest: _builtins.bool
@@ -195,9 +239,13 @@ class DirectoryReport(_message.Message):
     """When the volume's data was last known to be at the path; 0: never, or it still is."""
     problem: _builtins.str
     """Why the node could not be asked; the scheduler fills it in."""
+    recovery_path: _builtins.str
+    """The node's directory that keeps the replaced and the removed files for 14 days."""
+    ownerless_digest: _builtins.str
+    """Of `LIST_MISSING`: a digest of the version that does not depend on its checkout's owner."""
     @_builtins.property
     def conflicts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Paths that have changed both locally and in the volume, at most 100. Nothing was changed."""
+        """Paths that were edited locally, and that dray may not replace; at most 100. Nothing was changed."""
 
     @_builtins.property
     def kept(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -210,6 +258,26 @@ class DirectoryReport(_message.Message):
     @_builtins.property
     def mirror(self) -> Global___MirrorState:
         """The response to a command with a `mirror`."""
+
+    @_builtins.property
+    def added(self) -> Global___DirectoryFiles:
+        """The files that are new in the volume. Absent: the node runs an earlier release."""
+
+    @_builtins.property
+    def replaced(self) -> Global___DirectoryFiles:
+        """Those that get another content."""
+
+    @_builtins.property
+    def removed(self) -> Global___DirectoryFiles:
+        """Those that are removed."""
+
+    @_builtins.property
+    def adjusted(self) -> Global___DirectoryFiles:
+        """Those that only get another owner or mode."""
+
+    @_builtins.property
+    def differing(self) -> Global___DirectoryFiles:
+        """Those that stay unlike the local ones, because something else has changed or removed them."""
 
     def __init__(
         self,
@@ -225,10 +293,17 @@ class DirectoryReport(_message.Message):
         left_unix_s: _builtins.float = ...,
         problem: _builtins.str = ...,
         mirror: Global___MirrorState | None = ...,
+        added: Global___DirectoryFiles | None = ...,
+        replaced: Global___DirectoryFiles | None = ...,
+        removed: Global___DirectoryFiles | None = ...,
+        adjusted: Global___DirectoryFiles | None = ...,
+        differing: Global___DirectoryFiles | None = ...,
+        recovery_path: _builtins.str = ...,
+        ownerless_digest: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "differing", b"differing", "mirror", b"mirror", "removed", b"removed", "replaced", b"replaced"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "conflicts", b"conflicts", "is_in_place", b"is_in_place", "kept", b"kept", "lacks_manifest", b"lacks_manifest", "left_unix_s", b"left_unix_s", "mirror", b"mirror", "missing", b"missing", "node", b"node", "problem", b"problem", "unknown_digests", b"unknown_digests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "changed_count", b"changed_count", "conflicts", b"conflicts", "differing", b"differing", "is_in_place", b"is_in_place", "kept", b"kept", "lacks_manifest", b"lacks_manifest", "left_unix_s", b"left_unix_s", "mirror", b"mirror", "missing", b"missing", "node", b"node", "ownerless_digest", b"ownerless_digest", "problem", b"problem", "recovery_path", b"recovery_path", "removed", b"removed", "replaced", b"replaced", "unknown_digests", b"unknown_digests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

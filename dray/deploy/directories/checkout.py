@@ -28,7 +28,7 @@ from dray.deploy.directories.scan import (
     read_version,
 )
 from dray.deploy.directories.shipping import Shipping
-from dray.deploy.directories.versions import attach_versions
+from dray.deploy.directories.versions import assign_overwritten_paths, attach_versions
 from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import FailedPrecondition
 from dray.model import GLOBAL_KINDS, ProjectSpec, VolumeSpec
@@ -106,7 +106,11 @@ class CheckoutDirectories:
         project, shipments = await asyncio.to_thread(
             attach_versions, self._plan, project, deployed, services, self._read, self._label
         )
+        directory = self._files.project_directory
+        shipments = assign_overwritten_paths(shipments, self._options.overwrite, directory)
         self._shipping = Shipping(self._project, shipments, self._source, self._output.warn)
+        if not self._options.force_recreate:
+            project = await self._shipping.keep_equal_trees(client, project)
         self._describe_new()
         self._describe_retired()
         data = [self._label(path) for item in shipments for path in item.version.data_paths]

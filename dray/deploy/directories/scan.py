@@ -19,9 +19,11 @@ from dray.cluster.directories import (
     EntryFlag,
     EntryKind,
     Manifest,
+    is_public,
 )
 from dray.compose.mounts.directory_plan import ShippedPath
 from dray.data.catalogue import SQLITE_JOURNAL_SUFFIXES, is_data_file, is_directory_marker
+from dray.deploy.directories.owners import choose_writer_user, find_common_user
 from dray.errors import FailedPrecondition
 
 PIECE_BYTES: Final = 1_048_576
@@ -33,7 +35,6 @@ class Status(NamedTuple):
     mode: int
     size_bytes: int = 0
     owner: tuple[int, int] | None = None
-    changed_unix_s: float = 0.0
 
 
 class SourceFiles(Protocol):
@@ -62,7 +63,7 @@ class DiskSource:
     def read_status(self, path: str, *, follows_links: bool = False) -> Status:
         """Return a file's type, mode, size and owner."""
         found = os.stat(path, follow_symlinks=follows_links)
-        return Status(found.st_mode, found.st_size, (found.st_uid, found.st_gid), found.st_ctime)
+        return Status(found.st_mode, found.st_size, (found.st_uid, found.st_gid))
 
     def list_names(self, path: str) -> list[str]:
         """Return the names in a directory."""
@@ -86,14 +87,12 @@ class ScanOptions:
         origin: As in `Manifest`.
         sends_data: It also has what looks like data.
         is_baseline: As in `Manifest`.
-        edited_since_unix_s: As in `Manifest`.
     """
 
     project_directory: str
     origin: str
     sends_data: bool = False
     is_baseline: bool = False
-    edited_since_unix_s: float = 0.0
 
 
 @dataclass(slots=True)
@@ -103,6 +102,7 @@ class LocalVersion:
     Attributes:
         encoded: The manifest's bytes.
         data_paths: What was left out because it looks like data, or is a private directory.
+        has_chosen_owner: A file that is not public has another owner than the checkout.
     """
 
     manifest: Manifest
@@ -110,6 +110,7 @@ class LocalVersion:
     digest: str
     paths_by_content: dict[str, str] = field(default_factory=dict)
     data_paths: list[str] = field(default_factory=list)
+    has_chosen_owner: bool = False
 
 
 def read_version(source: SourceFiles, shipped: ShippedPath, options: ScanOptions) -> LocalVersion:
@@ -134,6 +135,8 @@ class _Scan:
         self._checkout_owner = source.read_status(
             options.project_directory, follows_links=True
         ).owner
+        self._has_chosen_owner = False
+        self._reader = None if shipped.key else find_common_user(shipped.services.values())
 
     def run(self) -> LocalVersion:
         shipped = self._shipped
@@ -164,18 +167,19 @@ class _Scan:
         self._add_placeholder("", is_file=False)
         for name, is_file in (shipped.mount_points | shipped.volumes).items():
             self._add_placeholder(name, is_file=is_file)
-        options = self._options
+        options, writer_user = self._options, choose_writer_user(shipped, self._checkout_owner)
         manifest = Manifest(
             tuple(entry for _, entry in sorted(self._entries.items())),
             options.origin,
             tuple(sorted((*self._left_out, *shipped.volumes))) if shipped.key else (),
             options.is_baseline,
-            options.edited_since_unix_s,
+            writer_user=writer_user,
         )
         if len(encoded := manifest.encode()) > MANIFEST_BYTES_MAX:
             raise _build_limit_error(f"{MANIFEST_BYTES_MAX // 10**6} MB of file names")
         digest_text = hashlib.sha256(encoded).hexdigest()
-        return LocalVersion(manifest, encoded, digest_text, paths, sorted(self._data_paths))
+        version = LocalVersion(manifest, encoded, digest_text, paths, sorted(self._data_paths))
+        return replace(version, has_chosen_owner=self._has_chosen_owner)
 
     def _walk(self) -> None:
         shipped, source = self._shipped, self._source
@@ -223,8 +227,6 @@ class _Scan:
             if stat.S_ISDIR(status.mode):
                 self._entries[name] = self._make_entry(name, EntryKind.DIRECTORY, status)
                 yield name, path, status, is_data
-            elif status.changed_unix_s < self._options.edited_since_unix_s:
-                continue
             elif stat.S_ISLNK(status.mode):
                 entry = self._make_entry(name, EntryKind.LINK, status)
                 self._entries[name] = entry._replace(content=self._source.read_link(path), mode=0)
@@ -270,12 +272,11 @@ class _Scan:
         self._entries[name] = file if is_file else entry
 
     def _make_entry(self, name: str, kind: EntryKind, status: Status) -> Entry:
-        is_chosen = self._shipped.key and status.owner not in (None, self._checkout_owner)
-        flags = EntryFlag.OWNER_CHOSEN if is_chosen else EntryFlag.NONE
-        if kind is EntryKind.DIRECTORY and self._options.edited_since_unix_s:
-            flags |= EntryFlag.PLACEHOLDER
-        uid, gid = status.owner or (0, 0)
+        is_chosen = status.owner not in (None, self._checkout_owner)
+        flags = EntryFlag.OWNER_CHOSEN if is_chosen and self._shipped.key else EntryFlag.NONE
+        uid, gid = (None if is_chosen else self._reader) or status.owner or (0, 0)
         mode = stat.S_IMODE(status.mode)
+        self._has_chosen_owner |= is_chosen and not is_public(mode)
         # Nobody writes to a tree, but a tmpfs takes the mode of its mount point.
         is_writable = self._shipped.key or name in self._shipped.mount_points
         if mode in (0o664, 0o775) and not is_writable:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import posixpath
-import shlex
 from collections.abc import (
     AsyncIterable,
     AsyncIterator,
@@ -17,14 +15,18 @@ from typing import Final, Protocol
 
 from dray import views
 from dray.cluster.directories import encode_frame_header, select_contents
+from dray.compose.mounts.directory_plan import set_mount_versions
+from dray.deploy.directories.messages import (
+    build_conflict_error,
+    describe_new_volume,
+    describe_update,
+)
 from dray.deploy.directories.scan import PIECE_BYTES, SourceFiles
 from dray.deploy.directories.versions import Shipment
 from dray.errors import DrayError, FailedPrecondition
-from dray.model import VolumeSpec
-from dray.views.text import join_truncated
+from dray.model import ProjectSpec, VolumeSpec
 
 _CONCURRENT_DIRECTORIES_MAX: Final = 4
-_PATHS_SHOWN_MAX: Final = 10
 
 
 class DirectoryCalls(Protocol):
@@ -37,7 +39,12 @@ class DirectoryCalls(Protocol):
         ...
 
     async def update_directory(
-        self, project: str, volume: VolumeSpec, *, dry_run: bool = False
+        self,
+        project: str,
+        volume: VolumeSpec,
+        *,
+        dry_run: bool = False,
+        overwrite: Sequence[str] = (),
     ) -> views.UpdateDirectoryResponse:
         """Bring a version's edits into its volume."""
         ...
@@ -60,7 +67,21 @@ class Shipping:
         """Send nothing yet; `warn` gets lines that begin with "note:" or "warning:"."""
         self._project, self._shipments, self._source, self._warn = project, shipments, source, warn
         self._reports: dict[str, views.DirectoryReport] = {}  # of the receiving node, by digest
-        self._outdated: set[str] = set()  # the labels of volumes that are known to lack edits
+        self._checks: dict[str, Sequence[views.DirectoryReport]] = {}  # of volumes, by label
+
+    async def keep_equal_trees(self, calls: DirectoryCalls, project: ProjectSpec) -> ProjectSpec:
+        """Return the project with those deployed trees that differ only in their checkout's owner.
+
+        Another version would replace their containers.
+        """
+        kept = {}
+        for shipment in (item for item in self._shipments if item.kept_digests):
+            wanted = await asyncio.to_thread(shipment.version.manifest.compute_ownerless_digest)
+            for mount, digest in shipment.kept_digests.items():
+                report = (await calls.send_directory(self._project, digest, _pull(iter(())))).report
+                if report.ownerless_digest == wanted and not report.missing:
+                    kept[mount] = digest
+        return set_mount_versions(project, kept) if kept else project
 
     async def send(
         self, calls: DirectoryCalls, *, is_dry_run: bool, progress: Progress | None = None
@@ -68,29 +89,41 @@ class Shipping:
         """Check for conflicts, then upload what the cluster lacks. No volume changes.
 
         Raises:
-            FailedPrecondition: A file has changed both locally and in its volume.
+            FailedPrecondition: dray may not replace a file that was edited.
         """
-        conflicts: dict[str, list[str]] = {}
 
         async def check(shipment: Shipment) -> None:
-            if not (shipment.volume or not is_dry_run):
-                return
-            await self._send_manifest(calls, shipment)
-            for report in await self._update_volume(calls, shipment, is_dry_run=True):
-                if report.changed_count:
-                    self._outdated.add(shipment.label)
-                if report.conflicts:
-                    conflicts[shipment.label] = _name_files(shipment, report.conflicts)
-                elif is_dry_run:
-                    self._describe(shipment, report, "would change")
+            if shipment.volume or not is_dry_run:
+                await self._send_manifest(calls, shipment)
+            if (reports := await self._update_volume(calls, shipment, is_dry_run=True)) is not None:
+                self._checks[shipment.label] = reports
 
         await _run_for_each(check, self._shipments)
+        conflicts = []
+        for shipment in (item for item in self._shipments if item.label in self._checks):
+            if not self._checks[shipment.label]:
+                self._print(describe_new_volume(shipment, is_dry_run=is_dry_run))
+            for report in self._checks[shipment.label]:
+                conflicts += [(shipment, path) for path in report.conflicts]
+                if is_dry_run:
+                    self._print(describe_update(shipment, report, is_dry_run=True))
         if conflicts:
-            paths = [path for _, names in sorted(conflicts.items()) for path in names]
-            shipment = next(item for item in self._shipments if item.label == min(conflicts))
-            raise self._build_conflict_error(shipment, paths, "nothing was changed")
-        if not is_dry_run:
-            await _run_for_each(lambda item: self._upload(calls, item, progress), self._shipments)
+            raise build_conflict_error(self._project, conflicts, "nothing was changed")
+        if is_dry_run:
+            return
+        await _run_for_each(lambda item: self._upload(calls, item, progress), self._shipments)
+        # Before the apply, because a new container brings its volumes up to date.
+        for shipment in (item for item in self._shipments if item.overwrite):
+            await self._allow_overwriting(calls, shipment)
+
+    async def _allow_overwriting(self, calls: DirectoryCalls, shipment: Shipment) -> None:
+        assert shipment.volume is not None
+        for report in self._checks.get(shipment.label, ()):
+            if report.added is None:
+                cause = report.problem or "it runs an earlier release, or lacks the volume"
+                text = f"cannot overwrite files of {shipment.label} on {report.node}: {cause}"
+                raise FailedPrecondition(text)
+        await calls.update_directory(self._project, shipment.volume, overwrite=shipment.overwrite)
 
     async def update(self, calls: DirectoryCalls, deployed: Sequence[VolumeSpec]) -> None:
         """Bring the edits into those volumes that were applied, for their running containers.
@@ -100,65 +133,44 @@ class Shipping:
         """
 
         async def update(shipment: Shipment) -> None:
-            for report in await self._update_volume(calls, shipment, is_dry_run=False):
-                if report.conflicts:
-                    paths = _name_files(shipment, report.conflicts)
-                    raise self._build_conflict_error(shipment, paths, "the directory is unchanged")
-                self._describe(shipment, report, "changed")
+            checks = {report.node: report for report in self._checks.get(shipment.label, ())}
+            for report in await self._update_volume(calls, shipment, is_dry_run=False) or ():
+                if conflicts := [(shipment, path) for path in report.conflicts]:
+                    outcome = "the directory is unchanged"
+                    raise build_conflict_error(self._project, conflicts, outcome)
+                # The volume has the version already if a new container was faster.
+                had_version = not (report.added or report.problem or report.changed_count)
+                done = checks.get(report.node, report) if had_version else report
+                self._print(describe_update(shipment, done, is_dry_run=False))
 
         await _run_for_each(update, [item for item in self._shipments if item.volume in deployed])
 
     async def _update_volume(
         self, calls: DirectoryCalls, shipment: Shipment, *, is_dry_run: bool
-    ) -> Sequence[views.DirectoryReport]:
+    ) -> Sequence[views.DirectoryReport] | None:
+        """Return a report for each copy of a volume; None: it is a tree, or that is unknown."""
         if shipment.volume is None:
-            return ()
+            return None
+        overwrite = shipment.overwrite if is_dry_run else ()
         try:
             response = await calls.update_directory(
-                self._project, shipment.volume, dry_run=is_dry_run
+                self._project, shipment.volume, dry_run=is_dry_run, overwrite=overwrite
             )
         except DrayError as error:
-            if shipment.is_changed or shipment.label in self._outdated:
+            lacks_edits = any(item.changed_count for item in self._checks.get(shipment.label, ()))
+            if shipment.is_changed or shipment.overwrite or lacks_edits:
                 error.message = f"cannot update {shipment.label}: {error.message}"
                 raise
             if not is_dry_run:
                 self._warn(
                     f"warning: cannot confirm that {shipment.label} is up to date: {error.message}"
                 )
-            return ()
+            return None
         return response.reports
 
-    def _describe(self, shipment: Shipment, report: views.DirectoryReport, verb: str) -> None:
-        label, count = shipment.label, report.changed_count
-        if report.problem and shipment.is_changed:
-            self._warn(
-                f"warning: {label} is not updated on {report.node} before a container starts "
-                f"there: {report.problem}"
-            )
-        if count:
-            files = "1 file" if count == 1 else f"{count} files"
-            self._warn(f"note: {verb} {files} of {label} on {report.node}")
-        if report.kept:
-            paths = join_truncated(_name_files(shipment, report.kept), _PATHS_SHOWN_MAX)
-            self._warn(f"note: not in this checkout, but kept on {report.node}: {paths}")
-
-    def _build_conflict_error(
-        self, shipment: Shipment, paths: list[str], outcome: str
-    ) -> FailedPrecondition:
-        """Return the error for some files, with the commands for the first, one of `shipment`."""
-        assert shipment.volume is not None
-        volume = shipment.volume
-        is_file = volume.local is not None and volume.local.is_file
-        root = posixpath.dirname(shipment.label) if is_file else shipment.label.rstrip("/")
-        inner = paths[0].removeprefix(f"{root}/")
-        here, there = shlex.quote(paths[0]), shlex.quote(f"{self._project}/{volume.key}:/{inner}")
-        # After an import no version has been shipped, so it is unknown which side has changed.
-        return FailedPrecondition(
-            "the cluster has another version, which a container may have written, of "
-            f"{join_truncated(paths, _PATHS_SHOWN_MAX)}; {outcome}",
-            hint=f"in the project's directory, `dray volume cp {here} {there}` keeps yours, and "
-            f"`dray volume cp {there} {here}` the cluster's; then deploy again",
-        )
+    def _print(self, lines: Iterator[str]) -> None:
+        for line in lines:
+            self._warn(line)
 
     async def _send_manifest(self, calls: DirectoryCalls, shipment: Shipment) -> None:
         version = shipment.version
@@ -230,9 +242,3 @@ async def _run_for_each(
     for result in await asyncio.gather(*map(run, shipments), return_exceptions=True):
         if result is not None:
             raise result
-
-
-def _name_files(shipment: Shipment, paths: Sequence[str]) -> list[str]:
-    if shipment.volume and shipment.volume.local and shipment.volume.local.is_file:
-        return [shipment.label]
-    return [f"{shipment.label.rstrip('/')}/{path}" for path in paths]

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from dataclasses import dataclass, replace
+import posixpath
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from dray.cluster.directories import EMPTY_DIGEST, EntryFlag
 from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath, set_mount_versions
+from dray.deploy.directories.owners import list_access_warnings
 from dray.deploy.directories.scan import LocalVersion
+from dray.errors import UsageError
 from dray.model import LocalDirectory, MountKind, ProjectSpec, VolumeSpec
 
 
@@ -19,12 +22,19 @@ class Shipment:
         label: Its path, for messages.
         volume: None: it is a read-only tree.
         is_changed: The deployed project has another version, or none.
+        kept_digests: The deployed versions of a tree that stay if only their owner differs, by
+            service and target.
+        overwrite: As in `DirectoryCommand`.
+        first_warnings: They apply if the volume is new.
     """
 
     label: str
     version: LocalVersion
     volume: VolumeSpec | None = None
     is_changed: bool = True
+    kept_digests: Mapping[tuple[str, str], str] = field(default_factory=dict)
+    overwrite: tuple[str, ...] = ()
+    first_warnings: tuple[str, ...] = ()
 
 
 def attach_versions(
@@ -61,14 +71,62 @@ def attach_versions(
             local = LocalDirectory(version.digest if version else old_digest, path.is_file)
             volumes[path.key] = replace(volumes[path.key], local=local)
         if version is not None:
-            is_changed = version.digest != old_digest
-            shipments.append(Shipment(label(path.path), version, volumes.get(path.key), is_changed))
+            name = label(path.path)
+            warnings = list_access_warnings(path, version.manifest, name) if path.key else ()
+            shipment = Shipment(
+                name,
+                version,
+                volumes.get(path.key),
+                is_changed=version.digest != old_digest,
+                kept_digests=_find_deployed_trees(path, version, deployed),
+                first_warnings=tuple(warnings),
+            )
+            shipments.append(shipment)
         for mount in path.mounts if path.is_file or not path.key else ():
             versions[mount] = (
                 _identify_mounted(path, version) if version else digests.get(mount, "")
             )
     project = replace(project, volumes=tuple(volumes.values()))
     return set_mount_versions(project, versions), shipments
+
+
+def _find_deployed_trees(
+    path: ShippedPath, version: LocalVersion, deployed: ProjectSpec
+) -> dict[tuple[str, str], str]:
+    """Return the other versions that a tree's mounts have, unless a user wants other owners."""
+    if path.key or version.has_chosen_owner:
+        return {}
+    return {
+        (service.name, mount.target): mount.files_digest
+        for service in deployed.services
+        if (new := path.services.get(service.name))
+        if new.task.container.user == service.task.container.user
+        for mount in service.task.container.mounts
+        if (service.name, mount.target) in path.mounts and mount.kind is MountKind.TMPFS
+        if mount.files_digest not in ("", version.digest)
+    }
+
+
+def assign_overwritten_paths(
+    shipments: Sequence[Shipment], paths: Sequence[str], directory: str
+) -> list[Shipment]:
+    """Return the shipments with the paths of `--overwrite`, which may be relative to `directory`.
+
+    Raises:
+        UsageError: A path is not sent to any volume.
+    """
+    wanted = {f"{posixpath.normpath(posixpath.join(directory, path))}/" for path in paths}
+    unused, assigned = set(wanted), []
+    for shipment in shipments:
+        root = f"{posixpath.normpath(posixpath.join(directory, shipment.label))}/"
+        sent = {f"{root}{entry.path}/" for entry in shipment.version.manifest.entries if wanted}
+        matches = {p for p in wanted if shipment.volume and (p in sent or root.startswith(p))}
+        unused -= matches
+        inner = tuple(sorted({path[len(root) : -1] for path in matches}))
+        assigned.append(replace(shipment, overwrite=inner))
+    if unused:
+        raise UsageError(f"--overwrite: {min(unused)[:-1]} is not sent to a writable mount")
+    return assigned
 
 
 def _identify_mounted(path: ShippedPath, version: LocalVersion) -> str:

@@ -399,9 +399,19 @@ class TaskStepExecutor:
         if isinstance(created, Refused):
             return StepRejected(created)
         warning = API_NOT_SERVED_WARNING if mounts is None else anonymous.warning
-        if created.dropped_settings:
-            warning = f"this node does not support {', '.join(created.dropped_settings)}"
+        warning = await self._finish_creation(work, created) or warning
         return ContainerCreated(created.container_id, attached.address, attached.address6, warning)
+
+    async def _finish_creation(self, work: AttemptSpec, created: CreateResult) -> str:
+        """Do what needs the container to exist; return a warning for its task, or ""."""
+        warning = ""
+        if self._directories is not None:
+            warning = await self._directories.prepare_container(
+                created.container_id, work.spec_entry.template.container, work.project_parts
+            )
+        if created.dropped_settings and not warning:
+            warning = f"this node does not support {', '.join(created.dropped_settings)}"
+        return warning
 
     def _find_namespace_providers(self, work: AttemptSpec) -> dict[ServiceKey, str] | Refused:
         """Return the ids of the containers whose namespaces an attempt shares, by service."""

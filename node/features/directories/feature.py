@@ -86,4 +86,6 @@ async def _work_on_volume(node: Node, command: DirectoryCommand) -> DirectoryRep
             node.agent.volumes_changed.notify()
             return report
         is_dry_run = command.action is DirectoryAction.CHECK
-        return await directories.update(project, volume, is_dry_run=is_dry_run)
+        return await directories.update(
+            project, volume, is_dry_run=is_dry_run, overwrite=command.overwrite
+        )

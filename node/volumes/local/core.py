@@ -1,11 +1,13 @@
 """Decides what a new version of a local directory changes in its volume.
 
-Each path is compared three ways: as it was last shipped, as it is shipped now, and as it is in the
-volume. Only what no container has touched is replaced or removed.
+dray changes or removes only a file that it has written, and that nothing has changed since. The
+node's record of the file gives that right. Earlier versions only tell what the user wants: whether
+a difference is an edit, and whether a missing file was deleted or was never in that checkout.
 """
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
@@ -15,9 +17,18 @@ from dray.cluster.directories import EMPTY_DIGEST, Entry, EntryFlag, EntryKind, 
 
 # What a umask gives to a checkout's files: a change to one of these is no decision of a user.
 _CHECKOUT_MODES: Final = frozenset({0o644, 0o664, 0o755, 0o775})
-# Git keeps an otherwise empty directory only with such a file in it.
-_KEEPER_NAMES: Final = frozenset({".gitkeep", ".gitignore", ".keep"})
-_DEPARTURE_LAG_S: Final = 10.0  # until a node notes that a volume has left its directory
+# An otherwise empty directory of a checkout has such files.
+_KEEPER_NAMES: Final = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
+
+
+class Right(enum.IntEnum):
+    """What dray may do with a file; each right includes the lower ones."""
+
+    NONE = 0
+    REPLACE = 1
+    """A user has allowed that, or it has the content that dray wrote with another time."""
+    REMOVE = 2
+    """It is exactly as dray wrote it."""
 
 
 class Present(NamedTuple):
@@ -28,8 +39,8 @@ class Present(NamedTuple):
     """
 
     entry: Entry
+    right: Right = Right.NONE
     names: tuple[str, ...] = ()
-    modified_unix_s: float = 0.0
 
 
 @dataclass(slots=True)
@@ -40,21 +51,42 @@ class MergePlan:
         removals: Children first. A directory stays if something is left in it.
         writes: Parents first, with the owner and mode to give them.
         adjustments: Only their owner or mode changes.
-        kept: Files that no longer exist locally, but are not this checkout's to remove.
+        replaced: The paths of the writes that take the place of a file.
+        conflicts: Edited files that dray may not replace.
+        kept: Files that no longer exist locally, and stay.
+        differing: Other files that stay unlike the local ones.
     """
 
     removals: list[Entry] = field(default_factory=list)
     writes: list[Entry] = field(default_factory=list)
     adjustments: list[Entry] = field(default_factory=list)
+    replaced: set[str] = field(default_factory=set)
     conflicts: list[str] = field(default_factory=list)
     kept: list[str] = field(default_factory=list)
+    differing: list[str] = field(default_factory=list)
 
     @property
     def changed_count(self) -> int:
         """How many files and links change."""
-        changed = (*self.removals, *self.writes)
-        files = {entry.path for entry in changed if entry.kind is not EntryKind.DIRECTORY}
-        return len(files) + len(self.adjustments)
+        return len({*list_files(self.removals), *list_files(self.writes)}) + len(self.adjustments)
+
+
+def list_files(entries: Sequence[Entry]) -> list[str]:
+    """Return the paths of the files and links."""
+    return [entry.path for entry in entries if entry.kind is not EntryKind.DIRECTORY]
+
+
+def select_overwritable(new: Manifest, paths: Sequence[str]) -> Iterator[Entry]:
+    """Yield the entries at or below some paths that a user may let replace what a volume has.
+
+    A database never does. Neither does an empty file, which often stands in for one.
+    """
+    wanted = set(paths)
+    for entry in new.entries:
+        is_named = not wanted.isdisjoint(("", *_list_parents(entry.path), entry.path))
+        is_stand_in = entry.flags & EntryFlag.PLACEHOLDER or entry.content == EMPTY_DIGEST
+        if is_named and not is_stand_in and not entry.flags & EntryFlag.DATA:
+            yield entry
 
 
 def plan_merge(
@@ -62,6 +94,7 @@ def plan_merge(
     shipped: Sequence[Manifest],
     interrupted: Manifest | None,
     read: Callable[[str], Present | None],
+    was_removed: Callable[[str], bool],
 ) -> MergePlan:
     """Return the changes that bring a version into a volume.
 
@@ -69,10 +102,14 @@ def plan_merge(
         shipped: The last version of each checkout that the volume has received, oldest first.
         interrupted: A version of which it has received only a part.
         read: Returns what the volume has at a path, without following links.
+        was_removed: Returns whether dray's last change to a path was to remove it.
     """
     if new.is_baseline:
         return MergePlan()
-    return _Merge(new, shipped, interrupted, cache(read)).plan()
+    plan = _Merge(new, shipped, interrupted, cache(read), was_removed).plan()
+    if new.edited_since_unix_s:
+        return MergePlan(conflicts=[*plan.conflicts, *list_files(plan.writes)])
+    return plan
 
 
 class _Merge:
@@ -82,145 +119,123 @@ class _Merge:
         shipped: Sequence[Manifest],
         interrupted: Manifest | None,
         read: Callable[[str], Present | None],
+        was_removed: Callable[[str], bool],
     ) -> None:
-        self._new, self._shipped, self._read = new, shipped, read
-        self._entries = {entry.path: entry for entry in new.entries}
-        self._partial = {entry.path: entry for entry in interrupted.entries} if interrupted else {}
+        self._new, self._read, self._was_removed = new, read, was_removed
+        self._entries = _index(new)
+        by_origin = {manifest.origin: _index(manifest) for manifest in shipped}
+        self._own = by_origin.get(new.origin, {})
+        self._last = by_origin[shipped[-1].origin] if shipped else {}
+        # A checkout that deploys for the first time may be a clone of any of the others.
+        self._earlier = [self._own, self._last] if self._own else list(by_origin.values())
+        self._partial = _index(interrupted) if interrupted else {}
         self._follows_own_attempt = interrupted is not None and interrupted.origin == new.origin
-        self._base: dict[str, Entry] = {}
-        # An import reads single files on the node, where a container may have written them.
-        self._imported: set[str] = set()
-        for manifest in shipped:
-            is_foreign = manifest.is_baseline and manifest.origin != new.origin
-            for entry in manifest.entries:
-                if not entry.flags & EntryFlag.PLACEHOLDER or entry.path not in self._base:
-                    self._base[entry.path] = entry
-                    self._imported.discard(entry.path)
-                    if is_foreign and entry.flags & EntryFlag.MOUNTED and entry.size_bytes:
-                        self._imported.add(entry.path)
-        own = (manifest for manifest in shipped if manifest.origin == new.origin)
-        self._own = {entry.path: entry for manifest in own for entry in manifest.entries}
         self._result = MergePlan()
         self._removed: set[str] = set()
-        self._written: set[str] = set()
+        self._written: dict[str, Entry] = {}
 
     def plan(self) -> MergePlan:
         self._plan_removals()
         for entry in self._new.entries:
-            old = self._base.get(entry.path)
-            if not (self._partial and self._plan_revert(entry, old)):
-                self._plan_entry(entry, old)
+            found = None if entry.path in self._removed else self._read(entry.path)
+            if found is None:
+                self._plan_missing(entry)
+            elif not entry.flags & EntryFlag.PLACEHOLDER:
+                self._plan_existing(entry, found)
         return self._result
 
     def _plan_removals(self) -> None:
-        own = self._list_comparable(self._new.origin)
-        last = self._list_comparable(self._shipped[-1].origin) if self._shipped else set()
-        left_out = set(self._new.left_out)
+        earlier, left_out = self._last | self._own | self._partial, set(self._new.left_out)
         # An empty or missing directory is a fresh checkout, or an unmounted disk.
         has_files = any(
             _is_content(entry) and entry.path.rpartition("/")[2] not in _KEEPER_NAMES
             for entry in self._new.entries
         )
-        for path in sorted(own | last, reverse=True):
-            old, new = self._base[path], self._entries.get(path)
+        for path, old in sorted(earlier.items(), reverse=True):
+            new = self._entries.get(path)
             is_retyped = new and new.kind is not old.kind and not new.flags & EntryFlag.PLACEHOLDER
             if (new and not is_retyped) or old.flags & (EntryFlag.DATA | EntryFlag.PLACEHOLDER):
                 continue
-            if not left_out.isdisjoint((path, *_list_parents(path))):
+            if not left_out.isdisjoint(("", *_list_parents(path), path)):
                 continue
-            if (present := self._read(path)) is None:
+            present = self._read(path)
+            if present is None or (new and new.kind is present.entry.kind):
                 continue
-            is_unused = all(f"{path}/{name}" in self._removed for name in present.names)
-            is_allowed = is_retyped or (path in own and has_files)
-            if is_allowed and is_unused and old.has_content_of(present.entry):
+            # Another checkout lacks whatever is not in version control.
+            was_here = path in self._own or (self._follows_own_attempt and path in self._partial)
+            is_restored = self._was_removed(path)
+            is_wanted = is_retyped or (was_here and has_files and not is_restored)
+            is_empty = all(f"{path}/{name}" in self._removed for name in present.names)
+            if is_wanted and is_empty and present.right is Right.REMOVE:
                 self._removed.add(path)
-                self._result.removals.append(old)
+                self._result.removals.append(present.entry)
             elif not new and old.kind is not EntryKind.DIRECTORY:
                 self._result.kept.append(path)
 
-    def _list_comparable(self, origin: str) -> set[str]:
-        """Return the paths from a checkout that the new version would list, if they existed."""
-        return {
-            entry.path
-            for manifest in self._shipped
-            if manifest.origin == origin
-            and manifest.edited_since_unix_s >= self._new.edited_since_unix_s
-            for entry in manifest.entries
-        }
+    def _plan_missing(self, new: Entry) -> None:
+        """Add a file, unless a container has removed this very version of it."""
+        if self._is_edited(new) or new.path in self._removed or self._was_removed(new.path):
+            self._add(new)
+        elif _is_content(new):
+            self._result.differing.append(new.path)
 
-    def _plan_revert(self, new: Entry, old: Entry | None) -> bool:
-        """Write an unedited file that the interrupted version has changed; return whether so."""
-        partial = self._partial.get(new.path)
-        is_plain = _is_content(new) and not new.flags & EntryFlag.DATA
-        if not (is_plain and new.has_content_of(old)) or new.has_content_of(partial):
-            return False
-        found = self._read(new.path)
-        if found is None and partial is None and self._follows_own_attempt:
-            self._write(new)
-            return True
-        if found is None or partial is None or not _is_content(partial):
-            return False
-        is_comparable = partial.kind is new.kind and not partial.flags & EntryFlag.DATA
-        if not (is_comparable and partial.has_content_of(found.entry)):
-            return False
-        self._write(_merge_attributes(new, old, self._own.get(new.path), found.entry))
-        return True
-
-    def _plan_entry(self, new: Entry, old: Entry | None) -> None:
-        is_placeholder = new.flags & EntryFlag.PLACEHOLDER
-        is_edited = not new.has_content_of(old)
-        before = self._own.get(new.path, old)
-        if before and not is_edited and (is_placeholder or _has_same_attributes(before, new)):
-            return
-        found = None if new.path in self._removed else self._read(new.path)
-        if found is None:
-            was_shipped = old and _is_content(old) and new.path not in self._removed
-            if is_edited and not was_shipped:
-                self._write(new)
-            elif is_edited and not is_placeholder:  # a container has removed it
-                self._result.conflicts.append(new.path)
-            return
-        present = found.entry
-        if is_placeholder or (old is None and new.content == EMPTY_DIGEST):
-            return
-        adjusted = _merge_attributes(new, old, self._own.get(new.path), present)
-        if not is_edited or new.has_content_of(present):
+    def _plan_existing(self, new: Entry, found: Present) -> None:
+        present, own = found.entry, self._own.get(new.path)
+        old = self._last.get(new.path, own)
+        wanted = _merge_attributes(new, old, own, present)
+        # An owner or a mode that a container has set stays.
+        shipped = [entry for entry in (old, own) if entry and found.right]
+        adjusted = wanted
+        if not any((entry.uid, entry.gid) == (present.uid, present.gid) for entry in shipped):
+            adjusted = adjusted._replace(uid=present.uid, gid=present.gid)
+        if not any(entry.mode == present.mode for entry in shipped):
+            adjusted = adjusted._replace(mode=present.mode)
+        if new.has_content_of(present):
             if not _has_same_attributes(adjusted, present):
-                self._result.adjustments.append(adjusted._replace(kind=present.kind))
-        elif self._is_replaceable(new, old, found):
-            self._write(adjusted)
-        else:
+                self._result.adjustments.append(adjusted)
+            if adjusted != wanted:
+                self._result.differing.append(new.path)
+            return
+        # Users create an empty file, such as acme.json, so that Docker mounts no directory there.
+        is_stand_in = new.content == EMPTY_DIGEST and (old is None or not old.size_bytes)
+        is_database = new.flags & EntryFlag.DATA and present.content != EMPTY_DIGEST
+        if found.right and present.kind is new.kind and not (is_stand_in or is_database):
+            self._result.writes.append(adjusted)
+            self._result.replaced.add(new.path)
+        elif self._is_edited(new) and not is_stand_in:
             self._result.conflicts.append(new.path)
+        else:
+            self._result.differing.append(new.path)
 
-    def _is_replaceable(self, new: Entry, old: Entry | None, found: Present) -> bool:
-        present = found.entry
-        if present.kind is not new.kind:
-            return False
-        if present.has_content_of(self._partial.get(new.path)):
-            return True
-        if old is None:
-            return 0 < found.modified_unix_s < self._new.edited_since_unix_s - _DEPARTURE_LAG_S
-        if not old.has_content_of(present) or new.path in self._imported:
-            return False
-        return old.content == EMPTY_DIGEST or not (old.flags | new.flags) & EntryFlag.DATA
+    def _is_edited(self, new: Entry) -> bool:
+        return not any(new.has_content_of(entries.get(new.path)) for entries in self._earlier)
 
-    def _write(self, entry: Entry) -> None:
+    def _add(self, entry: Entry) -> None:
         """Add a write, after those of the parents that a container has removed."""
         for path in _list_parents(entry.path):
             if path in self._written:
                 continue
             if (parent := self._read(path)) is None:
-                self._written.add(path)
-                self._result.writes.append(self._entries[path])
+                self._create(self._entries[path])
             elif parent.entry.kind is not EntryKind.DIRECTORY:
                 self._result.conflicts.append(entry.path)
                 return
-        self._written.add(entry.path)
+        self._create(entry)
+
+    def _create(self, entry: Entry) -> None:
+        """Write a new file; if it has its directory's owner locally, it does in the volume too."""
+        path = entry.path.rpartition("/")[0]
+        local, found = self._entries[path], self._read(path)
+        parent = self._written.get(path, found.entry if found else local)
+        # Docker creates directories for root, which says nothing about who uses them.
+        if (entry.uid, entry.gid) == (local.uid, local.gid) and parent.uid:
+            entry = entry._replace(uid=parent.uid, gid=parent.gid)
+        self._written[entry.path] = entry
         self._result.writes.append(entry)
 
 
 def _merge_attributes(new: Entry, old: Entry | None, own: Entry | None, present: Entry) -> Entry:
-    """Return an entry with the volume's owner and mode, unless only a user has changed them.
+    """Return an entry with the volume's owner and mode, unless a user has changed them.
 
     Checkouts differ in both without any decision. `own` is what this one has shipped before.
     """
@@ -229,14 +244,16 @@ def _merge_attributes(new: Entry, old: Entry | None, own: Entry | None, present:
         return merged
     if own is not None and own.flags & EntryFlag.PLACEHOLDER:
         own = None
-    is_chowned = own is not None and (own.uid, own.gid) != (new.uid, new.gid)
-    is_chosen = bool(new.flags & EntryFlag.OWNER_CHOSEN) and (is_chowned or own is None)
-    if is_chosen and any((e.uid, e.gid) == (present.uid, present.gid) for e in (old, own) if e):
+    is_chowned = own is None or (own.uid, own.gid) != (new.uid, new.gid)
+    if new.flags & EntryFlag.OWNER_CHOSEN and is_chowned:
         merged = merged._replace(uid=new.uid, gid=new.gid)
     is_chosen = new.mode != own.mode if own else new.mode not in _CHECKOUT_MODES
     is_chosen = is_chosen or (new.kind is EntryKind.FILE and bool((new.mode ^ old.mode) & 0o100))
-    is_untouched = any(entry.mode == present.mode for entry in (old, own) if entry)
-    return merged._replace(mode=new.mode) if is_chosen and is_untouched else merged
+    return merged._replace(mode=new.mode) if is_chosen else merged
+
+
+def _index(manifest: Manifest) -> dict[str, Entry]:
+    return {entry.path: entry for entry in manifest.entries}
 
 
 def _has_same_attributes(one: Entry, other: Entry) -> bool:

@@ -19,6 +19,7 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import (
     BindOptions,
+    ContainerSpec,
     Mount,
     MountKind,
     ProjectParts,
@@ -36,8 +37,10 @@ from dray.node.runtime.core.volumes import (
 from dray.node.runtime.interface import HIDDEN_VOLUME_PREFIX, RefusalKind, Refused, Runtime
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.volumes.directories import parse_userns_offset, resolve_volume_directory
-from dray.node.volumes.local.merge import VolumeDirectory, ensure_tree
+from dray.node.volumes.local.files import ensure_tree
+from dray.node.volumes.local.merge import VolumeDirectory
 from dray.node.volumes.local.store import Upload, VersionStore, flush_files
+from dray.node.volumes.local.users import find_container_user
 from dray.node.volumes.pool.blocking import run_to_end
 from dray.views import DirectoryReport
 
@@ -57,6 +60,7 @@ class LocalDirectories:
         self._runtime, self._root, self._log = runtime, root, log
         self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
         self._received = ChangeSignal()
+        self._update_failures: dict[str, str] = {}  # at the last start, by the name of a volume
 
     async def prepare_mounts(
         self, mounts: Sequence[Mount], parts: ProjectParts, *, is_tenant: bool
@@ -108,6 +112,7 @@ class LocalDirectories:
     ) -> None:
         """Update a volume; only its first version is worth keeping a service down for."""
         assert volume.local is not None
+        self._update_failures.pop(volume.name, None)
         if not (digest := volume.local.digest):
             return
         if content := mount.files_digest:
@@ -118,10 +123,41 @@ class LocalDirectories:
         except DrayError as error:
             if await self._call(project, directory.is_unfilled):
                 raise
-            self._log.warning("directory not updated", volume=volume.name, error=error.message)
+            cause = error.message
+        else:
+            if not report.conflicts:
+                return
+            cause = f"dray may not replace {report.conflicts[0]}; run `dray up`"
+        self._log.warning("directory not updated", volume=volume.name, error=cause)
+        self._update_failures[volume.name] = f"started without the edits of {volume.key}: {cause}"
+
+    async def prepare_container(
+        self, container_id: str, container: ContainerSpec, parts: ProjectParts
+    ) -> str:
+        """Let a created container's user write to its new directories; return a warning, or ""."""
+        volumes, warning = {volume.key: volume for volume in parts.volumes if volume.local}, ""
+        for mount in container.mounts:
+            if mount.kind is not MountKind.VOLUME or not (volume := volumes.get(mount.source)):
+                continue
+            warning = self._update_failures.get(volume.name, warning)
+            try:
+                if not mount.read_only:
+                    await self._give_to_user(parts.project, volume, container_id, container.user)
+            except FailedPrecondition as error:
+                warning = f"may be unable to write to {volume.key}: {error.message}"
+        return warning
+
+    async def _give_to_user(
+        self, project: str, volume: VolumeSpec, container_id: str, user: str
+    ) -> None:
+        existing = await self._runtime.find_volume(volume.name)
+        if existing is None or find_in_place_directory(existing):
             return
-        if report.conflicts:
-            self._log.warning("directory not updated", volume=volume.name, error="a conflict")
+        directory = await self._open(project, volume.name)
+        if await self._call(project, directory.awaits_owner) and (
+            owner := await find_container_user(self._runtime, container_id)
+        ):
+            await self._call(project, directory.give_to_user, user, owner)
 
     async def _mount_part(
         self, mount: Mount, volume: VolumeSpec, directory: VolumeDirectory, is_tenant: bool
@@ -138,14 +174,16 @@ class LocalDirectories:
         return mount if is_tenant or (has_subpaths and mount.bind is None) else _bind(path, mount)
 
     async def update(
-        self, project: str, volume: VolumeSpec, *, is_dry_run: bool
+        self, project: str, volume: VolumeSpec, *, is_dry_run: bool, overwrite: Sequence[str] = ()
     ) -> DirectoryReport:
         """Bring the edits of a volume's version into it, if it exists on this node."""
         if volume.local is None or not await self._runtime.volume_exists(volume.name):
             return DirectoryReport()
         await self._check_owner(project, volume.name)
         directory, digest = await self._open(project, volume.name), volume.local.digest
-        return await self._call(project, lambda: directory.update(digest, is_dry_run=is_dry_run))
+        return await self._call(
+            project, lambda: directory.update(digest, is_dry_run=is_dry_run, overwrite=overwrite)
+        )
 
     async def list_missing(self, project: str, digest: str) -> DirectoryReport:
         """Report which files of a version the node lacks; those that it has are kept longer."""
@@ -154,7 +192,9 @@ class LocalDirectories:
         def read() -> DirectoryReport:
             if (manifest := store.read_manifest(digest)) is None:
                 return DirectoryReport(lacks_manifest=True)
-            return DirectoryReport(missing=store.list_missing(manifest))
+            is_tree = not manifest.origin
+            ownerless = manifest.compute_ownerless_digest() if is_tree else ""
+            return DirectoryReport(missing=store.list_missing(manifest), ownerless_digest=ownerless)
 
         return await self._call(project, read)
 
@@ -277,7 +317,7 @@ class LocalDirectories:
         mountpoint = await self._runtime.find_volume_directory(name)
         path = await asyncio.to_thread(resolve_volume_directory, name, mountpoint)
         store = VersionStore(self._root, project)
-        return VolumeDirectory(store, path, parse_userns_offset(mountpoint))
+        return VolumeDirectory(store, path, parse_userns_offset(mountpoint), name)
 
     async def _call(self, lock_name: str, function: Callable[..., _T], *arguments: object) -> _T:
         """Run blocking work to its end, one at a time for a name."""

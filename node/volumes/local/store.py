@@ -10,6 +10,7 @@ import hashlib
 import os
 import shutil
 import tempfile
+import time
 from collections.abc import Collection
 from pathlib import Path
 from typing import IO, Final
@@ -17,6 +18,7 @@ from typing import IO, Final
 from dray.cluster.directories import (
     FRAME_HEADER,
     MANIFEST_BYTES_MAX,
+    RECOVERY_DAYS,
     EntryFlag,
     EntryKind,
     Manifest,
@@ -59,6 +61,17 @@ class VersionStore:
             path.mkdir(0o700, parents=True, exist_ok=True)
         return self.directory / kind
 
+    def locate_replaced(self, volume: str) -> Path:
+        """Return the directory with the files that updates of a volume have replaced or removed."""
+        return self.directory / "replaced" / volume
+
+    def create_replaced(self, volume: str) -> Path:
+        """Return a new directory for the files that one update replaces or removes."""
+        self.create("replaced")
+        (parent := self.locate_replaced(volume)).mkdir(exist_ok=True)
+        prefix = time.strftime("%Y%m%dT%H%M%SZ-", time.gmtime())
+        return Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
+
     def read_manifest(self, digest: str) -> Manifest | None:
         """Return a manifest, and note that it is in use; None: it is not here."""
         path = self.locate("manifests", digest)
@@ -81,7 +94,7 @@ class VersionStore:
         if file.kind is not EntryKind.FILE or file.flags & (EntryFlag.DATA | EntryFlag.PLACEHOLDER):
             return digest
         file = file._replace(content=content, size_bytes=path.stat().st_size)
-        encoded = Manifest((root, file), manifest.origin).encode()
+        encoded = Manifest((root, file), manifest.origin, writer_user=manifest.writer_user).encode()
         derived = hashlib.sha256(encoded).hexdigest()
         write_file(self.locate("manifests", derived), encoded)
         return derived
@@ -126,7 +139,14 @@ class VersionStore:
         for path, used_unix_s in self._list("incoming"):
             if now_unix_s - used_unix_s > CONTENT_TTL_S:
                 remove_tree(str(path))
-        for path in (*self.directory.glob("*"), self.directory):  # the project may be gone
+        for path, removed_unix_s in self._list("removed"):
+            if now_unix_s - removed_unix_s > MANIFEST_TTL_S:
+                path.unlink()
+        for path in list(self.directory.glob("replaced/*/*")):
+            if now_unix_s - path.lstat().st_mtime > RECOVERY_DAYS * 86_400:
+                remove_tree(str(path))
+        parents = (*self.directory.glob("replaced/*"), *self.directory.glob("*"), self.directory)
+        for path in parents:  # the project may be gone
             with contextlib.suppress(OSError):  # it is not empty
                 path.rmdir()
 

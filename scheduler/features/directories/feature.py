@@ -62,6 +62,7 @@ from dray.views import (
 )
 
 CLAIMS_MAX: Final = 1_000
+OVERWRITTEN_PATHS_MAX: Final = 1_000
 FORWARD_TIMEOUT_S: Final = 600.0  # for copying and comparing files
 _FIRST_NODE_TIMEOUT_S: Final = 15.0  # for nodes to connect to a new leader
 _CONCURRENT_NODES_MAX: Final = 8
@@ -195,13 +196,17 @@ class DirectoryHandlers(RelayHandlers):
         project = check_project_name(request.project)
         volume = from_proto(request.volume, VolumeSpec, name="volume")
         _check_volume(project, volume)
-        if not request.dry_run:
+        if len(request.overwrite) > OVERWRITTEN_PATHS_MAX:
+            raise InvalidRequest(f"the limit is {OVERWRITTEN_PATHS_MAX} paths to overwrite")
+        action = DirectoryAction.CHECK if request.dry_run else DirectoryAction.UPDATE
+        command = DirectoryCommand(action, project, overwrite=tuple(request.overwrite))
+        if _writes_files(command):
             stored = await self._environment.store.get(project_key(project))
             if stored.item is not None:
                 await self._environment.mirror.wait_revision(stored.item.mod_revision)
         state = self._states.current()
         snapshot = state.snapshot
-        if not request.dry_run and not any(
+        if _writes_files(command) and not any(
             (spec.name, spec.local) == (volume.name, volume.local)
             for spec in find_project(snapshot, project).spec.volumes
         ):
@@ -218,7 +223,7 @@ class DirectoryHandlers(RelayHandlers):
                 check_editable(snapshot, snapshot.volume_pins.get(VolumeKey(project, name)))
                 async with semaphore:
                     copy = replace(volume, name=name)
-                    report = await self._update_copy(project, copy, node_id, request.dry_run)
+                    report = await self._update_copy(replace(command, volume=copy), node_id)
             return replace(report, node=record.name if record else node_id)
 
         copies = list_copies(snapshot, observed, project, volume)
@@ -230,30 +235,32 @@ class DirectoryHandlers(RelayHandlers):
             reports.append(result)
         return HandlerResult(UpdateDirectoryResponse(reports=tuple(reports)), state)
 
-    async def _update_copy(
-        self, project: str, volume: VolumeSpec, node_id: NodeId, is_dry_run: bool
-    ) -> DirectoryReport:
+    async def _update_copy(self, command: DirectoryCommand, node_id: NodeId) -> DirectoryReport:
+        environment, project, volume = self._environment, command.project, command.volume
+        assert volume is not None
         assert volume.local is not None
-        environment = self._environment
-        action = DirectoryAction.CHECK if is_dry_run else DirectoryAction.UPDATE
+        is_writing = _writes_files(command)
         version = Version(project, volume.local.digest)
-        await copy_version(environment, version, node_id, is_whole=not is_dry_run)
+        await copy_version(environment, version, node_id, is_whole=is_writing)
 
         async def ask() -> DirectoryReport:
-            if not is_dry_run:  # a later deployment may have finished during a copy
+            if is_writing:  # a later deployment may have finished during a copy
                 deployed = find_project(environment.mirror.snapshot, project).spec.volumes
                 if (volume.key, volume.local) not in ((spec.key, spec.local) for spec in deployed):
                     raise _build_superseded_error(project, volume)
-            command = DirectoryCommand(action, project, "", volume)
             return await ask_node(environment, node_id, command)
 
         report = await ask()
-        if not report.unknown_digests or not (is_dry_run or report.conflicts):
+        if not report.unknown_digests or (is_writing and not report.conflicts):
             return report
         for digest in report.unknown_digests:  # it received them on another node
             with contextlib.suppress(NotFound):  # then no file counts as shipped by that one
                 await copy_version(environment, Version(project, digest), node_id, is_whole=False)
         return await ask()
+
+
+def _writes_files(command: DirectoryCommand) -> bool:
+    return command.action is DirectoryAction.UPDATE and not command.overwrite
 
 
 def _build_superseded_error(project: str, volume: VolumeSpec) -> FailedPrecondition:

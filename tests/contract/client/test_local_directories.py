@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 from dataclasses import replace
 
@@ -28,10 +29,10 @@ async def test_up_fills_a_volume_on_any_node_and_then_sends_edits(tmp_path, numb
         await rig.start(client, number)
         deployed = (await client.get_project("shop")).spec
         await rig.write({"laptop/conf/a": "edited", "volume/b": "container"})
-        assert "would change 1 file of ./conf" in (await rig.up("--dry-run"))[1]
+        assert "would replace ./conf/a" in (await rig.up("--dry-run"))[1]
         await rig.write({"laptop/conf/b": "edited"})
         status, messages = await rig.up()
-        assert (status, "`dray volume cp ./conf/b shop/./conf:/b`" in messages) == (1, True)
+        assert (status, "`dray up --overwrite ./conf/b`" in messages) == (1, True)
         assert await rig.read() == {"a": "1", "b": "container"}
         assert (await client.get_project("shop")).spec == deployed
         await rig.write({"laptop/conf/b": "2"})
@@ -44,6 +45,58 @@ async def test_up_fills_a_volume_on_any_node_and_then_sends_edits(tmp_path, numb
         assert (await rig.up())[0] == 0
         assert (await client.get_project("shop")).spec == edited
         assert not (await client.remove_project("shop", remove_volumes=True)).volumes
+
+
+async def test_overwrite_replaces_only_the_named_file(tmp_path):
+    """Its dry run gives no permission, and a path that is not sent is refused."""
+    async with two_nodes(tmp_path) as (rig, client):
+        assert (await rig.up())[0] == 0
+        await rig.start(client, 2)
+        await rig.write({"laptop/conf/a": "new", "volume/a": "container", "volume/b": "container"})
+        flag = f"--overwrite={tmp_path}/laptop/conf/a"
+        assert "would replace ./conf/a" in (await rig.up(flag, "--dry-run"))[1]
+        assert (await rig.up())[0] == 1
+        assert "is not sent" in (await rig.up(f"{flag}x"))[1]
+        status, messages = await rig.up(flag)
+        assert status == 0, messages
+        assert all(text in messages for text in ("replaced ./conf/a", "left ./conf/b", "14 days"))
+        assert await rig.read() == {"a": "new", "b": "container"}
+
+
+async def test_the_same_read_only_files_of_another_user_replace_no_task(tmp_path):
+    """Small copies and trees, public and private; a chosen owner of a private file counts."""
+
+    def chown(top, uid):
+        for path in (top, *top.rglob("*")):
+            os.chown(path, uid, uid)
+            if path.name == "key":
+                path.chmod(0o600)
+
+    async def deploy_as(directory, uid):
+        await asyncio.to_thread(chown, tmp_path / directory, uid)
+        assert (await rig.up())[0] == 0
+        return (await client.get_project("shop")).spec.services
+
+    compose = COMPOSE.replace("'./conf:/conf'", "./conf:/conf:ro, ./tree:/tree:ro")
+    files = {"compose.yaml": compose, "conf/key": "k", "tree/key": "k", "tree/big": "x" * 600_000}
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({f"laptop/{name}": text for name, text in files.items()})
+        first = await deploy_as("laptop", 501)
+        assert await deploy_as("laptop", 1001) == first
+        second = await deploy_as("laptop/tree", 999)
+        assert first != second != await deploy_as("laptop/conf", 999)
+
+
+async def test_up_warns_of_a_service_that_cannot_write_to_a_new_directory(tmp_path):
+    """Only one of two users can own it."""
+    services = ", ".join(
+        f"s{uid}: {{image: web, user: '{uid}', volumes: ['./conf:/conf']}}" for uid in (33, 70)
+    )
+    async with two_nodes(tmp_path) as (rig, _):
+        await rig.write({"laptop/compose.yaml": f"name: shop\nservices: {{{services}}}"})
+        messages = (await rig.up())[1]
+        assert "s70 runs as user 70, and cannot write to ./conf," in messages
+        assert "s33 runs as" not in messages
 
 
 async def test_apply_compose_syncs_a_directory_to_its_volume_and_refuses_conflicts(tmp_path):

@@ -26,7 +26,8 @@ def test_a_directory_keeps_local_edits_and_what_containers_wrote(cluster, tmp_pa
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    os.chown(tmp_path / "data/www", 2000, 2000)
+    for path in (tmp_path, *tmp_path.rglob("*")):  # as on a Mac
+        os.chown(path, 501, 20)
     up = ("up", "-f", str(tmp_path / "compose.yaml"))
     read = ("exec", "dirs/web", "cat", "/www/page", "/www/upload")
     cluster.dray(*up)

@@ -25,6 +25,7 @@ def parse_setup(details: EngineJson) -> ContainerSetup:
     variables = (text.partition("=") for text in config.get("Env") or ())
     spec = ContainerSpec(
         ImageOptions(config.get("Image") or ""),
+        user=config.get("User") or "",
         entrypoint=tuple(config.get("Entrypoint") or ()),
         command=tuple(config.get("Cmd") or ()),
         environment=tuple(EnvVar(name, value) for name, _, value in variables if name == "PGDATA"),

@@ -141,6 +141,7 @@ class ComposeDeployer(Handlers):
             result = None if request.write.dry_run else await self._writer.find_result(intent)
             if result is None:
                 project = await self._prepare_images(loaded, request, image_warnings)
+                project = await shipping.keep_equal_trees(calls, project)
                 await shipping.send(calls, is_dry_run=is_dry_run)
                 authorize(project.name)
                 result = await self._apply_project(request, project, intent, draft_apply)

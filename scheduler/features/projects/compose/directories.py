@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, AsyncIterator
+from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from dataclasses import dataclass
 
 from dray import views
@@ -47,7 +47,12 @@ class SchedulerDirectoryCalls:
         return from_proto(message, views.SendDirectoryResponse)
 
     async def update_directory(
-        self, project: str, volume: VolumeSpec, *, dry_run: bool = False
+        self,
+        project: str,
+        volume: VolumeSpec,
+        *,
+        dry_run: bool = False,
+        overwrite: Sequence[str] = (),
     ) -> views.UpdateDirectoryResponse:
         """Bring a version's edits into its volume."""
         request = cluster_pb2.UpdateDirectoryRequest(
@@ -55,6 +60,7 @@ class SchedulerDirectoryCalls:
             project=project,
             volume=to_proto(volume, spec_pb2.VolumeSpec),
             dry_run=dry_run,
+            overwrite=overwrite,
         )
         if self.app.environment.is_leader:
             result = await self.app.get(DirectoryHandlers).update_directory(request)

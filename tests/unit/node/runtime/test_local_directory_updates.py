@@ -5,80 +5,34 @@ from __future__ import annotations
 import os
 import shutil
 import time
+from dataclasses import replace
 
 import pytest
 
 from dray.cluster.directories import (
+    RECOVERY_DAYS,
     Entry,
     EntryKind,
     Manifest,
     encode_frame_header,
     parse_manifest,
-    select_contents,
 )
-from dray.compose.mounts.directory_plan import ShippedPath
 from dray.deploy.directories import scan
-from dray.deploy.directories.scan import DiskSource, ScanOptions, read_version
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.node.volumes.local import merge
-from dray.node.volumes.local.merge import VolumeDirectory, ensure_tree
-from dray.node.volumes.local.store import CONTENT_TTL_S, MANIFEST_TTL_S, Upload, VersionStore
+from dray.node.volumes.local.files import ensure_tree
+from dray.node.volumes.local.merge import VolumeDirectory
+from dray.node.volumes.local.records import Versions, VolumeRecords
+from dray.node.volumes.local.store import CONTENT_TTL_S, MANIFEST_TTL_S, Upload
+from tests.support.local_directories import Rig, read, write
 
 SQLITE = "SQLite format 3\0"
-
-
-class Rig:
-    """A checkout's `./conf`, a node's store, and the volume."""
-
-    def __init__(self, root):
-        self.local, self.volume = root / "checkout/conf", root / "volume"
-        self.local.mkdir(parents=True)
-        self.volume.mkdir()
-        self.store = VersionStore(root / "store", "shop")
-        self.directory = VolumeDirectory(self.store, str(self.volume), (0, 0))
-        self.sent = []
-
-    def upload(self, *, origin="a", key="./conf", parts=(), **options):
-        """Store the checkout's version, in small pieces."""
-        path = ShippedPath(str(self.local), key, parts=set(parts))
-        version = read_version(
-            DiskSource(), path, ScanOptions(str(self.local.parent), origin, **options)
-        )
-        contents = select_contents(version.manifest, self.store.list_missing(version.manifest))
-        self.sent = sorted(os.path.basename(version.paths_by_content[d]) for d, _ in contents)
-        stream = encode_frame_header(version.digest, len(version.encoded)) + version.encoded
-        for digest, size_bytes in contents:
-            stream += encode_frame_header(digest, size_bytes)
-            stream += b"".join(DiskSource().read_pieces(version.paths_by_content[digest]))
-        upload = Upload(self.store, version.digest)
-        for start in range(0, len(stream), 37):
-            upload.write(stream[start : start + 37])
-        upload.close()
-        return version
-
-    def up(self, **options):
-        """Upload and update."""
-        directory = VolumeDirectory(self.store, str(self.volume), (0, 0))
-        return directory.update(self.upload(**options).digest, is_dry_run=False)
 
 
 @pytest.fixture
 def rig(tmp_path):
     """An empty checkout and volume."""
     return Rig(tmp_path)
-
-
-def write(root, files):
-    """Write files by their relative paths."""
-    for name, text in files.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_text(text)
-
-
-def read(root):
-    """Return the regular files by their relative paths."""
-    files = (path for path in root.rglob("*") if path.is_file() and not path.is_symlink())
-    return {str(path.relative_to(root)): path.read_text() for path in files}
 
 
 def test_a_volume_starts_with_the_files_modes_and_links(rig):
@@ -118,15 +72,13 @@ def test_only_local_edits_are_sent_and_files_written_by_containers_are_kept(rig)
     assert not (rig.volume / "old").exists()
 
 
-@pytest.mark.parametrize("change", ["edit", "remove", "create", "link"])
+@pytest.mark.parametrize("change", ["edit", "create", "link"])
 def test_a_file_changed_on_both_sides_is_a_conflict_and_nothing_is_updated(rig, tmp_path, change):
     """Whatever the container did to the file; a planted link is not followed."""
     write(rig.local, {"other": "1"} | ({} if change == "create" else {"sub/both": "1"}))
     rig.up()
     write(rig.volume, {"sub/both": "container"})
-    if change == "remove":
-        (rig.volume / "sub/both").unlink()
-    elif change == "link":
+    if change == "link":
         write(tmp_path, {"host/both": "1"})
         shutil.rmtree(rig.volume / "sub")
         (rig.volume / "sub").symlink_to(tmp_path / "host")
@@ -136,16 +88,102 @@ def test_a_file_changed_on_both_sides_is_a_conflict_and_nothing_is_updated(rig, 
     assert (read(rig.volume), read(tmp_path / "host")) == before
 
 
-def test_the_same_edit_on_both_sides_is_no_conflict(rig):
-    """And later edits arrive again."""
+def test_equal_content_gives_no_right_to_replace_a_file(rig):
+    """A user gives it, once; then later edits arrive again."""
     write(rig.local, {"a": "1"})
     rig.up()
     for root in (rig.local, rig.volume):
-        write(root, {"a": "2"})
+        write(root, {"a": "container"})
     assert not rig.up().conflicts
     write(rig.local, {"a": "3"})
+    assert rig.up().conflicts == ("a",)
+    assert rig.up(overwrite=["a"]).replaced.paths == ("a",)
+    write(rig.local, {"a": "4"})
     rig.up()
-    assert read(rig.volume) == {"a": "3"}
+    assert read(rig.volume) == {"a": "4"}
+    assert rig.list_recoverable() == {("a", "container"), ("a", "3")}
+
+
+@pytest.mark.parametrize("overwrite", [(), ("",)])
+def test_uploads_that_were_fetched_and_tidied_away_stay(rig, overwrite):
+    """Not even the permission to overwrite them lets dray remove them."""
+    write(rig.local, {"logo": "1"})
+    rig.up()
+    for root in (rig.volume, rig.local):
+        write(root, {"2027/photo": "upload"})
+        (root / "spool").mkdir()
+    rig.up(overwrite)
+    shutil.rmtree(rig.local / "2027")
+    (rig.local / "spool").rmdir()
+    assert rig.up().kept == ("2027/photo",)
+    assert read(rig.volume) == {"logo": "1", "2027/photo": "upload"}
+    assert (rig.volume / "spool").is_dir()
+
+
+def test_a_record_without_writers_keeps_every_file(rig):
+    """Commit 70e288b2 recorded only the versions."""
+    files = {"edited": "1", "removed": "2"}
+    for root in (rig.local, rig.volume):
+        write(root, files)
+    versions = Versions({"a": rig.upload().digest})
+    VolumeRecords(rig.store, str(rig.volume), "volume").write_versions(versions)
+    (rig.local / "removed").unlink()
+    assert rig.up().kept == ("removed",)
+    write(rig.local, {"edited": "new"})
+    assert rig.up().conflicts == ("edited",)
+    assert read(rig.volume) == files
+
+
+def test_files_that_a_container_has_changed_or_removed_are_named_until_overwritten(rig):
+    """Also when the checkout is unchanged. A database and its stand-in never replace a file."""
+    write(rig.local, {"changed": "1", "removed": "2", "app.db": "", "sent.db": SQLITE})
+    rig.up(sends_data=True)
+    data = {"app.db": f"{SQLITE}rows", "sent.db": f"{SQLITE}rows"}
+    write(rig.volume, {"changed": "container"} | data)
+    (rig.volume / "removed").unlink()
+    assert rig.up().differing.paths == ("app.db", "changed", "removed")
+    rig.up(overwrite=[""])
+    assert rig.up(overwrite=[""], sends_data=True).conflicts == ("sent.db",)
+    assert read(rig.volume) == {"changed": "1", "removed": "2"} | data
+
+
+def test_the_permission_to_overwrite_ends_when_a_container_writes_again(rig):
+    """The deployment may have failed after it was given."""
+    write(rig.local, {"a": "local"})
+    write(rig.volume, {"a": "first"})
+    rig.directory.update(rig.upload().digest, is_dry_run=False, overwrite=["a"])
+    write(rig.volume, {"a": "later"})
+    assert rig.up().conflicts == ("a",)
+
+
+def test_replaced_and_removed_files_can_be_recovered_for_the_stated_time(rig):
+    """The report names them, and their place."""
+    write(rig.local, {"a": "1", "sub/b": "2"})
+    rig.up()
+    write(rig.local, {"a": "new", "c": "3"})
+    (rig.local / "sub/b").unlink()
+    report = rig.up()
+    named = (report.added.paths, report.replaced.paths, report.removed.paths)
+    assert named == (("c",), ("a",), ("sub/b",))
+    end_unix_s = time.time() + RECOVERY_DAYS * 86_400
+    rig.store.sweep(end_unix_s - 3600, [])
+    assert rig.list_recoverable() == {("a", "1"), ("sub/b", "2")}
+    assert os.listdir(report.recovery_path)
+    rig.store.sweep(end_unix_s + 3600, [])
+    assert not os.path.exists(report.recovery_path)
+
+
+def test_a_start_after_a_restore_does_not_remove_the_restored_files_again(rig, tmp_path):
+    """They may be what the user has restored the volume for."""
+    write(rig.local, {"a": "1", "photo": "2"})
+    rig.up()
+    shutil.copytree(rig.volume, tmp_path / "backup")
+    (rig.local / "photo").unlink()
+    assert rig.up().removed.paths == ("photo",)
+    shutil.rmtree(rig.volume)
+    shutil.copytree(tmp_path / "backup", rig.volume)
+    rig.directory.update(rig.upload().digest, is_dry_run=False)
+    assert read(rig.volume) == {"a": "1", "photo": "2"}
 
 
 def test_only_the_checkout_that_shipped_a_file_removes_it(rig):
@@ -229,7 +267,7 @@ def test_a_file_and_a_directory_replace_each_other(rig):
 def test_an_interrupted_update_is_completed_by_any_later_version(rig, monkeypatch):
     """The half-written version is no conflict."""
     write(rig.local, {"a": "1", "b": "2"})
-    create = merge._create
+    create = merge.create_entry
 
     def fail_at_b(store, tree, location, entry, **options):
         if entry.path == "b":
@@ -237,7 +275,7 @@ def test_an_interrupted_update_is_completed_by_any_later_version(rig, monkeypatc
         create(store, tree, location, entry, **options)
 
     with monkeypatch.context() as patch:
-        patch.setattr(merge, "_create", fail_at_b)
+        patch.setattr(merge, "create_entry", fail_at_b)
         with pytest.raises(FailedPrecondition, match="No space"):
             rig.up()
     assert rig.directory.is_unfilled()
@@ -246,66 +284,38 @@ def test_an_interrupted_update_is_completed_by_any_later_version(rig, monkeypatc
     assert read(rig.volume) == {"a": "edited", "b": "2"}
 
 
-def test_a_baseline_upload_leaves_the_volume_unchanged_and_later_edits_apply(rig):
+def test_a_baseline_upload_leaves_the_volume_unchanged_and_tells_edits_from_differences(rig):
     """The server's files stay after a takeover."""
     write(rig.local, {"same": "1", "differs": "laptop", "extra": "x"})
     write(rig.volume, {"same": "1", "differs": "server"})
     rig.up(is_baseline=True)
     assert not rig.sent
     write(rig.local, {"same": "2"})
-    rig.up()
+    assert rig.up().conflicts == ("same",)
+    assert rig.up(overwrite=["same"]).differing.paths == ("differs", "extra")
     assert read(rig.volume) == {"same": "2", "differs": "server"}
 
 
 def test_another_checkout_does_not_overwrite_a_file_that_an_import_has_read(rig):
-    """A container may have written it before. Once both are equal, edits arrive."""
+    """A container may have written it before."""
     write(rig.local, {"settings": "container"})
     write(rig.volume, {"settings": "container"})
     rig.up(origin="server", parts=["settings"], is_baseline=True)
     write(rig.local, {"settings": "from git"})
     assert rig.up(parts=["settings"]).conflicts == ("settings",)
     assert read(rig.volume) == {"settings": "container"}
-    for text in ("container", "edited"):
-        write(rig.local, {"settings": text})
-        assert not rig.up(parts=["settings"]).conflicts
-    assert read(rig.volume) == {"settings": "edited"}
 
 
-def test_with_edited_since_only_files_changed_after_that_time_are_sent(rig, monkeypatch):
-    """Its other files are older than the volume's."""
-    write(rig.local, {"conf": "edited", "stale": "old", "removed": "old"})
-    write(rig.volume, {"conf": "old", "stale": "container"})
-    left_unix_s = time.time() - 100
-    os.utime(rig.volume / "conf", (1, 1))
-    status = DiskSource.read_status
-
-    def read_status(self, path, **options):
-        found = status(self, path, **options)
-        return found if path.endswith("conf") else found._replace(changed_unix_s=1.0)
-
-    monkeypatch.setattr(DiskSource, "read_status", read_status)
-    rig.up(edited_since_unix_s=left_unix_s)
-    assert read(rig.volume) == {"conf": "edited", "stale": "container"}
-
-
-@pytest.mark.parametrize("origin", ["a", "laptop"])
-def test_with_edited_since_an_unedited_file_is_not_removed(rig, monkeypatch, origin):
-    """Its version lists only the edits, so it can remove only what such a version has sent."""
-    write(rig.local, {"unedited": "1", "edited": "1"})
-    rig.up(origin=origin)
-    status = DiskSource.read_status
-
-    def read_status(self, path, **options):
-        found = status(self, path, **options)
-        return found._replace(changed_unix_s=1.0) if path.endswith("unedited") else found
-
-    monkeypatch.setattr(DiskSource, "read_status", read_status)
-    write(rig.local, {"edited": "2", "added": "2"})
-    assert not rig.up(edited_since_unix_s=100.0).kept
-    assert read(rig.volume) == {"unedited": "1", "edited": "2", "added": "2"}
-    (rig.local / "added").unlink()
-    rig.up(edited_since_unix_s=100.0)
-    assert read(rig.volume) == {"unedited": "1", "edited": "2"}
+def test_an_older_clients_version_of_a_retired_directory_changes_nothing(rig):
+    """Its files are older than the volume's."""
+    write(rig.local, {"a": "1", "b": "2"})
+    rig.up()
+    write(rig.local, {"a": "old"})
+    (rig.local / "b").unlink()
+    manifest = replace(rig.upload().manifest, edited_since_unix_s=100.0)
+    rig.store.locate("manifests", "0" * 64).write_bytes(manifest.encode())
+    assert rig.directory.update("0" * 64, is_dry_run=False).conflicts == ("a",)
+    assert read(rig.volume) == {"a": "1", "b": "2"}
 
 
 def test_a_subpath_is_created_but_refused_via_a_symlink_or_parent_directory(rig, tmp_path):
@@ -381,7 +391,7 @@ def test_a_revert_undoes_an_interrupted_update(rig, monkeypatch):
     rig.up()
     write(rig.local, {"a": "bad", "z": "bad"})
     (rig.local / "removed").unlink()
-    create = merge._create
+    create = merge.create_entry
 
     def fail_at_z(store, tree, location, entry, **options):
         if entry.path == "z":
@@ -389,7 +399,7 @@ def test_a_revert_undoes_an_interrupted_update(rig, monkeypatch):
         create(store, tree, location, entry, **options)
 
     with monkeypatch.context() as patch:
-        patch.setattr(merge, "_create", fail_at_z)
+        patch.setattr(merge, "create_entry", fail_at_z)
         with pytest.raises(FailedPrecondition, match="No space"):
             rig.up()
     write(rig.volume, {"z": "container"})
