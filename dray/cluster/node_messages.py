@@ -72,6 +72,9 @@ __all__ = [
     "IngressReport",
     "IngressTarget",
     "KeptVolumeReport",
+    "LayerDatabase",
+    "LayerQuery",
+    "LayerReport",
     "LoadedRoutes",
     "MembersQuery",
     "MetricsQuery",
@@ -96,6 +99,7 @@ __all__ = [
     "Resync",
     "SpecPush",
     "TaskImageTarget",
+    "TaskLayer",
     "Up",
     "UsageReport",
     "VolumeReport",
@@ -483,6 +487,49 @@ class IngressReport:
     error: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class LayerDatabase:
+    """A database in a container's writable layer, outside every mount.
+
+    Attributes:
+        path: Its file or directory in the container, cut to 256 printable characters.
+        engine: Whose files they are, such as "SQLite".
+        is_file: The path is a file.
+    """
+
+    path: str
+    engine: str
+    is_file: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class TaskLayer:
+    """What a task keeps in its container's writable layer.
+
+    Attributes:
+        task_id: The task.
+        databases: Its databases, at most 5.
+        problem: Why the layer could not be read; empty: it was.
+    """
+
+    task_id: TaskId
+    databases: tuple[LayerDatabase, ...] = ()
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class LayerReport:
+    """The running tasks whose layers hold a database or cannot be read.
+
+    Sent whole, when it changes.
+
+    Attributes:
+        tasks: The tasks. One that is missing may not have been inspected yet.
+    """
+
+    tasks: tuple[TaskLayer, ...] = ()
+
+
 Up: TypeAlias = (
     Hello
     | AttemptReports
@@ -501,7 +548,19 @@ Up: TypeAlias = (
     | KeptVolumeReport
     | IngressReport
     | PortReport
+    | LayerReport
 )
+
+
+@dataclass(frozen=True, slots=True)
+class LayerQuery:
+    """Asks a node to read a task's writable layer now.
+
+    Attributes:
+        task_id: The task.
+    """
+
+    task_id: TaskId
 
 
 @dataclass(frozen=True, slots=True)
@@ -772,6 +831,7 @@ class OpenRelay:
         directory: Work on a local directory of a project.
         reboot_host: Reboot the host; FAILED_PRECONDITION: it cannot.
         compose: Report, stop or start the containers of `docker compose`.
+        inspect_layer: Look for databases in a task's container, outside its mounts.
     """
 
     relay_id: bytes = b""
@@ -805,6 +865,7 @@ class OpenRelay:
     directory: DirectoryCommand | None = None
     reboot_host: RebootOrder | None = None
     compose: ComposeCommand | None = None
+    inspect_layer: LayerQuery | None = None
 
 
 @dataclass(frozen=True, slots=True)

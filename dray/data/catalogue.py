@@ -58,7 +58,7 @@ POSTGRESQL: Final = Store(
         "/var/lib/postgresql",
         "/var/lib/postgresql/data",
     ),
-    markers=("PG_VERSION",),
+    markers=("PG_VERSION", "postmaster.opts"),  # each start writes the second
     runs_in_directory=True,
 )
 REDIS: Final = Store(
@@ -94,7 +94,7 @@ STORES: Final = (
         standalone_images=("mongo",),
         programs=("mongod",),
         directories=("/bitnami/mongodb", "/data/db"),
-        markers=("WiredTiger",),
+        markers=("WiredTiger", "WiredTiger.turtle"),
     ),
     REDIS,
     Store(
@@ -220,6 +220,8 @@ _LOG_DIRECTORY: Final = re.compile(r"^/var/log/|^(?!.*kafka).*/logs?/?$")
 _MISLEADING_PATH: Final = re.compile(
     r"/(?:tmp/(?:kafka|kraft|zookeeper)|var/cache/bind/|var/lib/zookeeper/)"
 )
+_MISLEADING_PARENTS: Final = ("/tmp", "/var/cache")  # noqa: S108  (paths in containers)
+_CACHE_FILE: Final = re.compile(r"(?i)(?:^|[._-])cache(?:[._-]|$)")
 
 
 def is_log_directory(path: str) -> bool:
@@ -239,3 +241,17 @@ def is_disposable_path(path: str, image_name: str = "") -> bool:
         return True
     has_disposable_name = not _DISPOSABLE_NAMES.isdisjoint(path.lower().split("/"))
     return has_disposable_name or is_log_directory(path) or bool(_DISPOSABLE_TREE.match(f"{path}/"))
+
+
+def may_have_data_below(path: str) -> bool:
+    """Return whether a search of a container for databases has to enter a directory."""
+    return path in _MISLEADING_PARENTS or not is_disposable_path(path)
+
+
+def is_cache_file(name: str, *, is_persistent: bool) -> bool:
+    """Return whether a database's file is only a cache.
+
+    Args:
+        is_persistent: The container asks Redis to keep its data. Redis also writes a dump unasked.
+    """
+    return bool(_CACHE_FILE.search(name)) or (name == "dump.rdb" and not is_persistent)

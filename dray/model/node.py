@@ -147,6 +147,7 @@ class NodeInfo:
             are unknown.
         missing_capabilities: The optional programs and kernel features that it lacks.
         sends_directly: It takes a `TransferGrant`; older releases do not.
+        inspects_layers: It responds to a `LayerQuery`; older releases do not.
     """
 
     node_id: NodeId
@@ -167,6 +168,7 @@ class NodeInfo:
     os_ids: tuple[str, ...] = ()
     missing_capabilities: tuple[str, ...] = ()
     sends_directly: bool = False
+    inspects_layers: bool = False
 
     @property
     def knows_placeholders(self) -> bool:

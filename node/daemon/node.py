@@ -207,6 +207,7 @@ class Node:
             awaits_last_snapshots=self.awaits_last_snapshots,
             os_ids=self._os_ids,
             sends_directly=True,
+            inspects_layers=True,
             missing_capabilities=self._missing_capabilities,
         )
 

@@ -916,6 +916,10 @@ class Runtime(Protocol):
         """Return what a container runs and mounts, dray's or not; None: it does not exist."""
         ...
 
+    async def list_changed_paths(self, container_id: str) -> tuple[str, ...]:
+        """Return what a container has added or modified outside its mounts; this may be slow."""
+        ...
+
     async def list_compose_containers(self, project: str) -> tuple[str, ...]:
         """Return the ids of a `docker compose` project's containers, running or not."""
         ...

@@ -20,6 +20,9 @@ class ContainerSetup:
         task_id: Empty: it is no task of dray.
         mount_points: Where the engine mounts its volumes on the node, by name.
         started_unix_s: When it last started; 0: never, or not known.
+        pid: Its main process; 0: it does not run.
+        layers: The directory of its writable layer, then those of its image from the top down;
+            empty: the engine does not name them.
     """
 
     name: str
@@ -31,3 +34,5 @@ class ContainerSetup:
     mount_points: Mapping[str, str] = field(default_factory=dict)
     container_id: str = ""
     started_unix_s: float = 0.0
+    pid: int = 0
+    layers: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""Asks nodes for what rounds need: successors' images and ports, responses, and members' roles."""
+"""Asks nodes for what rounds need: images, ports, responses, roles and containers' databases."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Mapping, Set
 from typing import Final, assert_never
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.node_messages import LayerQuery, OpenRelay, TaskLayer
 from dray.cluster.port_reports import PortQuery
 from dray.errors import (
     DrayError,
@@ -32,6 +32,7 @@ from dray.scheduler.nodes.images import ImagePuller
 from dray.scheduler.planning.reconcile.node_checks import (
     ImageCheck,
     ImageNeed,
+    LayerNeed,
     NodeCheck,
     NodeNeed,
     ResponseCheck,
@@ -55,6 +56,8 @@ _FULL_DISK_KEYS: Final = frozenset({"image", DISK_FULL_KEY})  # other limits hav
 _REMOVED: Final = "is not asked for a removed revision"
 
 QUERY_TIMEOUT_S: Final = 10.0
+LAYER_TIMEOUT_S: Final = 60.0  # a node reads a few layers at a time, each for up to 20 s
+LAYER_RETRY_S: Final = 3.0
 
 
 class NodeChecks:
@@ -105,7 +108,7 @@ class NodeChecks:
                         self._running[need].cancel()
                 busy = Counter(map(_get_queue, self._pulling))
                 for need in self._needs:
-                    is_query = isinstance(need, ResponseNeed)
+                    is_query = isinstance(need, ResponseNeed | LayerNeed)
                     limit = CONCURRENT_QUERIES_MAX if is_query else CONCURRENT_PULLS_MAX
                     if busy[_get_queue(need)] < limit and need not in self._running:
                         busy[_get_queue(need)] += 1
@@ -150,6 +153,8 @@ class NodeChecks:
                 if record is None:
                     return RoleCheck(failure=_REMOVED)
                 return await query_role(self._environment.relays, record, need)
+            case LayerNeed():
+                return await query_layer(self._environment.relays, need)
             case ResponseNeed():
                 return (
                     await self._check_response(need, record) if record else ResponseCheck.RESPONDED
@@ -223,14 +228,34 @@ def list_start_lookups(record: ServiceRecord, *, is_fresh: bool = False) -> list
     ]
 
 
-def _get_queue(need: NodeNeed) -> tuple[str, bool]:
+def _get_queue(need: NodeNeed) -> tuple[str, bool | NodeId]:
+    if isinstance(need, LayerNeed):  # a slow node delays neither other nodes nor updates
+        return need.service.project, need.node_id
     return need.service.project, isinstance(need, ResponseNeed)
 
 
 def _choose_ttl_s(check: NodeCheck) -> float:
+    if isinstance(check, TaskLayer) and check.problem:
+        return LAYER_RETRY_S
     if isinstance(check, RoleCheck):
         return ROLE_RETRY_S if check.failure else ROLE_TTL_S
     return RESPONSE_RETRY_S if check is ResponseCheck.SILENT else CHECK_TTL_S
+
+
+async def query_layer(relays: RelayBroker, need: LayerNeed) -> TaskLayer:
+    """Return what a task keeps in its container now, or why its node cannot tell."""
+    request = OpenRelay(inspect_layer=LayerQuery(need.task_id))
+    layer = TaskLayer(need.task_id, problem="it has not responded")
+    try:
+        async with asyncio.timeout(LAYER_TIMEOUT_S), relays.open(need.node_id, request) as relay:
+            async for item in relay.output():
+                if isinstance(item, TaskLayer):
+                    layer = item
+    except DrayError as error:
+        return TaskLayer(need.task_id, problem=error.message)
+    except TimeoutError:
+        return layer
+    return layer
 
 
 async def find_port_conflict(

@@ -18,7 +18,7 @@ import grpc
 from dray.api.v1 import backup_pb2, node_pb2, replication_pb2, stream_pb2
 from dray.clock import Clock
 from dray.cluster.backup_jobs import BackupReport, TunnelData
-from dray.cluster.node_messages import OpenRelay, PullProgress
+from dray.cluster.node_messages import OpenRelay, PullProgress, TaskLayer
 from dray.cluster.replication import ReplicaCommand, ReplicaReport
 from dray.cluster.transfers import TransferReport, TransferRoute
 from dray.convert import error_from_proto, from_proto, to_proto
@@ -261,6 +261,8 @@ def _decode_output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOut
             return from_proto(request.storage, StorageAnswer, name="storage")
         case "inventory":
             return from_proto(request.inventory, DataInventory, name="inventory")
+        case "layer":
+            return from_proto(request.layer, TaskLayer, name="layer")
         case "directory":
             return from_proto(request.directory, DirectoryReport, name="directory")
         case "compose":

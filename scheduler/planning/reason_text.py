@@ -190,6 +190,15 @@ def _describe_data_reason(reason: reasons.DataReason) -> str:
                 f"{path}; to start empty on another node, set x-dray.volume_loss: accept, or run "
                 f"`dray node rm --force {node}`"
             )
+        case reasons.LayerDatabaseStays(path):
+            return (
+                f"a move would delete the database at {path}, which is in its container; "
+                "`dray status` shows how to keep it, and `dray restart` gives it up"
+            )
+        case reasons.LayerUnknown(node, problem):
+            text = f"waiting for {node} to confirm that the container to stop holds no database"
+            way_out = "to move it anyway, set x-dray.volume_loss: accept on its service"
+            return f"{text}: {problem}; {way_out}" if problem else text
         case reasons.NetworkMountMissing():
             return (
                 "its data is on a network file system that no other node has mounted: "

@@ -389,6 +389,21 @@ class AnonymousDatabaseLost:
 
 
 @dataclass(frozen=True, slots=True)
+class LayerDatabaseStays:
+    """A move would delete the database that a task has in its container, at this path."""
+
+    path: str
+
+
+@dataclass(frozen=True, slots=True)
+class LayerUnknown:
+    """A node has not confirmed that a container holds no database; `problem` may say why."""
+
+    node: str
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class NetworkMountMissing:
     """No other node has mounted the network file system with the data."""
 
@@ -421,6 +436,8 @@ DataReason: TypeAlias = (
     | DataSplit
     | ReplicaDataSplit
     | NetworkMountMissing
+    | LayerDatabaseStays
+    | LayerUnknown
     | AnonymousDatabaseStays
     | AnonymousDatabaseLost
     | PredecessorWrites

@@ -331,6 +331,7 @@ class SessionRequest(_message.Message):
     KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
     INGRESS_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
+    LAYERS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the node belongs to; empty only in the Hello of a node that has not joined
     one yet.
@@ -403,6 +404,10 @@ class SessionRequest(_message.Message):
     def ports(self) -> Global___PortReport:
         """Which ports it publishes."""
 
+    @_builtins.property
+    def layers(self) -> Global___LayerReport:
+        """Which tasks keep a database in their containers."""
+
     def __init__(
         self,
         *,
@@ -424,12 +429,13 @@ class SessionRequest(_message.Message):
         kept_volumes: Global___KeptVolumeReport | None = ...,
         ingress: Global___IngressReport | None = ...,
         ports: Global___PortReport | None = ...,
+        layers: Global___LayerReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "ports", b"ports", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "layers", b"layers", "message", b"message", "orphans", b"orphans", "pong", b"pong", "ports", b"ports", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "ports", b"ports", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "layers", b"layers", "message", b"message", "orphans", b"orphans", "pong", b"pong", "ports", b"ports", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade", "kept_volumes", "ingress", "ports"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade", "kept_volumes", "ingress", "ports", "layers"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -1070,6 +1076,120 @@ class VolumeReport(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___VolumeReport: _TypeAlias = VolumeReport  # noqa: Y015
+
+@_typing.final
+class LayerDatabase(_message.Message):
+    """A database in a container's writable layer, outside every mount.
+    python: required=path,engine
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATH_FIELD_NUMBER: _builtins.int
+    ENGINE_FIELD_NUMBER: _builtins.int
+    IS_FILE_FIELD_NUMBER: _builtins.int
+    path: _builtins.str
+    """Its file or directory in the container, cut to 256 printable characters."""
+    engine: _builtins.str
+    """Whose files they are, such as "SQLite"."""
+    is_file: _builtins.bool
+    """The path is a file."""
+    def __init__(
+        self,
+        *,
+        path: _builtins.str = ...,
+        engine: _builtins.str = ...,
+        is_file: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["engine", b"engine", "is_file", b"is_file", "path", b"path"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LayerDatabase: _TypeAlias = LayerDatabase  # noqa: Y015
+
+@_typing.final
+class TaskLayer(_message.Message):
+    """What a task keeps in its container's writable layer.
+    python: required=task_id
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    DATABASES_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    task_id: _builtins.bytes
+    """The task."""
+    problem: _builtins.str
+    """Why the layer could not be read; empty: it was."""
+    @_builtins.property
+    def databases(self) -> _containers.RepeatedCompositeFieldContainer[Global___LayerDatabase]:
+        """Its databases, at most 5."""
+
+    def __init__(
+        self,
+        *,
+        task_id: _builtins.bytes = ...,
+        databases: _abc.Iterable[Global___LayerDatabase] | None = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "problem", b"problem", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TaskLayer: _TypeAlias = TaskLayer  # noqa: Y015
+
+@_typing.final
+class LayerReport(_message.Message):
+    """The running tasks whose layers hold a database or cannot be read. Sent whole, when it changes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TASKS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskLayer]:
+        """The tasks. One that is missing may not have been inspected yet."""
+
+    def __init__(
+        self,
+        *,
+        tasks: _abc.Iterable[Global___TaskLayer] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["tasks", b"tasks"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LayerReport: _TypeAlias = LayerReport  # noqa: Y015
+
+@_typing.final
+class LayerQuery(_message.Message):
+    """Asks a node to read a task's writable layer now.
+    python: required=task_id
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    task_id: _builtins.bytes
+    """The task."""
+    def __init__(
+        self,
+        *,
+        task_id: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LayerQuery: _TypeAlias = LayerQuery  # noqa: Y015
 
 @_typing.final
 class KeptVolumeReport(_message.Message):
@@ -2498,6 +2618,7 @@ class OpenRelay(_message.Message):
     DIRECTORY_FIELD_NUMBER: _builtins.int
     REBOOT_HOST_FIELD_NUMBER: _builtins.int
     COMPOSE_FIELD_NUMBER: _builtins.int
+    INSPECT_LAYER_FIELD_NUMBER: _builtins.int
     TRANSFER_FIELD_NUMBER: _builtins.int
     relay_id: _builtins.bytes
     """Random, 16 bytes; names the relay and is the proof that it was asked for. Used once."""
@@ -2630,6 +2751,12 @@ class OpenRelay(_message.Message):
         """
 
     @_builtins.property
+    def inspect_layer(self) -> Global___LayerQuery:
+        """Look for databases in a task's container, outside its mounts.
+        python: last
+        """
+
+    @_builtins.property
     def transfer(self) -> _replication_pb2.TransferGrant:
         """The relay's `archive` pieces are for or from another node. Absent: they are the leader's."""
 
@@ -2666,13 +2793,14 @@ class OpenRelay(_message.Message):
         directory: _directories_pb2.DirectoryCommand | None = ...,
         reboot_host: Global___RebootOrder | None = ...,
         compose: _takeover_pb2.ComposeCommand | None = ...,
+        inspect_layer: Global___LayerQuery | None = ...,
         transfer: _replication_pb2.TransferGrant | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "inspect_layer", b"inspect_layer", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "inspect_layer", b"inspect_layer", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports", "daemon_logs", "task_image", "store_bundle", "send_bundle", "tunnel_connection", "inspect_data", "directory", "reboot_host", "compose"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports", "daemon_logs", "task_image", "store_bundle", "send_bundle", "tunnel_connection", "inspect_data", "directory", "reboot_host", "compose", "inspect_layer"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 
@@ -2853,6 +2981,7 @@ class RelayRequest(_message.Message):
     INVENTORY_FIELD_NUMBER: _builtins.int
     DIRECTORY_FIELD_NUMBER: _builtins.int
     COMPOSE_FIELD_NUMBER: _builtins.int
+    LAYER_FIELD_NUMBER: _builtins.int
     archive: _builtins.bytes
     """A piece of a tar archive or of a connection, at most 64 KiB."""
     @_builtins.property
@@ -2931,6 +3060,10 @@ class RelayRequest(_message.Message):
     def compose(self) -> _takeover_pb2.ComposeReport:
         """Projects or containers of `docker compose`."""
 
+    @_builtins.property
+    def layer(self) -> Global___TaskLayer:
+        """What a task keeps in its container."""
+
     def __init__(
         self,
         *,
@@ -2954,12 +3087,13 @@ class RelayRequest(_message.Message):
         inventory: Global___DataInventory | None = ...,
         directory: _directories_pb2.DirectoryReport | None = ...,
         compose: _takeover_pb2.ComposeReport | None = ...,
+        layer: Global___TaskLayer | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "compose", b"compose", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "compose", b"compose", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "layer", b"layer", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "compose", b"compose", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "compose", b"compose", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "layer", b"layer", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image", "backup", "tunnel", "replica", "transfer", "inventory", "directory", "compose"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image", "backup", "tunnel", "replica", "transfer", "inventory", "directory", "compose", "layer"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 

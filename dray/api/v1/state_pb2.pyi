@@ -1592,6 +1592,7 @@ class NodeInfo(_message.Message):
     OS_IDS_FIELD_NUMBER: _builtins.int
     MISSING_CAPABILITIES_FIELD_NUMBER: _builtins.int
     SENDS_DIRECTLY_FIELD_NUMBER: _builtins.int
+    INSPECTS_LAYERS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
     """Permanent id, made at the node's first start."""
     name: _builtins.str
@@ -1620,6 +1621,8 @@ class NodeInfo(_message.Message):
     """
     sends_directly: _builtins.bool
     """It takes a `TransferGrant`; older releases do not."""
+    inspects_layers: _builtins.bool
+    """It responds to a `LayerQuery`; older releases do not."""
     @_builtins.property
     def platform(self) -> Global___Platform:
         """Its platform."""
@@ -1669,10 +1672,11 @@ class NodeInfo(_message.Message):
         os_ids: _abc.Iterable[_builtins.str] | None = ...,
         missing_capabilities: _abc.Iterable[_builtins.str] | None = ...,
         sends_directly: _builtins.bool = ...,
+        inspects_layers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "platform", b"platform"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "authority_id", b"authority_id", "awaits_last_snapshots", b"awaits_last_snapshots", "boot_id", b"boot_id", "capacity", b"capacity", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "gossip_port", b"gossip_port", "labels", b"labels", "life", b"life", "missing_capabilities", b"missing_capabilities", "name", b"name", "node_id", b"node_id", "os_ids", b"os_ids", "platform", b"platform", "sends_directly", b"sends_directly", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "authority_id", b"authority_id", "awaits_last_snapshots", b"awaits_last_snapshots", "boot_id", b"boot_id", "capacity", b"capacity", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "gossip_port", b"gossip_port", "inspects_layers", b"inspects_layers", "labels", b"labels", "life", b"life", "missing_capabilities", b"missing_capabilities", "name", b"name", "node_id", b"node_id", "os_ids", b"os_ids", "platform", b"platform", "sends_directly", b"sends_directly", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,12 +15,14 @@ from typing import IO, Final
 
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory, TunnelConnection, TunnelData
+from dray.cluster.node_messages import LayerQuery
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport, ReplicaSession
 from dray.convert import from_proto
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, PeerMisbehaved
 from dray.machine.disk_space import free_bytes_min
-from dray.names import NodeId
+from dray.model import AttemptState
+from dray.names import NodeId, TaskId
 from dray.node.agent.agent import ADOPTION_WAIT_S
 from dray.node.daemon.node import Feature, Node
 from dray.node.features.volumes.backups.jobs import BackupJobs
@@ -32,6 +34,7 @@ from dray.node.features.volumes.backups.tunnel import (
 from dray.node.runtime.interface import HELPER_VOLUME_PATH
 from dray.node.session.relays import Relay, RelayInput
 from dray.node.volumes.inventory.inspector import DataInspector
+from dray.node.volumes.inventory.layer_watcher import LayerWatcher
 from dray.node.volumes.standing import SnapshotStream, StandingRounds
 from dray.views import CopyOptions, DataQuery, VolumeTarget
 
@@ -53,8 +56,10 @@ def declare_volumes(node: Node) -> Feature:
         node.log,
     )
     connections: WaitingConnections = {}
+    layers = LayerWatcher(node.runtime, node.clock, partial(_list_running_containers, node))
     return Feature(
         loops={
+            "container-layers": layers.run,
             "fence": node.fence.run,
             "pool": node.host.pool.run,
             "volume-changes": node.replicas.run,
@@ -62,11 +67,12 @@ def declare_volumes(node: Node) -> Feature:
             "volume-keepers": partial(node.agent.volume_keeping.run, node.cluster_id),
             "unfinished-copies": partial(_remove_unfinished_copies, node),
         },
-        reports=(node.agent.volume_keeping.send_reports,),
+        reports=(node.agent.volume_keeping.send_reports, layers.send_reports),
         relays={
             "copy_from": _serve_copy_from,
             "copy_to": _serve_copy_to,
             "inspect_data": partial(_serve_inventory, DataInspector(node.runtime, node.clock)),
+            "inspect_layer": partial(_serve_layer, layers),
             "backup": partial(serve_backup_job, jobs, connections),
             "tunnel_connection": partial(_serve_tunnel_connection, connections),
             "serve_repository": _serve_repository,
@@ -111,6 +117,18 @@ async def _serve_inventory(
     inspector: DataInspector, node: Node, relay: Relay, query: DataQuery
 ) -> None:
     await relay.send(await inspector.inspect(query))
+
+
+def _list_running_containers(node: Node) -> dict[TaskId, str]:
+    return {
+        task_id: state.container_id
+        for task_id, state in node.agent.tasks.states.items()
+        if state.state is AttemptState.RUNNING and state.container_id
+    }
+
+
+async def _serve_layer(layers: LayerWatcher, node: Node, relay: Relay, query: LayerQuery) -> None:
+    await relay.send(await layers.inspect(query.task_id))
 
 
 async def _serve_copy_from(node: Node, relay: Relay, options: CopyOptions) -> None:

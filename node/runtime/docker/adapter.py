@@ -790,6 +790,12 @@ class DockerRuntime:
         details = await self._get_or_none(f"/containers/{quote_path_segment(container_id)}/json")
         return None if details is None else parse_setup(details)
 
+    async def list_changed_paths(self, container_id: str) -> tuple[str, ...]:
+        """Return what a container has added or modified outside its mounts; this may be slow."""
+        path = f"/containers/{quote_path_segment(container_id)}/changes"
+        changes = await self._client.call("GET", path) or ()
+        return tuple(change["Path"] for change in changes if change["Kind"] != 2)  # 2: deleted
+
     async def list_compose_containers(self, project: str) -> tuple[str, ...]:
         """Return the ids of a `docker compose` project's containers, running or not."""
         filters = json.dumps({"label": [f"{LABEL_COMPOSE_PROJECT}={project}"]})

@@ -21,7 +21,11 @@ from dray.scheduler.features.cluster.core.cluster_settings import (
     set_network_encryption,
     update_cluster,
 )
-from dray.scheduler.features.cluster.core.node_data import find_data_loss, list_drain_warnings
+from dray.scheduler.features.cluster.core.node_data import (
+    find_data_loss,
+    list_drain_warnings,
+    list_layer_warnings,
+)
 from dray.scheduler.planning.rebalance.shortages import predict_drain_shortages
 from dray.scheduler.planning.replication.drains import list_movable_volumes
 from dray.scheduler.state.core.cluster import ClusterState
@@ -97,7 +101,8 @@ class NodeHandlers(Handlers):
                 before, lambda state: predict_drain_shortages(state.snapshot, observed, node_id)
             )
             warnings = list_drain_warnings(before.snapshot, observed.nodes, node_id)
-            result = result.with_warnings([*warnings, *shortages])
+            databases = list_layer_warnings(before.snapshot, observed.nodes, node_id)
+            result = result.with_warnings([*databases, *warnings, *shortages])
         return dataclasses.replace(result, reply=dataclasses.replace(result.reply, node=node))
 
     @Rpc(

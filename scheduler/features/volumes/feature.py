@@ -10,6 +10,9 @@ from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.volumes.copy_search import CopySearch
 from dray.scheduler.features.volumes.core import problems
 from dray.scheduler.features.volumes.core.inventory.findings import list_data_symptoms
+from dray.scheduler.features.volumes.core.inventory.layer_findings import (
+    list_layer_symptoms,
+)
 from dray.scheduler.features.volumes.core.inventory.unused_copies import list_unused_copy_symptoms
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
@@ -37,6 +40,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
         "volumes": partial(problems.list_replication_symptoms, state.snapshot),
         "databases": partial(problems.list_server_symptoms, state.snapshot),
         "data": partial(list_data_symptoms, state.snapshot, nodes),
+        "databases in containers": partial(list_layer_symptoms, state.snapshot, nodes),
         "unused databases": partial(list_unused_copy_symptoms, state.snapshot),
         "operations": partial(problems.list_operation_symptoms, state.snapshot),
         "backups": partial(problems.list_backup_symptoms, state.snapshot, state.now_unix_s),

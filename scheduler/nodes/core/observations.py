@@ -29,11 +29,13 @@ from dray.cluster.node_messages import (
     Hello,
     IngressReport,
     KeptVolumeReport,
+    LayerReport,
     LoadedRoutes,
     NodeVolume,
     OrphanReport,
     PullProgress,
     RequestReport,
+    TaskLayer,
     Up,
     UsageReport,
     VolumeReport,
@@ -134,6 +136,7 @@ class _NodeState:
     has_all_volumes: bool = False
     second_servers: tuple[SecondServer, ...] = ()
     kept_volumes: KeptVolumeReport | None = None
+    layers: tuple[TaskLayer, ...] = ()
     routes: Mapping[ServiceKey, LoadedRoutes] | None = None
     ingress_error: str = ""
     service_ports: Mapping[ServiceKey, ServicePorts] | None = None
@@ -178,6 +181,7 @@ class _NodeState:
                 },
                 database_volumes=frozenset(n for n, v in self.volumes.items() if v.has_database),
                 kept_volumes=self.kept_volumes,
+                layers={layer.task_id: layer for layer in self.layers},
                 routes=self.routes,
                 ingress_error=self.ingress_error,
                 service_ports=self.service_ports,
@@ -264,7 +268,7 @@ class Observations:
         node.goodbye = node.encryption = None
         # It may have returned with an older release.
         node.kept_volumes = node.service_ports = node.cached_observation = None
-        node.busy_ports = ()
+        node.busy_ports = node.layers = ()
         node.is_catching_up = bool(node.tasks)
         self._lease_requested_at_s.pop(hello.node.node_id, None)
         self._forget_reporter(hello.node.node_id)
@@ -446,6 +450,9 @@ class Observations:
                 return True
             case KeptVolumeReport():
                 node.kept_volumes, node.cached_observation = message, None
+                return True
+            case LayerReport():
+                node.layers, node.cached_observation = message.tasks, None
                 return True
             case GrantRequest():
                 self._lease_requested_at_s.pop(node_id, None)

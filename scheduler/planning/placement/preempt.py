@@ -77,11 +77,13 @@ class EvictionAllowance(NamedTuple):
         owner: Whose budget it is; the services of a set share one.
         spare_count: How many more tasks that serve may stop.
         down_counts: The service's tasks that do not serve, by node. They go first, at no cost.
+        protected_nodes: Where its tasks are never evicted, because that could delete a database.
     """
 
     owner: Hashable
     spare_count: int
     down_counts: Mapping[NodeId, int]
+    protected_nodes: frozenset[NodeId] = frozenset()
 
 
 FindAllowance: TypeAlias = Callable[[ServiceKey], EvictionAllowance | None]
@@ -113,6 +115,16 @@ class EvictionBudgets:
                 spare += ((victim, count),)
         return [replace(victim, unit_count=count) for victim, count in spare]
 
+    def is_protected(self, row: int, service: ServiceKey) -> bool:
+        """Return whether a service's tasks on a node must not be evicted at any cost."""
+        allowance, node = self._get_allowance(service), self._state.view.nodes[row]
+        return allowance is not None and node.node_id in allowance.protected_nodes
+
+    def _get_allowance(self, key: ServiceKey) -> EvictionAllowance | None:
+        if key not in self._allowances:
+            self._allowances[key] = self._find(key) if self._find else None
+        return self._allowances[key]
+
     def _charge(self, row: int, chosen: _ChosenVictims) -> tuple[int, dict[Hashable, int]]:
         """Return the excess, and what each affected budget would have spent in all."""
         excess = 0
@@ -120,9 +132,7 @@ class EvictionBudgets:
         evicted: dict[ServiceKey, int] = {}
         for victim, unit_count in chosen:
             key, count = victim.service, unit_count * victim.tasks_per_unit
-            if key not in self._allowances:
-                self._allowances[key] = self._find(key) if self._find else None
-            if (allowance := self._allowances[key]) is None:
+            if (allowance := self._get_allowance(key)) is None:
                 continue
             earlier = evicted.get(key, self._state.eviction_counts.get((row, key), 0))
             down = allowance.down_counts.get(self._state.view.nodes[row].node_id, 0)
@@ -275,6 +285,7 @@ def _cheapest_preemption(
     victims = sorted(
         _evictable_tasks(placement_state, group, row), key=lambda victim: victim.priority
     )
+    victims = [victim for victim in victims if not budgets.is_protected(row, victim.service)]
     suffices = partial(_fits_after_eviction, placement_state, request, row, free, devices)
 
     def choose(candidates: list[_Victims]) -> _PreemptionOption | None:

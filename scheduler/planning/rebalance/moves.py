@@ -31,6 +31,9 @@ from dray.scheduler.planning.placement.conditions import parse_service_reference
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.budget import Disruption, DisruptionBudget, build_budget
 from dray.scheduler.planning.reconcile.data.host_groups import get_host_ties
+from dray.scheduler.planning.reconcile.data.layer_databases import (
+    list_reported_layers,
+)
 from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_peer_nodes
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -133,7 +136,8 @@ def unmovable_services(
 
     Those stay that do not want to move, that are being updated, of which two tasks cannot run at
     once (a fixed address, a port of the node), that others have to be beside, whose disruption
-    budget is 0, and whose anonymous volumes would stay behind.
+    budget is 0, whose anonymous volumes would stay behind, and whose containers hold a database
+    or cannot be inspected.
 
     Args:
         is_wanted: Returns whether a service with this `x-dray.rebalance` may be moved.
@@ -141,6 +145,11 @@ def unmovable_services(
     """
     unmovable = {
         slot.service_key for node in observed.nodes.values() for slot in node.anonymous_volumes
+    }
+    unmovable |= {
+        task.slot.service_key
+        for node_id, node in observed.nodes.items()
+        for task, _ in list_reported_layers(snapshot, node_id, node)
     }
     for key, record in snapshot.services.items():
         spec = record.spec

@@ -14,6 +14,9 @@ from typing import Final, Generic, TypeVar, assert_never
 
 from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
 from dray.scheduler.planning.placement.preempt import EvictionAllowance
+from dray.scheduler.planning.reconcile.data.layer_databases import (
+    find_reported_layer,
+)
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -124,6 +127,8 @@ def slots_over_budget(
             context.is_drained(item.node_id) or item.task.task_id in context.departures_by_task
             for item in held[number]
             if not item.task.stop
+            # One that stays with its database must not use up the turn of the others.
+            and not find_reported_layer(context, item.node_id, item.task)
         )
     )
     return frozenset(number for number in leaving if not budget.claim(number))
@@ -138,12 +143,12 @@ def find_eviction_allowance(context: PlanningContext, key: ServiceKey) -> Evicti
         spare_count = DisruptionBudget(limit, list_down_members(context, member_set)).spare_count
     else:
         spare_count = build_budget(context, key, Disruption.EVICTION).spare_count
-    if math.isinf(spare_count):
-        return None
-    down = Counter(
-        item.node_id
-        for items in context.assigned_tasks.get(key, {}).values()
-        for item in items
-        if not item.task.stop and not context.is_task_serving(item)
+    slots = context.assigned_tasks.get(key, {}).values()
+    live = [item for items in slots for item in items if not item.task.stop]
+    protected = frozenset(
+        item.node_id for item in live if find_reported_layer(context, item.node_id, item.task)
     )
-    return EvictionAllowance(member_set or key, int(spare_count), down)
+    if math.isinf(spare_count):
+        return EvictionAllowance(key, len(live), {}, protected) if protected else None
+    down = Counter(item.node_id for item in live if not context.is_task_serving(item))
+    return EvictionAllowance(member_set or key, int(spare_count), down, protected)

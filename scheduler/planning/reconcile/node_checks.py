@@ -6,6 +6,7 @@ import enum
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
+from dray.cluster.node_messages import TaskLayer
 from dray.model import ServiceKey, ServiceRevision
 from dray.names import NodeId, TaskId
 
@@ -59,5 +60,20 @@ class RoleCheck:
     failure: str = ""
 
 
-NodeNeed: TypeAlias = ImageNeed | ResponseNeed | RoleNeed
-NodeCheck: TypeAlias = ImageCheck | ResponseCheck | RoleCheck
+class LayerNeed(NamedTuple):
+    """The databases in the container of a task that is about to be moved or evicted.
+
+    Attributes:
+        service: The service that waits for the result.
+        kind: Keeps it from comparing equal to the task's `RoleNeed`.
+    """
+
+    service: ServiceKey
+    revision: ServiceRevision
+    node_id: NodeId
+    task_id: TaskId
+    kind: str = "layer"
+
+
+NodeNeed: TypeAlias = LayerNeed | ImageNeed | ResponseNeed | RoleNeed
+NodeCheck: TypeAlias = ImageCheck | ResponseCheck | RoleCheck | TaskLayer

@@ -40,6 +40,9 @@ from dray.scheduler.planning.reconcile.data.anonymous_databases import (
     list_database_waits,
     update_database_pins,
 )
+from dray.scheduler.planning.reconcile.data.layer_databases import (
+    find_move_obstacle,
+)
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
     VolumePinning,
@@ -623,7 +626,19 @@ def _plan_slots(
             may_create_task=may_begin,
             may_leave_node=number not in stay,
         )
-        plan.add_actions(*plan_slot(context, slot, items))
+        _add_slot_actions(context, slot, items, plan)
+
+
+def _add_slot_actions(
+    context: PlanningContext, slot: DesiredSlot, items: list[AssignedTask], plan: ServicePlan
+) -> None:
+    stops, starts = plan_slot(context, slot, items)
+    if obstacle := find_move_obstacle(context, (*stops, *starts), items):
+        move, reason = obstacle
+        (stops if move in stops else starts).remove(move)
+        if all(note.reason != reason for note in plan.notes):
+            plan.add_note(slot.key.service_key, reason)
+    plan.add_actions(stops, starts)
 
 
 def _slots_that_must_stay(

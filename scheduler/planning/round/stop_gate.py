@@ -15,7 +15,8 @@ checked it.
 For an eviction, placement names the node, the service and the number of tasks, within budgets where
 it can. Tasks that do not serve are chosen first, then the highest slots. They are stopped normally,
 with their grace period. A later round gives the freed capacity to the preempting slot, because
-placement handles higher priorities first; the evicted slots wait for capacity elsewhere.
+placement handles higher priorities first; the evicted slots wait for capacity elsewhere. No task is
+evicted before its node has confirmed that the container holds no database.
 """
 
 from __future__ import annotations
@@ -56,6 +57,9 @@ from dray.scheduler.planning.reconcile.budget import (
     DisruptionBudget,
     build_budget,
     find_eviction_allowance,
+)
+from dray.scheduler.planning.reconcile.data.layer_databases import (
+    confirm_no_database,
 )
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set, list_member_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -167,7 +171,6 @@ class StopGate:
         if held_members := self._hold_members(stops, held):
             held |= held_members
             held |= self._hold_for_successors(gaps, held)  # those members free no capacity
-        self._decision.node_needs |= self._context.node_needs
         self._decision.actions = tuple(
             action
             for action in actions
@@ -180,8 +183,24 @@ class StopGate:
                 for e in evictions
                 if self._has_image(e.slot, starts[e.slot].service_revision, e.node_id)
             ]
-            self._decision.evictions = tuple(eviction_stops(self._snapshot, self._observed, ready))
+            self._decision.evictions = self._confirm_evictions(ready)
+        self._decision.node_needs |= self._context.node_needs
         return self._decision
+
+    def _confirm_evictions(self, evictions: Sequence[Eviction]) -> tuple[StopTask, ...]:
+        """Return the stops on those nodes where no victim can have a database in its container."""
+        stops = eviction_stops(self._snapshot, self._observed, evictions)
+        preemptors = {eviction.node_id: eviction.slot for eviction in evictions}
+        held: set[NodeId] = set()
+        for stop in stops:
+            tasks, slot = self._snapshot.assignments[stop.node_id].tasks, preemptors[stop.node_id]
+            task = next(task for task in tasks if task.task_id == stop.task_id)
+            if wait := confirm_no_database(self._context, stop.node_id, task, slot.service_key):
+                held.add(stop.node_id)
+                # A victim's database is not the preemptor's concern. Its report changes the choice.
+                if isinstance(wait, reasons.LayerUnknown):
+                    self._decision.wait_by_slot[slot] = wait
+        return tuple(stop for stop in stops if stop.node_id not in held)
 
     def _hold_for_successors(self, gaps: Iterable[MoveTask], held: set[TaskId]) -> set[TaskId]:
         """Return the further tasks whose successors lack a node, an image or a port."""

@@ -13,7 +13,7 @@ from typing import Protocol, TypeAlias
 
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupReport, TunnelData
-from dray.cluster.node_messages import OpenRelay, PullProgress
+from dray.cluster.node_messages import OpenRelay, PullProgress, TaskLayer
 from dray.cluster.replication import ReplicaCommand, ReplicaReport
 from dray.cluster.transfers import TransferReport, TransferRoute
 from dray.model import (
@@ -150,6 +150,7 @@ RelayOutput: TypeAlias = (
     | MembersAnswer
     | ComposeReport
     | DataInventory
+    | TaskLayer
     | DirectoryReport
     | DnsAnswer
     | ImageInfo

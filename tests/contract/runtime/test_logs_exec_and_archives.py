@@ -26,6 +26,7 @@ from dray.node.runtime.interface import (
     VolumeRequest,
 )
 from dray.node.runtime.project_images import ProjectImages
+from dray.node.volumes.inventory.layers import find_layer_databases
 from dray.views import ImageLookup
 from tests.contract.runtime import rig as rigs
 from tests.contract.runtime.rig import ERR, OUT, Rig, created, ended, running
@@ -234,6 +235,17 @@ async def test_archives_round_trip_through_a_container(rig: Rig) -> None:
         with tarfile.open(fileobj=io.BytesIO(data)) as archive:
             member = archive.getmember("big")
             assert data[member.offset_data :][: member.size] == content
+
+
+async def test_a_database_is_found_among_a_containers_changes(rig: Rig) -> None:
+    """The node cannot see the layers of these engines, so it asks for changes and archives."""
+    async with rig.runtime() as runtime:
+        container_id = await created(runtime, rig.request())
+        assert await find_layer_databases(runtime, container_id) == ()
+        archive = _tar("shop", b"SQLite format 3\0" + bytes(MEGABYTE))
+        await runtime.write_archive(container_id, "/root", _chunks(archive))
+        [database] = await find_layer_databases(runtime, container_id)
+        assert (database.path, database.engine) == ("/root/shop", "SQLite")
 
 
 async def test_an_archive_read_can_be_abandoned(rig: Rig) -> None:

@@ -2,9 +2,11 @@
 
 import asyncio
 
+from dray.cluster.node_messages import TaskLayer
 from dray.scheduler.planning.reconcile.node_checks import (
     ImageCheck,
     ImageNeed,
+    LayerNeed,
     ResponseCheck,
     ResponseNeed,
     RoleCheck,
@@ -19,7 +21,10 @@ def confirm_all(needs):
         ResponseNeed: ResponseCheck.RESPONDED,
         RoleNeed: RoleCheck(),
     }
-    return {need: results[type(need)] for need in sorted(needs, key=repr)}
+    return {
+        need: TaskLayer(need.task_id) if isinstance(need, LayerNeed) else results[type(need)]
+        for need in sorted(needs, key=repr)
+    }
 
 
 class PresentImages:

@@ -670,7 +670,13 @@ class FakeRuntime:
             return None
         request, slot = container.request, container.request.identity.slot
         owner = (slot.project, slot.service, request.identity.task_id)
-        return ContainerSetup(request.name, request.spec, container.is_running, *owner)
+        return ContainerSetup(
+            request.name, request.spec, container.is_running, *owner, container_id=container_id
+        )
+
+    async def list_changed_paths(self, container_id: str) -> tuple[str, ...]:
+        """Return what a container has added or modified outside its mounts; this may be slow."""
+        return tuple(await self._files(container_id))
 
     async def list_compose_containers(self, project: str) -> tuple[str, ...]:
         """Return the ids of a `docker compose` project's containers, running or not."""

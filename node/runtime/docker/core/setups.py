@@ -43,7 +43,15 @@ def parse_setup(details: EngineJson) -> ContainerSetup:
         {m["Name"]: m.get("Source") or "" for m in details.get("Mounts") or () if m.get("Name")},
         str(details.get("Id") or ""),
         max(0, parse_rfc3339_ns(state.get("StartedAt") or "") or 0) / 1e9,
+        int(state.get("Pid") or 0),
+        _parse_layers(details),
     )
+
+
+def _parse_layers(details: EngineJson) -> tuple[str, ...]:
+    directories = (details.get("GraphDriver") or {}).get("Data") or {}
+    upper, lowers = directories.get("UpperDir"), directories.get("LowerDir") or ""
+    return (upper, *filter(None, lowers.split(":"))) if upper else ()
 
 
 def _parse_mounts(details: EngineJson) -> Iterator[Mount]:

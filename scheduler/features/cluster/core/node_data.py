@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dray.errors import FailedPrecondition
-from dray.model import SlotKey
+from dray.model import GLOBAL_KINDS, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
 from dray.scheduler.planning.reconcile.data.copies import (
@@ -19,9 +19,13 @@ from dray.scheduler.planning.reconcile.data.copies import (
     stale_copy_on,
     volume_display_name,
 )
+from dray.scheduler.planning.reconcile.data.layer_databases import (
+    list_layer_databases,
+)
 from dray.scheduler.planning.reconcile.data.member_sets import list_member_pins
 from dray.scheduler.planning.reconcile.data.users import list_mounts
 from dray.scheduler.planning.replication.drains import list_movable_volumes
+from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.planning.replication.trial_placement import list_slots
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -60,6 +64,9 @@ def find_data_loss(
         commands = f"{'' if item in databases else drain}`dray volume rm`"
         advice = f"copy it to a named volume, or give it up with {commands}"
         lost.append(_Data(_name_anonymous_volume(*item), advice))
+    for task, database in list_layer_databases(snapshot, node_id, nodes.get(node_id)):
+        name = f"{task.slot.project}/{task.slot.service} (in its container, at {database.path})"
+        lost.append(_Data(name, "move it to a volume, as `dray status` describes"))
     if not lost:
         return None
     names = join_truncated([data.name for data in lost], _NAMES_SHOWN_MAX)
@@ -85,6 +92,25 @@ def list_drain_warnings(
         yield (
             f"the data of {join_truncated(names, _NAMES_SHOWN_MAX)} stays on "
             f"{snapshot.nodes[node_id].name}: a task on another node starts without it"
+        )
+
+
+def list_layer_warnings(
+    snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId
+) -> Iterator[str]:
+    """Yield what a drain does to each service that has a database in its container."""
+    found = list_layer_databases(snapshot, node_id, nodes.get(node_id))
+    for key, database in {task.slot.service_key: database for task, database in found}.items():
+        spec = snapshot.services[key].spec
+        has_replicas = any(key in group.services for group in list_groups(snapshot))
+        effect = f"it stays on {snapshot.nodes[node_id].name}, and a reboot deletes the database"
+        if spec.mode.kind in GLOBAL_KINDS:
+            effect = "the drain deletes the database"
+        elif has_replicas:
+            effect = "if it moves with its replicated volumes, the database is deleted"
+        yield (
+            f"{key.project}/{key.service} has a database at {database.path}, outside any volume: "
+            f"{effect}"
         )
 
 

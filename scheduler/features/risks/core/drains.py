@@ -26,6 +26,9 @@ from dray.scheduler.features.risks.core.prediction import predict_risks
 from dray.scheduler.features.risks.core.rehearsal import Steps
 from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
+from dray.scheduler.planning.reconcile.data.layer_databases import (
+    list_layer_databases,
+)
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import list_down_members
@@ -88,10 +91,12 @@ def _list_unfinished_moves(
     for node_id in filter(base.is_ready, nodes):
         assignment = base.snapshot.assignments.get(node_id)
         slots = [task.slot for task in (assignment.tasks if assignment else ()) if task.stop]
+        node = base.context.node_observation(node_id)
+        staying = {task.slot for task, _ in list_layer_databases(base.snapshot, node_id, node)}
         for slot in (item.task.slot for item in base.tasks_by_node[node_id]):
             kind = base.snapshot.services[slot.service_key].spec.mode.kind
             is_ending = kind in JOB_KINDS or kind in GLOBAL_KINDS
-            is_moving = slot in movable and not base.list_pins(slot)
+            is_moving = slot in movable and slot not in staying and not base.list_pins(slot)
             is_moving &= not find_anonymous_database(
                 base.snapshot, base.context.node_observation(node_id), slot
             )

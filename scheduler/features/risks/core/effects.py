@@ -13,9 +13,13 @@ from dray.restic.location import parse_location
 from dray.scheduler.features.risks.core import fixes
 from dray.scheduler.features.risks.core.losses import Baseline, Loss
 from dray.scheduler.features.volumes.core.inventory.findings import ANONYMOUS_DATABASE_FIX
+from dray.scheduler.features.volumes.core.inventory.layer_findings import suggest_volume
 from dray.scheduler.features.volumes.core.promotion import format_seconds
 from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
+from dray.scheduler.planning.reconcile.data.layer_databases import (
+    list_layer_databases,
+)
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -42,6 +46,7 @@ def describe_loss(base: Baseline, loss: Loss) -> Iterator[Risk | None]:
         effect = f"{project}: its failover cannot be planned"
         yield Risk(loss.name, UNKNOWN, "state", effect, "dray status", project)
     yield from _describe_missing_memory(base, loss)
+    yield from _describe_layer_databases(base, loss)
     by_service: defaultdict[ServiceKey, list[SlotKey]] = defaultdict(list)
     for slot in loss.stopped:
         by_service[slot.service_key].append(slot)
@@ -78,6 +83,21 @@ def _describe_missing_memory(base: Baseline, loss: Loss) -> Iterator[Risk]:
         )
         severity = DEGRADED if len(at_risk) < len(base.serving[key]) else OUTAGE
         yield Risk(loss.name, severity, "capacity", effect, fix, key.project, (key.service,))
+
+
+def _describe_layer_databases(base: Baseline, loss: Loss) -> Iterator[Risk]:
+    """Yield the databases in containers. They are lost even if their node returns."""
+    databases = {
+        task.slot.service_key: database
+        for node_id in sorted(loss.nodes)
+        for task, database in list_layer_databases(
+            base.snapshot, node_id, base.context.node_observation(node_id)
+        )
+    }
+    for key, database in sorted(databases.items()):
+        name, fix = service_display_name(key), suggest_volume(base.snapshot, key, database)
+        effect = f"{name} loses its database at {database.path}, which is outside any volume"
+        yield Risk(loss.name, DATA_LOSS, "volume", effect, fix, key.project, (key.service,))
 
 
 def _describe_service(base: Baseline, loss: Loss, slots: Sequence[SlotKey]) -> Risk | None:

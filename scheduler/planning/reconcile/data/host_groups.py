@@ -25,6 +25,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StatusNote,
 )
 from dray.scheduler.planning.reconcile.data.anonymous_databases import list_database_pins
+from dray.scheduler.planning.reconcile.data.layer_databases import find_reported_layer
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.users import IndexKey
 from dray.scheduler.planning.reconcile.data.volumes import (
@@ -118,14 +119,14 @@ class HostGroups:
         key = action.slot.service_key
         ties = self._list_ties(key)
         needed = {other for tie in ties if key in tie.dependents for other in tie.services}
-        if len(data_nodes := self._list_data_nodes(needed)) == 1:
+        if len(data_nodes := self._list_data_nodes(needed, key)) == 1:
             return data_nodes[0]  # even while it is down: elsewhere the task would never work
         left = None
         if isinstance(action, MoveTask) and action.reason not in UPDATE_REASONS:
             left = action.old_node_id
         # The task that is replaced counts too, or two that restart at once would swap nodes.
         for keys in ({other for tie in ties for other in tie.services}, members):
-            for node_id in (*self._list_data_nodes(keys), *self._list_task_nodes(keys)):
+            for node_id in (*self._list_data_nodes(keys, key), *self._list_task_nodes(keys)):
                 is_open = node_id != left and self._context.is_schedulable(node_id)
                 if is_open and self._suits_all(node_id, members):
                     return node_id
@@ -142,7 +143,7 @@ class HostGroups:
             if not is_on_network_file_system(self._context, VolumeKey(key.project, tie.medium))
         ]
 
-    def _list_data_nodes(self, keys: Iterable[ServiceKey]) -> list[NodeId]:
+    def _list_data_nodes(self, keys: Iterable[ServiceKey], moving: ServiceKey) -> list[NodeId]:
         context, nodes = self._context, set()
         for key in keys:
             spec = context.snapshot.services[key].spec
@@ -151,6 +152,13 @@ class HostGroups:
             released = pins_to_restart_empty(context, key, pins)
             nodes |= {pin.node_id for pin in pins if pin not in released}
             nodes |= {pin.node_id for pin in list_database_pins(context, key).values()}
+            nodes |= {
+                item.node_id
+                for items in context.assigned_tasks.get(key, {}).values()
+                for item in items
+                if key != moving and not (item.task.stop or context.is_down(item.node_id))
+                if find_reported_layer(context, item.node_id, item.task)
+            }
         return sorted(filter(context.is_registered, nodes))
 
     def _list_task_nodes(self, keys: Iterable[ServiceKey]) -> list[NodeId]:

@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from dray.cluster.node_messages import KeptVolumeReport, LoadedRoutes
+from dray.cluster.node_messages import (
+    KeptVolumeReport,
+    LoadedRoutes,
+    TaskLayer,
+)
 from dray.cluster.port_reports import ServicePorts
 from dray.model import (
     AttemptReport,
@@ -68,6 +72,7 @@ class NodeObservation:
         ingress_error: Why its proxy rejects newer routes; empty: it rejects none.
         service_ports: The ports in its table; None: it does not report them.
         busy_ports: Ports that a service wants, and another program keeps holding.
+        layers: Its tasks whose containers hold a database, or cannot be inspected.
         unreadable_volumes: Those of `volumes` whose files its storage pool cannot provide.
         adopted_volumes: Those of `volumes` that are adopted, and whether a removal releases each.
         database_volumes: Those of `volumes` in which it has seen the files of a database.
@@ -102,6 +107,7 @@ class NodeObservation:
     busy_ports: tuple[str, ...] = ()
     anonymous_databases: frozenset[tuple[SlotKey, str]] = frozenset()
     second_servers: tuple[SecondServer, ...] = ()
+    layers: Mapping[TaskId, TaskLayer] = field(default_factory=dict)
     unreadable_volumes: frozenset[str] = frozenset()
     adopted_volumes: Mapping[str, bool] = field(default_factory=dict)
     database_volumes: frozenset[str] = frozenset()

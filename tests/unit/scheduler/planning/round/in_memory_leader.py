@@ -118,7 +118,7 @@ class Leader:
         }
         planned = plan_round(
             self.snapshot,
-            ObservedState(nodes, attempts),
+            self.adjust(ObservedState(nodes, attempts)),
             self.fleet,
             epoch=EPOCH,
             now_unix_s=1_000.0,
@@ -129,6 +129,10 @@ class Leader:
             assignments |= {each.node_id: stored(each) for each in batch.assignments}
         self.snapshot = replace(self.snapshot, assignments=assignments)
         return planned
+
+    def adjust(self, observed: ObservedState) -> ObservedState:
+        """Return the reports to plan from; a subclass may change them."""
+        return observed
 
     def settle(self) -> None:
         """Make rounds until nothing changes."""

@@ -1,0 +1,121 @@
+"""Keeps a task on its node while its container holds a database outside every mount.
+
+A move would delete that database with the container. Nodes report such databases, but may be late,
+so the node inspects the container again before each move. Until it has responded, the task stays.
+Updates, restarts and the failover from a lost node are not held: waiting would not save the data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from dray.cluster.node_messages import LayerDatabase, TaskLayer
+from dray.model import JOB_KINDS, AttemptState, ServiceKey, TaskAssignment, VolumeLoss
+from dray.names import NodeId
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reconcile.actions import Action, ActionReason, MoveTask, StopTask
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.node_checks import LayerNeed
+from dray.scheduler.store.core.snapshot import Snapshot
+
+_VOLUNTARY_MOVES: Final = frozenset(
+    {ActionReason.NODE_DRAINED, ActionReason.NODE_ISOLATED, ActionReason.REBALANCED}
+)
+# The task does not serve, and its node may be unable to inspect it: only a known database holds it.
+_REPAIRING_MOVES: Final = frozenset({ActionReason.DISK_FULL, ActionReason.ENGINE_UNAVAILABLE})
+
+
+def list_reported_layers(
+    snapshot: Snapshot, node_id: NodeId, node: NodeObservation | None
+) -> Iterator[tuple[TaskAssignment, TaskLayer]]:
+    """Yield a node's tasks whose containers hold a database that counts, or cannot be inspected."""
+    assignment = snapshot.assignments.get(node_id)
+    if node is None or assignment is None or not node.layers:
+        return
+    for task in assignment.tasks:
+        layer = node.layers.get(task.task_id)
+        if layer is not None and not task.stop and _needs_layer(snapshot, task.slot.service_key):
+            yield task, layer
+
+
+def list_layer_databases(
+    snapshot: Snapshot, node_id: NodeId, node: NodeObservation | None
+) -> Iterator[tuple[TaskAssignment, LayerDatabase]]:
+    """Yield a node's tasks whose containers hold databases that count, each with the first."""
+    for task, layer in list_reported_layers(snapshot, node_id, node):
+        if layer.databases:
+            yield task, layer.databases[0]
+
+
+def find_reported_layer(
+    context: PlanningContext, node_id: NodeId, task: TaskAssignment
+) -> TaskLayer | None:
+    """Return what a node has reported of a running task's container, unless that may be lost."""
+    node = context.node_observation(node_id)
+    layer = node.layers.get(task.task_id) if node else None
+    return layer if layer and _may_hold_data(context, task) else None
+
+
+def find_move_obstacle(
+    context: PlanningContext, actions: Sequence[Action], items: Sequence[AssignedTask]
+) -> tuple[Action, reasons.Reason] | None:
+    """Return the one of a slot's actions that could delete a database, and why it has to wait."""
+    for action in actions:
+        move = action.next_move if isinstance(action, StopTask) else action
+        if not isinstance(move, MoveTask):
+            continue
+        task = next(item.task for item in items if item.task.task_id == move.old_task_id)
+        wait = None
+        if move.reason in _VOLUNTARY_MOVES:
+            wait = confirm_no_database(context, move.old_node_id, task, task.slot.service_key)
+        elif move.reason in _REPAIRING_MOVES:
+            layer = find_reported_layer(context, move.old_node_id, task)
+            if layer is not None and layer.databases:
+                wait = reasons.LayerDatabaseStays(layer.databases[0].path)
+        if wait is not None:
+            return action, wait
+    return None
+
+
+def confirm_no_database(
+    context: PlanningContext, node_id: NodeId, task: TaskAssignment, waiting: ServiceKey
+) -> reasons.Reason | None:
+    """Have a task's container inspected; return why it must not be deleted yet, or None.
+
+    Args:
+        waiting: The service to plan again when the node responds.
+    """
+    node, checks = context.node_observation(node_id), context.observed.node_checks
+    is_older_release = bool(node and node.info and not node.info.inspects_layers)
+    if is_older_release or not _may_hold_data(context, task):
+        return None
+    layer = find_reported_layer(context, node_id, task)
+    if checks is not None:  # a preview asks no node
+        need = LayerNeed(waiting, task.service_revision, node_id, task.task_id)
+        context.node_needs.add(need)
+        check = checks.get(need)
+        assert check is None or isinstance(check, TaskLayer), need
+        if (layer := layer or check) is None:
+            return reasons.LayerUnknown(context.node_name(node_id))
+    if layer is not None and layer.databases:
+        return reasons.LayerDatabaseStays(layer.databases[0].path)
+    if layer is not None and layer.problem:
+        return reasons.LayerUnknown(context.node_name(node_id), layer.problem)
+    return None
+
+
+def _may_hold_data(context: PlanningContext, task: TaskAssignment) -> bool:
+    attempt = context.observed.attempts.get(task.task_id)
+    may_run = attempt is None or attempt.state is AttemptState.RUNNING
+    return may_run and _needs_layer(context.snapshot, task.slot.service_key)
+
+
+def _needs_layer(snapshot: Snapshot, key: ServiceKey) -> bool:
+    """Return whether a service is meant to keep running, and does not accept the loss of data."""
+    record = snapshot.services.get(key)
+    if record is None or record.spec.mode.kind in JOB_KINDS:
+        return False
+    return record.spec.dray.volume_loss is not VolumeLoss.ACCEPT
