@@ -46,7 +46,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     prune.add_argument(
         "--volumes",
         action="store_true",
-        help="also remove anonymous volumes that no container uses, even of stopped services",
+        help="also remove anonymous volumes that no container uses and no service needs",
     )
     prune.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
 

@@ -163,14 +163,14 @@ def find_volumes_by_name(
 
 
 def find_companion_volumes(volume: StoredVolume, storage: StorageAnswer) -> list[StoredVolume]:
-    """Return a node's other named volumes that a service needs together with one."""
+    """Return a node's other volumes that a service needs together with one."""
     return [
         other
         for other in storage.volumes
         if other.name != volume.name
         and not other.is_stale
         and not set(other.mounted_by).isdisjoint(volume.mounted_by)
-        and parse_anonymous_key(other.key) is None
+        and (other.generation or parse_anonymous_key(other.key) is None)  # it has a pin
     ]
 
 
@@ -236,6 +236,9 @@ def plan_prune(
             volume
             for volume in storage.volumes
             if with_volumes and not volume.users and parse_anonymous_key(volume.key)
+            if not (
+                volume.generation and volume.mounted_by
+            )  # a service's data, as if it were named
         )
         if images or volumes or storage.build_cache_bytes:
             prunes.append(NodePrunePlan(node, images, storage.build_cache_bytes or 0, volumes))

@@ -5,12 +5,13 @@ Nodes report it in place of the key under `volumes:`, which never contains an `@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from dataclasses import dataclass
 from typing import Final
 
 TASK_ID_PREFIX_LENGTH: Final = 6  # characters; enough to tell the volumes of one slot apart
-_KEY_PATTERN: Final = re.compile(r"([^@]+)\.([0-9]+)\.([^.@]+)@(/.*)", re.DOTALL)
+_KEY_PATTERN: Final = re.compile(r"([^@/]+)\.([0-9]+)\.([^.@]+)@(/.*)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +38,12 @@ def parse_anonymous_key(key: str) -> AnonymousVolumeKey | None:
     """Return the parts of a volume's key; None: it is not that of an anonymous volume."""
     match = _KEY_PATTERN.fullmatch(key)
     return AnonymousVolumeKey(match[1], int(match[2]), match[3], match[4]) if match else None
+
+
+def make_anonymous_name(project: str, service: str, slot: int, seed: str) -> str:
+    """Return Docker's name for a new anonymous volume; the same seed gives the same name."""
+    digest = hashlib.sha256(seed.encode()).hexdigest()[:12]
+    return f"{project}_{service}.{slot}_anonymous-{digest}"
 
 
 def is_generated_name(name: str) -> bool:

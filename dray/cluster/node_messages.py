@@ -329,8 +329,8 @@ class NodeVolume:
         created_unix_s: When it was made, by Docker's record.
         used_unix_s: Of an anonymous volume: when a container with it last started or exited; 0:
             none has.
-        is_dispensable: Of an anonymous volume: it has no files, or its slot now runs without it.
-            False: it may have data.
+        is_dispensable: Of an anonymous volume: it has no written files, or its slot now runs
+            without it. False: it may have data.
         has_database: It has the files of a database, and is not dispensable. Older nodes check only
             anonymous volumes.
         is_unreadable: Its files are in a storage pool that is missing, cannot be mounted, or lacks
@@ -339,6 +339,7 @@ class NodeVolume:
             it.
         is_releasable: Of an adopted volume: a removal takes the project's labels from it; it is
             then not reported.
+        is_unused: Of an anonymous volume: its slot now runs on this node without it.
     """
 
     project: str
@@ -352,6 +353,7 @@ class NodeVolume:
     is_unreadable: bool = False
     is_adopted: bool = False
     is_releasable: bool = False
+    is_unused: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -180,8 +180,8 @@ class NoticeKind(enum.Enum):
     )
     ANONYMOUS_DATABASE = _Style(
         Importance.DANGER,
-        "{names} keep their databases in anonymous volumes, which have no backup, cannot leave "
-        "their node, and stay behind after a rename: mount named volumes",
+        "{names} keep their databases in anonymous volumes, which stay behind after a rename: "
+        "mount named volumes",
     )
     NO_BACKUP = _Style(Importance.DANGER, "{names} hold databases and have no backup; {cause}")
     OUTAGE = _Style(

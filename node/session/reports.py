@@ -10,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Final, Protocol
 
 from dray.clock import Clock, sleep_in_step
@@ -73,7 +75,8 @@ SendToLeader = Callable[[Up], Awaitable[None]]
 """Sends one message to the leader."""
 ReportLoop = Callable[[SendToLeader], Coroutine[None, None, None]]
 
-ENTRIES_MAX: Final = 256  # a volume with more directories than this counts as having data
+ENTRIES_MAX: Final = 256  # a volume with more entries than this counts as having data
+IMAGE_COPY_MAX_S: Final = 60.0  # files that arrive in a new volume later than this count as data
 
 
 class UsageSource(Protocol):
@@ -259,6 +262,7 @@ class StatusReporter:
                     replace(
                         v,
                         is_dispensable=v.name in dispensable,
+                        is_unused=v.name in inspector.unused,
                         has_database=v.name in databases,
                         is_unreadable=v.name in unreadable,
                     )
@@ -323,21 +327,42 @@ def _to_node_volume(volume: Volume) -> NodeVolume:
     )
 
 
-def has_files(directory: str) -> bool:
-    """Return False only if a directory certainly has no regular file at any depth; blocks."""
+def has_files(directory: str, used_unix_s: float = 0.0) -> bool:
+    """Return False only if a volume has no regular file other than those of its image; blocks.
+
+    Args:
+        used_unix_s: When a container with it last started or exited; 0: none has.
+    """
     pending, count = [directory], 0
     try:
         while pending:
             with os.scandir(pending.pop()) as entries:
                 for entry in entries:
                     count += 1
-                    if count > ENTRIES_MAX or entry.is_file(follow_symlinks=False):
+                    is_file = entry.is_file(follow_symlinks=False)
+                    if count > ENTRIES_MAX or (
+                        is_file and _is_written(entry, directory, used_unix_s)
+                    ):
                         return True
                     if entry.is_dir(follow_symlinks=False):
                         pending.append(entry.path)
     except OSError:  # in doubt, it has files
         return True
     return False
+
+
+def _is_written(file: os.DirEntry[str], directory: str, used_unix_s: float) -> bool:
+    """Return False for a file that Docker has copied from the image, and nothing has changed.
+
+    Such a file keeps its old modification time, but arrives after the creation of the volume and
+    before the start of the container.
+    """
+    root, name = os.path.split(directory)
+    if name != "_data":  # not the engine's own directory, so its creation time is unknown
+        return True
+    created_unix_s, status = Path(root).stat().st_mtime, file.stat(follow_symlinks=False)
+    copied_by_unix_s = min(created_unix_s + IMAGE_COPY_MAX_S, used_unix_s or math.inf)
+    return not status.st_mtime < created_unix_s <= status.st_ctime <= copied_by_unix_s
 
 
 async def _find_named_databases(data: DataInspector, volumes: Iterable[NodeVolume]) -> None:
@@ -351,7 +376,8 @@ class AnonymousVolumeInspector:
     """Looks into the node's anonymous volumes. Whatever it cannot check counts as data.
 
     Attributes:
-        empty: The directories of those without files, by name.
+        empty: The directories of those without written files, by name.
+        unused: The names of those that their slot now runs without.
     """
 
     def __init__(
@@ -360,9 +386,11 @@ class AnonymousVolumeInspector:
         self._runtime = runtime
         self._list_slot_tasks = list_slot_tasks
         self._directories: dict[str, str] = {}
+        self._used_unix_s: Mapping[str, float] = {}
         self.empty: Mapping[str, str] = {}
+        self.unused: set[str] = set()
 
-    async def list_dispensable(self, volumes: Iterable[NodeVolume]) -> set[str]:
+    async def list_dispensable(self, volumes: Sequence[NodeVolume]) -> set[str]:
         """Return the names of those that have no files, or that their slot now runs without."""
         slots = {
             volume.name: SlotKey(volume.project, key.service, key.slot)
@@ -373,9 +401,10 @@ class AnonymousVolumeInspector:
         for name in slots.keys() - known.keys():
             with contextlib.suppress(DrayError):  # in doubt, the volume is kept
                 known[name] = await self._runtime.find_volume_directory(name)
-        self.empty = await asyncio.to_thread(_filter_empty, known) if known else {}
-        unused = [name for name, slot in slots.items() if await self._is_unused(name, slot)]
-        return {*self.empty, *unused}
+        self._used_unix_s = {volume.name: volume.used_unix_s for volume in volumes}
+        self.empty = await asyncio.to_thread(self._filter_empty, known) if known else {}
+        self.unused = {name for name, slot in slots.items() if await self._is_unused(name, slot)}
+        return {*self.empty, *self.unused}
 
     async def list_databases(self, dispensable: set[str]) -> set[str]:
         """Return the names of the other anonymous volumes that have a database."""
@@ -385,7 +414,7 @@ class AnonymousVolumeInspector:
 
     async def has_new_files(self) -> bool:
         """Return whether one of the empty volumes has got a file; the engine is not asked."""
-        return await asyncio.to_thread(_filter_empty, self.empty) != self.empty
+        return await asyncio.to_thread(self._filter_empty, self.empty) != self.empty
 
     async def _is_unused(self, name: str, slot: SlotKey) -> bool:
         """Return whether a slot runs without a volume, such as that of an earlier image."""
@@ -398,6 +427,9 @@ class AnonymousVolumeInspector:
             return False
         return container is not None and all(mount.name != name for mount in container.volumes)
 
-
-def _filter_empty(directories: Mapping[str, str]) -> dict[str, str]:
-    return {name: path for name, path in directories.items() if path and not has_files(path)}
+    def _filter_empty(self, directories: Mapping[str, str]) -> dict[str, str]:
+        return {
+            name: path
+            for name, path in directories.items()
+            if path and not has_files(path, self._used_unix_s[name])
+        }

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.base.exit_status import ExitCode
 from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.data.catalogue import is_disposable_path
 from dray.errors import DrayError, ErrorCode, PermissionDenied
 from dray.model import Availability, NodeCondition, SlotKey
 from dray.views import CheckDrainResponse, PlannedActionKind, SlotState
@@ -83,13 +84,14 @@ async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
 
 
 async def _slots_with_anonymous_volumes(client: Client, node: str) -> set[SlotKey]:
-    """Return the slots that mount an anonymous volume on a node."""
+    """Return the slots that mount an anonymous volume which has no pin, and so stays behind."""
     async with asyncio.timeout(STORAGE_TIMEOUT_S):
         storage = await client.list_storage(node)
     return {
         SlotKey(volume.project, key.service, key.slot)
         for volume in storage.volumes
-        if volume.users and (key := parse_anonymous_key(volume.key))
+        if volume.users and not volume.generation and (key := parse_anonymous_key(volume.key))
+        if not is_disposable_path(key.container_path)
     }
 
 

@@ -1246,6 +1246,7 @@ class NodeVolume(_message.Message):
     IS_UNREADABLE_FIELD_NUMBER: _builtins.int
     IS_ADOPTED_FIELD_NUMBER: _builtins.int
     IS_RELEASABLE_FIELD_NUMBER: _builtins.int
+    IS_UNUSED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     key: _builtins.str
@@ -1259,7 +1260,7 @@ class NodeVolume(_message.Message):
     used_unix_s: _builtins.float
     """Of an anonymous volume: when a container with it last started or exited; 0: none has."""
     is_dispensable: _builtins.bool
-    """Of an anonymous volume: it has no files, or its slot now runs without it. False: it may have data."""
+    """Of an anonymous volume: it has no written files, or its slot now runs without it. False: it may have data."""
     has_database: _builtins.bool
     """It has the files of a database, and is not dispensable. Older nodes check only anonymous volumes."""
     is_unreadable: _builtins.bool
@@ -1268,6 +1269,8 @@ class NodeVolume(_message.Message):
     """The project did not create its data, so a removal of the project never deletes it."""
     is_releasable: _builtins.bool
     """Of an adopted volume: a removal takes the project's labels from it; it is then not reported."""
+    is_unused: _builtins.bool
+    """Of an anonymous volume: its slot now runs on this node without it."""
     def __init__(
         self,
         *,
@@ -1282,10 +1285,11 @@ class NodeVolume(_message.Message):
         is_unreadable: _builtins.bool = ...,
         is_adopted: _builtins.bool = ...,
         is_releasable: _builtins.bool = ...,
+        is_unused: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "has_database", b"has_database", "is_adopted", b"is_adopted", "is_dispensable", b"is_dispensable", "is_releasable", b"is_releasable", "is_unreadable", b"is_unreadable", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "has_database", b"has_database", "is_adopted", b"is_adopted", "is_dispensable", b"is_dispensable", "is_releasable", b"is_releasable", "is_unreadable", b"is_unreadable", "is_unused", b"is_unused", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -217,7 +217,8 @@ def _data_risk_warnings(state: ConversionState, project: ProjectSpec) -> Iterato
             message = (
                 "an anonymous volume is deleted when its task is replaced; name it to keep it"
                 if project.name == STANDALONE_SERVICES_PROJECT
-                else "with start-first each task gets new anonymous volumes; old ones are kept"
+                else "with start-first each task gets new anonymous volumes; old ones are kept, "
+                "and a single replica with data in them is stopped first"
             )
             yield state.make_problem(("services", service.name, "volumes"), message)
         if overlaps and any(mount.source for mount in written):

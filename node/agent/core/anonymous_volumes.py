@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import posixpath
 import re
 from collections.abc import Iterable, Mapping
@@ -12,9 +11,10 @@ from typing import Final
 from dray.cluster.anonymous_volumes import (
     TASK_ID_PREFIX_LENGTH,
     AnonymousVolumeKey,
+    make_anonymous_name,
     parse_anonymous_key,
 )
-from dray.model import ContainerSpec, Mount, MountKind, string_map
+from dray.model import ContainerSpec, Mount, MountKind, VolumeSpec, string_map
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
@@ -52,6 +52,17 @@ def list_anonymous_mount_paths(
     return sorted(spec_paths | (declared - mounted_paths))
 
 
+def list_pinned_volumes(work: AttemptSpec) -> dict[str, VolumeSpec]:
+    """Return the anonymous volumes that the leader has pinned for a task's slot, by path."""
+    slot = work.task.slot
+    return {
+        key.container_path: volume
+        for volume in work.project_parts.volumes
+        if (key := parse_anonymous_key(volume.key))
+        and (key.service, key.slot) == (slot.service, slot.slot)
+    }
+
+
 def find_inherited_volume(work: AttemptSpec, target: str, volumes: Iterable[Volume]) -> str:
     """Return the name of the volume that the slot used last at a path; empty: there is none.
 
@@ -79,9 +90,8 @@ def build_anonymous_volume_request(work: AttemptSpec, target: str) -> VolumeRequ
         if mount.volume is not None and posixpath.normpath(mount.target) == target
         for name, value in mount.volume.labels
     }
-    digest = hashlib.sha256(f"{work.task.task_id}{target}".encode()).hexdigest()[:12]
     return VolumeRequest(
-        f"{slot.project}_{slot.service}.{slot.slot}_anonymous-{digest}",
+        make_anonymous_name(slot.project, slot.service, slot.slot, f"{work.task.task_id}{target}"),
         labels=string_map(labels | _build_owner_labels(work.identity, target)),
     )
 

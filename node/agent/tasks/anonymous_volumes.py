@@ -2,6 +2,7 @@
 
 The node creates them as labelled volumes, so Docker does not remove them with a container. Labels
 are the only state: they name the slot, the path, and when a container last started or exited.
+A volume that the leader has pinned takes precedence, since it may have come from another node.
 Jobs and standalone Swarm services are left to Docker (`AttemptSpec.has_task_scoped_volumes`).
 """
 
@@ -20,6 +21,7 @@ from dray.node.agent.core.anonymous_volumes import (
     build_last_used_labels,
     find_inherited_volume,
     list_anonymous_mount_paths,
+    list_pinned_volumes,
 )
 from dray.node.agent.core.container_request import (
     AttemptSpec,
@@ -120,8 +122,11 @@ class AnonymousVolumeManager:
                 if (container := await self._runtime.inspect(name)) is not None:
                     await self._label_volumes(container)
         volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, work.cluster_id))
-        names, remark = {}, ""
+        names, remark, pinned = {}, "", list_pinned_volumes(work)
         for target in targets:
+            if target in pinned:  # it was checked, or created, with the named volumes
+                names[target] = pinned[target].name
+                continue
             name = find_inherited_volume(work, target, volumes)
             if not name or writers:
                 request = build_anonymous_volume_request(work, target)

@@ -27,7 +27,7 @@ from dray.model import (
 )
 from dray.names import TaskId
 from dray.node.agent.core.adoption import explain_foreign_container, make_exit_event
-from dray.node.agent.core.anonymous_volumes import substitute_anonymous_volumes
+from dray.node.agent.core.anonymous_volumes import list_pinned_volumes, substitute_anonymous_volumes
 from dray.node.agent.core.container_request import (
     AttemptSpec,
     build_container_request,
@@ -438,7 +438,10 @@ class TaskStepExecutor:
     async def _ensure_volumes(self, work: AttemptSpec, *, is_restart: bool) -> VolumePlan | Refused:
         """Create the volumes of a task; those that its last container had stay as they are."""
         plan = plan_volumes(
-            work.spec_entry.template.container.mounts, work.project_parts, work.cluster_id
+            work.spec_entry.template.container.mounts,
+            work.project_parts,
+            work.cluster_id,
+            list_pinned_volumes(work).values(),
         )
         if isinstance(plan, Refused):
             return plan

@@ -12,6 +12,7 @@ from typing import Final, Protocol
 
 from dray.errors import InvalidRequest
 from dray.model import MountKind
+from dray.node.agent.core.anonymous_volumes import list_pinned_volumes
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.runtime.core.exits import signal_number
 
@@ -56,6 +57,7 @@ def _list_volume_names(work: AttemptSpec) -> list[str]:
         for mount in work.spec_entry.template.container.mounts
         if mount.kind in (MountKind.VOLUME, MountKind.CLUSTER)
     }
+    keys |= {volume.key for volume in list_pinned_volumes(work).values()}
     return [volume.name for volume in work.project_parts.volumes if volume.key in keys]
 
 

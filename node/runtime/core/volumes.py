@@ -94,19 +94,24 @@ class VolumePlan:
 
 
 def plan_volumes(
-    mounts: Iterable[Mount], parts: ProjectParts, cluster_id: ClusterId
+    mounts: Iterable[Mount],
+    parts: ProjectParts,
+    cluster_id: ClusterId,
+    anonymous: Iterable[VolumeSpec] = (),
 ) -> VolumePlan | Refused:
     """Return the volumes of a task; refused if the leader did not send one.
 
     Args:
         parts: The volumes of its project, with full names and drivers, and which may be created.
         cluster_id: The cluster, for the labels of created volumes.
+        anonymous: The task's pinned anonymous volumes, which no mount names.
     """
     specs = {volume.key: volume for volume in parts.volumes}
     creatable = frozenset(parts.creatable_volumes)
     resolved: list[Mount] = []
     to_create: dict[str, VolumeRequest] = {}
     required: dict[str, None] = {}
+    needed = list(anonymous)
     for mount in mounts:
         if mount.kind not in _NAMED_MOUNT_KINDS or not mount.source:
             resolved.append(mount)
@@ -118,6 +123,8 @@ def plan_volumes(
                 f"the leader did not send the volume {mount.source} of project {parts.project}",
             )
         resolved.append(replace(mount, source=spec.name))
+        needed.append(spec)
+    for spec in needed:
         if spec.name in creatable and not spec.external:
             to_create[spec.name] = build_volume_request(spec, parts.project, cluster_id)
         else:

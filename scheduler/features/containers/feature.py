@@ -30,6 +30,7 @@ from dray.scheduler.features.volumes.handlers.calls import OperationCalls
 from dray.scheduler.features.volumes.steps.transfers import CONTENT_PATH
 from dray.scheduler.features.volumes.uploads import restore_from_client
 from dray.scheduler.planning.reconcile import AssignedTask
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import Relay
@@ -223,8 +224,7 @@ class ContainerHandlers(RelayHandlers):
             if volume.is_emptied:
                 for _, task in list_tasks(snapshot, VolumeKey(volume.project, volume.name)):
                     raise volume_in_use_error(task.slot.service_key)
-            project = snapshot.projects.get(volume.project)
-            known = project.spec.volumes if project and volume.is_emptied else ()
+            known = list_project_volumes(snapshot, volume.project) if volume.is_emptied else ()
             made = next((spec for spec in known if spec.name == volume.name), None)
             pin = snapshot.volume_pins.get(VolumeKey(volume.project, volume.name))
             resolved = dataclasses.replace(

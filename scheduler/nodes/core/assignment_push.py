@@ -38,6 +38,10 @@ from dray.model import (
 from dray.names import NodeId
 from dray.scheduler.nodes.core.held_services import list_held_services
 from dray.scheduler.nodes.core.volume_owners import is_lent_by_admin, may_adopt
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
+    list_anonymous_volumes,
+    list_project_volumes,
+)
 from dray.scheduler.planning.reconcile.data.member_sets import list_sets
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume, volume_name_for_slot
@@ -164,10 +168,14 @@ def _project_parts(
     # A node would take an undefined network's key as its name, which may be another project's.
     undefined = sorted(networks - {network.key for network in project.spec.networks})
     specs = (*project.spec.networks, *(NetworkSpec(key, f"{name}_{key}") for key in undefined))
-    sources = _volume_sources(records)
+    sources = _volume_sources(records) | {
+        volume.mount.source
+        for record in records
+        for volume in list_anonymous_volumes(snapshot, name, record.spec)
+    }
     volumes = tuple(
         with_default_copies(snapshot, name, spec)
-        for spec in project.spec.volumes
+        for spec in list_project_volumes(snapshot, name)
         if spec.key in sources
     )
     global_sources = _volume_sources(

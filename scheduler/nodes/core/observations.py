@@ -209,11 +209,23 @@ class _NodeState:
                     for volume in self.volumes.values()
                     if volume.has_database and (key := parse_anonymous_key(volume.key))
                 ),
+                latest_anonymous_volumes=_find_latest_anonymous(self.volumes.values()),
+                unused_volumes=frozenset(n for n, v in self.volumes.items() if v.is_unused),
                 second_servers=self.second_servers,
                 is_host_up=self.host.is_up if self.host else None,
                 host_silent_since_unix_s=self.host_silent_since_unix_s,
             )
         return self.cached_observation
+
+
+def _find_latest_anonymous(volumes: Iterable[NodeVolume]) -> dict[SlotKey, dict[str, NodeVolume]]:
+    """Return the volumes that each slot's next container would inherit, by path."""
+    latest: dict[SlotKey, dict[str, NodeVolume]] = {}
+    for volume in sorted(volumes, key=lambda volume: (volume.used_unix_s, volume.created_unix_s)):
+        if not volume.is_unused and (key := parse_anonymous_key(volume.key)):
+            slot = SlotKey(volume.project, key.service, key.slot)
+            latest.setdefault(slot, {})[key.container_path] = volume
+    return latest
 
 
 class Observations:

@@ -19,6 +19,7 @@ def may_adopt(snapshot: Snapshot, key: VolumeKey, node_id: NodeId) -> bool:
         for mount in list_mounts(snapshot, key)
         if mount.volume is not None
         and not mount.volume.external
+        and not mount.owner_slot
         and (newest := snapshot.services.get(mount.service))
         and newest.revision == mount.record.revision
         and (pin := snapshot.volume_pins.get(VolumeKey(newest.project, key.volume)))

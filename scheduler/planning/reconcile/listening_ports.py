@@ -24,14 +24,13 @@ from dray.model import (
 )
 from dray.scheduler.planning.reconcile.actions import DeleteVerdict, StoreVerdict, VerdictChange
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
-from dray.scheduler.planning.reconcile.data.users import IndexKey
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import has_elapsed
 from dray.scheduler.planning.reconcile.updates import UNFINISHED_ROLLOUT_STATES
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.store.core.revisions import find_last_equivalent
-from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.snapshot import IndexKey, Snapshot
 from dray.scheduler.store.core.usage_records import PortsVerdict
 
 _STARTUP_TOLERANCE_S: Final = 5.0  # a smaller change is not worth a write

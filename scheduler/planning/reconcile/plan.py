@@ -17,7 +17,7 @@ Guarantees, whatever the input:
 - Data pins (`volumes`): no service starts on another node with empty volumes unless it accepts
   that, and none runs on a stale copy (`stale_guard`). Services that share volumes get one node
   (`colocation_groups`). No task starts on data that its predecessor still writes (`succession`).
-  A database in an anonymous volume pins its slot too (`anonymous_databases`).
+  An anonymous volume with data pins its slot too (`anonymous_pins`).
 - No task starts beside the containers of `docker compose` that it takes over (`takeovers`).
 - A scheduled job runs once for each scheduled time (`jobs`).
 - Services that stop together do so in reverse dependency order (`stop_order`).

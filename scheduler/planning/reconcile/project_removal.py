@@ -37,6 +37,7 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictChange,
     VolumeRemoval,
 )
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import index_anonymous_volumes
 from dray.scheduler.planning.reconcile.data.copies import current_copy, is_copy_gone
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -183,6 +184,9 @@ def _volumes_to_remove(
     }
     declared = {volume.name for volume in project.spec.volumes if not volume.external}
     kept |= {volume.name for volume in project.spec.volumes if volume.external} - declared
+    for service, pinned in index_anonymous_volumes(context.snapshot).get(name, {}).items():
+        if service not in project.kept_volume_owners:  # their node may be away
+            declared |= {volume.key.volume for volume in pinned}
     for node in context.observed.nodes.values():
         declared |= {
             volume

@@ -34,15 +34,13 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictChange,
 )
 from dray.scheduler.planning.reconcile.budget import slots_over_budget
-from dray.scheduler.planning.reconcile.data.anonymous_databases import (
+from dray.scheduler.planning.reconcile.data.anonymous_pins import (
     find_anonymous_database,
-    list_database_pins,
+    list_awaited_nodes,
     list_database_waits,
-    update_database_pins,
+    update_anonymous_pins,
 )
-from dray.scheduler.planning.reconcile.data.layer_databases import (
-    find_move_obstacle,
-)
+from dray.scheduler.planning.reconcile.data.layer_databases import find_move_obstacle
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
     VolumePinning,
@@ -149,6 +147,9 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
     before = _revision_before_pause(context, record, rollout)
     wanted, pinning, per_slot = _desired_slots(context, record, target_record, before)
     pinnings = (pinning, *per_slot.values())
+    plan.verdicts += update_anonymous_pins(
+        context, key
+    )  # of two changes of a pin, the first counts
     plan.verdicts += dict.fromkeys(change for data in pinnings for change in data.pin_changes)
     plan.notes += dict.fromkeys(note for data in pinnings for note in data.notes)
     base = DesiredSlot(
@@ -175,7 +176,6 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         plan.start_actions = list(_with_per_slot_pins(plan.start_actions, per_slot))
     _stop_surplus_tasks(context, record, target_record, wanted, plan)
     plan.verdicts += update_ports_verdict(context, key)
-    plan.verdicts += update_database_pins(context, key)
     return plan
 
 
@@ -210,9 +210,9 @@ def _desired_slots(
     wanted |= {
         number: data.node_id for number, data in per_slot.items() if data.node_id is not None
     }
-    for number, pin in list_database_pins(context, key).items():
+    for number, node_id in list_awaited_nodes(context, key).items():
         if number in wanted:
-            wanted[number] = wanted[number] or pin.node_id
+            wanted[number] = wanted[number] or node_id
     return wanted, pinning, per_slot
 
 
@@ -587,7 +587,7 @@ def _plan_slots(
     budget = _new_task_limit(context, record, wanted, held, plan)
     first = min(wanted, default=0)
     own_homes: dict[ServiceRevision, NodeId | None] = {}  # of tasks that keep their revision
-    databases = list_database_pins(context, key) if kept else {}
+    awaited = list_awaited_nodes(context, key) if kept else {}
     for number, node_id in sorted(wanted.items()):
         items = held.get(number, [])
         if steady.needs_no_change(items, node_id):
@@ -611,8 +611,7 @@ def _plan_slots(
             node_id, pins = own_homes[revision], ()
             if node_id is None:  # it may have data of its own
                 node_id = compute_volume_pinning(context, key, slot_spec, items, number).node_id
-            if node_id is None and number in databases:
-                node_id = databases[number].node_id
+            node_id = node_id or awaited.get(number)
         if (check := steady_by_revision.get(revision)) and check.needs_no_change(items, node_id):
             continue
         slot = replace(

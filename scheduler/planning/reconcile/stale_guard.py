@@ -23,6 +23,7 @@ from dray.scheduler.planning.reconcile.actions import (
     MoveTask,
     StoreVerdict,
 )
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
@@ -181,7 +182,8 @@ class StaleCopyGuard:
         record = self._context.snapshot.service_revision(key, revision)
         if record is None or record.spec.mode.kind in GLOBAL_KINDS:
             return []
-        kind = (key, revision, slot if may_have_per_slot_data(record.spec) else 0)
+        is_per_slot = may_have_per_slot_data(self._context.snapshot, key, record.spec)
+        kind = (key, revision, slot if is_per_slot else 0)
         if kind not in self._pins_cache:
             keys = task_volume_keys(self._context, key, record.spec, slot)
             external = external_volume_pins(self._context, key, record.spec)
@@ -192,8 +194,7 @@ class StaleCopyGuard:
 
 def waits_for_reverted_data(snapshot: Snapshot, record: ServiceRecord) -> bool:
     """Return whether a service's newest revision is meant for data that is not in place yet."""
-    project = snapshot.projects.get(record.project)
-    volumes = project.spec.volumes if project else ()
+    volumes = list_project_volumes(snapshot, record.project)
     pins = (snapshot.volume_pins.get(VolumeKey(record.project, spec.name)) for spec in volumes)
     return any(
         pin is not None and pin.is_reverting and record.created_unix_s >= pin.since_unix_s

@@ -1,6 +1,6 @@
 """Starts the tasks of a project that is taken over: after Compose's containers, and on their node.
 
-Pins alone would not do: anonymous volumes have none, and the ports are expected on that host.
+Pins alone would not do: anonymous volumes have none yet, and the ports are expected on that host.
 """
 
 from __future__ import annotations

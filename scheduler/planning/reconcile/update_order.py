@@ -5,6 +5,7 @@ from __future__ import annotations
 from dray.cluster.stop_first import stop_first_reason
 from dray.model import GLOBAL_KINDS, MountKind, ServiceKey, ServiceSpec, UpdateOrder, has_data
 from dray.scheduler.planning.placement.eligibility import is_eligible
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_anonymous_volumes
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
@@ -21,6 +22,8 @@ def choose_update_order(
     policy = spec.rollback if is_rollback else spec.update
     if policy.order is UpdateOrder.START_FIRST:
         reason = stop_first_reason(spec)
+        if not reason and list_anonymous_volumes(context.snapshot, key.project, target):
+            reason = "both would write to the data in one anonymous volume"
     elif (
         policy.has_default_order
         and (spec.update.has_default_order or spec.update.order is UpdateOrder.START_FIRST)

@@ -19,6 +19,7 @@ from dray.scheduler.planning.reconcile.actions import (
     Verdict,
     VerdictChange,
 )
+from dray.scheduler.planning.reconcile.data.anonymous_pins import list_obsolete_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.store.core.keys import (
     assignment_key,
@@ -56,6 +57,7 @@ def housekeeping_changes(context: PlanningContext) -> list[VerdictChange]:
         *_obsolete_assignments(context),
         *_obsolete_rollouts_and_results(context),
         *_obsolete_job_records(context),
+        *list_obsolete_pins(context),
     ]
 
 

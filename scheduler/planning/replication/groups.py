@@ -22,6 +22,10 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
+    list_project_volumes,
+    list_service_mounts,
+)
 from dray.scheduler.planning.reconcile.data.protection import (
     explain_no_default_loss,
     resolve_defaults,
@@ -171,10 +175,11 @@ def list_groups(snapshot: Snapshot, *, is_preview: bool = False) -> list[VolumeG
     if not volumes:
         return []
     keys_by_name = {key.volume: key for key in volumes}
+    declared = {name: list_project_volumes(snapshot, name) for name in snapshot.projects}
     specs = {
-        name: {spec.key: spec for spec in record.spec.volumes}
-        for name, record in snapshot.projects.items()
-        if any(spec.name in keys_by_name for spec in record.spec.volumes)
+        name: {spec.key: spec for spec in own}
+        for name, own in declared.items()
+        if any(spec.name in keys_by_name for spec in own)
     }
     mounts = {
         key: _read_mounts(snapshot, key, record.spec, specs[key.project], keys_by_name)
@@ -206,8 +211,8 @@ def list_groups(snapshot: Snapshot, *, is_preview: bool = False) -> list[VolumeG
 
 def _list_volumes(snapshot: Snapshot) -> Iterator[GroupVolume]:
     """Yield the volumes to manage; one that the file no longer declares keeps its replicas."""
-    for name, record in snapshot.projects.items():
-        for spec in record.spec.volumes:
+    for name in snapshot.projects:
+        for spec in list_project_volumes(snapshot, name):
             pin = None if spec.external else snapshot.volume_pins.get(VolumeKey(name, spec.name))
             if pin is not None and pin.is_made and not pin.is_removed:
                 volume = GroupVolume(
@@ -225,7 +230,7 @@ def _read_mounts(
     keys_by_name: Mapping[str, VolumeKey],
 ) -> _Mounts:
     replicated, other, is_writer = set(), set(), False
-    for mount in spec.task.container.mounts:
+    for mount in list_service_mounts(snapshot, service.project, spec):
         if mount.kind is MountKind.BIND and not is_everywhere(mount.source):
             pin = snapshot.volume_pins.get(VolumeKey(service.project, mount.source))
             if pin is None or not pin.export:

@@ -5,11 +5,14 @@ Both are stored with the volumes, because a later leader cannot ask a node that 
 
 from __future__ import annotations
 
-import posixpath
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from dray.model import MountKind, NodeCondition, ServiceKey
+from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.model import NodeCondition, ServiceKey, SlotKey
+from dray.scheduler.planning.reconcile.data.anonymous_pins import may_be_data
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import has_other_mount
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.volume_records import AnonymousPath, VolumeReplication
@@ -51,7 +54,7 @@ def _outlives_daemon(view: ReplicationView, group: VolumeGroup) -> bool:
 def list_anonymous_paths(
     group: VolumeGroup, view: ReplicationView | None = None
 ) -> tuple[AnonymousPath, ...]:
-    """Return where a group's services keep files in anonymous volumes on its node.
+    """Return where a group's services keep data in anonymous volumes that are not in the group.
 
     Without a view, or while the node has not reported to this leader, the stored paths count.
     """
@@ -59,11 +62,14 @@ def list_anonymous_paths(
     if node is None or not node.has_reported_all_volumes:
         paths = {item for volume in group.volumes for item in volume.state.anonymous_paths}
     else:
+        replicated = set(_list_own_anonymous(group))
         paths = {
             AnonymousPath(slot.project, slot.service, path)
             for slot, path in node.anonymous_data
             if (spec := group.services.get(slot.service_key)) is not None
             and slot.slot <= max(1, spec.mode.replicas)  # others are left from a scale-down
+            and may_be_data(spec, path, has_database=(slot, path) in node.anonymous_databases)
+            and (slot, path) not in replicated
         }
     return tuple(sorted(p for p in paths if _is_still_anonymous(group, p)))[:ANONYMOUS_PATHS_MAX]
 
@@ -71,11 +77,13 @@ def list_anonymous_paths(
 def _is_still_anonymous(group: VolumeGroup, item: AnonymousPath) -> bool:
     """Return False if the service has left the group, or now mounts something else there."""
     spec = group.services.get(ServiceKey(item.project, item.service))
-    return spec is not None and not any(
-        posixpath.normpath(mount.target) == item.path
-        and (mount.source or mount.read_only or mount.kind is not MountKind.VOLUME)
-        for mount in spec.task.container.mounts
-    )
+    return spec is not None and not has_other_mount(spec, item.path)
+
+
+def _list_own_anonymous(group: VolumeGroup) -> Iterator[tuple[SlotKey, str]]:
+    for volume in group.volumes:
+        if key := parse_anonymous_key(volume.pin.anonymous_key):
+            yield SlotKey(volume.pin.project, key.service, key.slot), key.container_path
 
 
 def with_remains(

@@ -26,10 +26,10 @@ from dray.scheduler.planning.placement import PlacementRules, PlacementView, Tas
 from dray.scheduler.planning.placement.result import RefusalReason, UnplacedSlots
 from dray.scheduler.planning.placement.solve import Placer
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
-from dray.scheduler.planning.reconcile.data.users import IndexKey, find_owner_slots, list_services
+from dray.scheduler.planning.reconcile.data.users import find_owner_slots, list_services
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, ObservedState
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
-from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.snapshot import IndexKey, Snapshot, VolumeKey
 
 _RESULTS_MAX: Final = 20_000
 

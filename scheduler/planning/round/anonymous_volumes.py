@@ -1,8 +1,7 @@
 """Places a slot's next task on the node that has the slot's anonymous volumes, if it fits there.
 
-Unlike a named volume, an anonymous one does not pin: many images declare one for a cache or for
-temporary files, and their services must still fail over and leave a drained node. Databases are
-the exception (`reconcile/data/anonymous_databases`).
+This concerns the volumes that have no pin (`reconcile/data/anonymous_pins`), such as caches and
+those of several replicas. Their services still fail over and leave a drained node.
 """
 
 from __future__ import annotations

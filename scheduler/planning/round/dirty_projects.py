@@ -57,7 +57,7 @@ _NodeFingerprint: TypeAlias = tuple[
     bool,
     bool,
     bool,
-    frozenset[tuple[SlotKey, str]],
+    tuple[frozenset[object], ...],
 ]
 _NO_REPORTS: Mapping[TaskId, AttemptReport] = {}
 
@@ -273,7 +273,7 @@ def _node_fingerprint(
             False,
             False,
             False,
-            frozenset(),
+            (),
         )
     return (
         record,
@@ -288,7 +288,7 @@ def _node_fingerprint(
         node.has_singleton_lease_expired,
         node.is_catching_up,
         node.has_reported_all_volumes,
-        node.anonymous_databases,
+        (node.anonymous_data, node.anonymous_databases, node.unused_volumes),
     )
 
 

@@ -353,6 +353,7 @@ class VolumePin:
         is_adopted: The project took the data over, so removing the project never deletes it.
         unused_copy_node_ids: Other nodes that have a database of this name which no project uses.
         host_path: The host's directory that became this volume in place; empty: none.
+        anonymous_key: Of an anonymous volume that its replica needs: SERVICE.SLOT.TASK@PATH.
     """
 
     project: str
@@ -372,6 +373,7 @@ class VolumePin:
     is_adopted: bool = False
     unused_copy_node_ids: tuple[NodeId, ...] = ()
     host_path: str = ""
+    anonymous_key: str = ""
 
     @property
     def running_operation(self) -> VolumeOperation | None:

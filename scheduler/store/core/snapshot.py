@@ -227,6 +227,21 @@ class Snapshot:
         return tuple(dict.fromkeys(addresses))[:ADDRESSES_MAX]
 
 
+class IndexKey:
+    """A cache key of the mappings that an index depends on; snapshots share unchanged ones."""
+
+    def __init__(self, snapshot: Snapshot, parts: tuple[object, ...]) -> None:
+        self.snapshot = snapshot
+        self._parts = parts  # kept alive, so that their ids stay unique
+        self._ids = tuple(map(id, parts))
+
+    def __hash__(self) -> int:
+        return hash(self._ids)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, IndexKey) and other._ids == self._ids
+
+
 def differing_keys(before: Mapping[_Key, object], after: Mapping[_Key, object]) -> list[_Key]:
     """Return the keys whose values are not the same object in two snapshots' mappings.
 

@@ -21,7 +21,7 @@ class AnonymousPath:
 
 @dataclass(frozen=True, slots=True)
 class DatabasePin:
-    """The node and the container path of a slot's database in an anonymous volume."""
+    """Where a slot has a database in an anonymous volume. Only earlier releases store it."""
 
     slot: SlotKey
     node_id: NodeId

@@ -40,7 +40,6 @@ TWO = ("refused", "database server")
 ANONYMOUS = ("announced", "anonymous volume")
 ONLY_COPY = ("refused", "has the data of .*{label}")
 SIXTH_COPY = ("refused", "has the data of .* 1 more")  # the message names five
-NO_VOLUME = ("refused", "no volume|no node has a volume")
 DIRECTORY = ("refused", "is a host directory")
 # In the order in which they happen; the columns are `KINDS`.
 TABLE = {
@@ -48,11 +47,11 @@ TABLE = {
     "second_project": (TWO, TWO, TWO, ANONYMOUS, TWO, TWO),
     "down_and_up": (KEPT, KEPT, KEPT, KEPT, KEPT, KEPT),
     "scale": (TWO, TWO, TWO, KEPT, TWO, TWO),
-    "node_removal": (ONLY_COPY, ONLY_COPY, ONLY_COPY, SIXTH_COPY, ONLY_COPY, ONLY_COPY),
+    "node_removal": (ONLY_COPY, ONLY_COPY, ONLY_COPY, ONLY_COPY, ONLY_COPY, SIXTH_COPY),
     "drain": (KEPT, KEPT, KEPT, KEPT, KEPT, KEPT),
     "rename": (KEPT, KEPT, KEPT, ANONYMOUS, KEPT, KEPT),
-    "backup_and_restore": (KEPT, KEPT, KEPT, ("refused", "data"), KEPT, KEPT),
-    "move": (KEPT, KEPT, ("refused", "is external"), NO_VOLUME, DIRECTORY, DIRECTORY),
+    "backup_and_restore": (KEPT, KEPT, KEPT, KEPT, KEPT, KEPT),
+    "move": (KEPT, KEPT, ("refused", "is external"), KEPT, DIRECTORY, DIRECTORY),
 }
 
 
@@ -180,6 +179,15 @@ class Database:
         finally:
             self.scale(1)
 
+    def find_pinned_volume(self):
+        """Take the names of the project's anonymous volume; return whether it has a pin."""
+        for host in self.cluster.lab.hosts:
+            for volume in self.client.list_storage(host.name).volumes:
+                if volume.project == self.project and volume.generation:
+                    self.name, self.source = volume.name, volume.key
+                    return True
+        return False
+
     def on_first_up(self):
         """Create the data, with dray or without."""
         if self.kind in ("own", "anonymous"):
@@ -220,10 +228,17 @@ class Database:
         """Deploy it anew under another name."""
         self.down(self.project)
         self.project += "-renamed"
+        if self.kind == "anonymous":  # it starts empty, and the later move needs another node
+            output = self.up(self.project, [f"node.hostname == {self.home.name}"])
+            self.wait_for_servers(1)
+            self.up(self.project)
+            return output
         return self.up(self.project)
 
     def on_backup_and_restore(self):
         """Damage the data between the two."""
+        if self.kind == "anonymous":
+            self.cluster.wait(self.find_pinned_volume, f"the volume of {self.project} is pinned")
         name, key = f"{self.project}/{self.source}", (self.project, self.source)
         self.run(f"volume backup {name} --to nas", "back_up_volume", *key, target="nas")
         self.shell(f"echo damaged >{DATA}/PG_VERSION")

@@ -32,7 +32,11 @@ from dray.model import (
     keeps_data,
 )
 from dray.scheduler.commands.core.draft import Draft, add_pins
-from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts
+from dray.scheduler.planning.reconcile.data.users import (
+    DataMount,
+    list_all_data_mounts,
+    list_data_mounts,
+)
 from dray.scheduler.state.core.lookup import revisions_of, services_of
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import REPLICA_VOLUME_SUFFIX, ValueScope, has_placeholders
@@ -190,7 +194,7 @@ def list_empty_volume_warnings(
     A new service is compared with those that the apply removes or orphans: it may be one, renamed.
     """
     old, new = services_of(before, project), services_of(after, project)
-    stored = {name: list_data_mounts(before, record) for name, record in old.items()}
+    stored = {name: list_all_data_mounts(before, record) for name, record in old.items()}
     if not any(stored.values()):
         return
     with_data = {

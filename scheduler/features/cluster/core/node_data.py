@@ -9,7 +9,10 @@ from typing import Final, NamedTuple
 from dray.errors import FailedPrecondition
 from dray.model import GLOBAL_KINDS, SlotKey
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
+from dray.scheduler.planning.reconcile.data.anonymous_pins import (
+    find_anonymous_database,
+    find_pinned,
+)
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
     current_copy,
@@ -19,9 +22,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     stale_copy_on,
     volume_display_name,
 )
-from dray.scheduler.planning.reconcile.data.layer_databases import (
-    list_layer_databases,
-)
+from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
 from dray.scheduler.planning.reconcile.data.member_sets import list_member_pins
 from dray.scheduler.planning.reconcile.data.users import list_mounts
 from dray.scheduler.planning.replication.drains import list_movable_volumes
@@ -61,6 +62,8 @@ def find_data_loss(
         if pin.node_id == node_id and _is_unreported(nodes, node_id)
     }
     for item in sorted(databases.union(_list_anonymous_data(snapshot, nodes, node_id))):
+        if (pin := find_pinned(snapshot, *item)) and _has_volume(nodes, node_id, pin):
+            continue  # it was judged like a named volume
         commands = f"{'' if item in databases else drain}`dray volume rm`"
         advice = f"copy it to a named volume, or give it up with {commands}"
         lost.append(_Data(_name_anonymous_volume(*item), advice))
@@ -153,6 +156,10 @@ def _find_last_copy(
     if pin.is_external:
         return _Data(name, f"replace `external` by `name: {pin.volume}`, deploy, and move {name}")
     return _Data(name, f"run `dray volume move {name} NODE` or `dray volume rm {name}`")
+
+
+def _has_volume(nodes: NodeObservations, node_id: NodeId, pin: VolumePin) -> bool:
+    return node_id in nodes and pin.volume in nodes[node_id].volumes
 
 
 def _list_anonymous_data(

@@ -14,29 +14,19 @@ from typing import Final
 from dray.cluster.crash_loops import required_stable_uptime_s
 from dray.model import GLOBAL_KINDS, JOB_KINDS, AttemptState, Health, NodeUsage, ServiceKey, SlotKey
 from dray.names import NodeId
-from dray.scheduler.features.risks.core.effects import (
-    DATA_LOSS,
-    NAMES_SHOWN_MAX,
-    OUTAGE,
-    UNKNOWN,
-)
+from dray.scheduler.features.risks.core.effects import DATA_LOSS, NAMES_SHOWN_MAX, OUTAGE, UNKNOWN
 from dray.scheduler.features.risks.core.facts import Managers
 from dray.scheduler.features.risks.core.losses import Baseline, plan_loss
 from dray.scheduler.features.risks.core.prediction import predict_risks
 from dray.scheduler.features.risks.core.rehearsal import Steps
 from dray.scheduler.planning.reconcile import service_display_name
-from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
-from dray.scheduler.planning.reconcile.data.layer_databases import (
-    list_layer_databases,
-)
+from dray.scheduler.planning.reconcile.data.anonymous_pins import find_anonymous_database
+from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import list_down_members
 from dray.scheduler.planning.replication.drains import list_movable_volumes
-from dray.scheduler.planning.replication.trial_placement import (
-    list_sidecars,
-    list_slots,
-)
+from dray.scheduler.planning.replication.trial_placement import list_sidecars, list_slots
 from dray.scheduler.store.core.keys import drain_key, format_drained_slot
 from dray.views import CheckDrainResponse
 from dray.views.text import join_truncated

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.directories import is_directory_key
 from dray.data.replication import find_replication_obstacle
 from dray.model import ServiceSpec, SlotKey, VolumeSpec
 from dray.scheduler.features.risks.core.losses import Baseline, Loss
 from dray.scheduler.planning.placement import RefusalReason
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
 from dray.scheduler.planning.reconcile.data.protection import (
     explain_tenant,
@@ -45,8 +47,7 @@ def suggest_managers(base: Baseline, loss: Loss) -> str:
 
 def find_volume_spec(base: Baseline, pin: VolumePin) -> VolumeSpec | None:
     """Return a volume's declaration; None: it is a path, or one of many with one declaration."""
-    project = base.snapshot.projects.get(pin.project)
-    volumes = project.spec.volumes if project else ()
+    volumes = list_project_volumes(base.snapshot, pin.project)
     return next((volume for volume in volumes if volume.name == pin.volume), None)
 
 
@@ -93,6 +94,8 @@ def suggest_replication(
     flags += ["--copies 2"] if unreplicated else []
     flags += ["--volume-loss 1m"] if service else []
     command = f"dray cluster protect {' '.join(flags)}"
+    if any(map(parse_anonymous_key, unreplicated)):
+        return f"{command}; or x-dray: {{volume_loss: accept}} if its files may be lost"
     # A local directory has no entry under `volumes:` to put a key on.
     return command if any(map(is_directory_key, unreplicated)) else f"{command}; or {keys}"
 

@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import Final
 
 from dray.cluster.replication import WRITE_LEASE_S
+from dray.data.databases import is_disposable
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -33,7 +34,16 @@ from dray.scheduler.planning.placement import PlacementRules, TaskGroup
 from dray.scheduler.planning.placement.conditions import RESOURCE_SHORTAGE_REASONS
 from dray.scheduler.planning.placement.needs import find_need
 from dray.scheduler.planning.rebalance.shortages import find_missing_memory
-from dray.scheduler.planning.reconcile.data.anonymous_databases import list_database_pins
+from dray.scheduler.planning.reconcile import NodeObservation
+from dray.scheduler.planning.reconcile.data.anonymous_pins import (
+    find_pinned,
+    list_awaited_nodes,
+    list_database_pins,
+)
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
+    list_owned_volumes,
+    list_service_mounts,
+)
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.data.volumes import (
     VOLUME_LOSS_GRACE_S,
@@ -48,9 +58,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import (
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.planning.replication.trial_placement import (
-    TrialPlacement,
-)
+from dray.scheduler.planning.replication.trial_placement import TrialPlacement
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.records import VolumePin
@@ -126,7 +134,15 @@ class Baseline:
             self.pins_by_node[pin.node_id].append(pin)
         for node_id, node in context.observed.nodes.items():
             for slot, path in node.anonymous_data:
-                self.anonymous_data.setdefault(slot, []).append((node_id, path))
+                if self._is_unpinned_data(node, slot, path):
+                    self.anonymous_data.setdefault(slot, []).append((node_id, path))
+
+    def _is_unpinned_data(self, node: NodeObservation, slot: SlotKey, path: str) -> bool:
+        record = self.snapshot.services.get(slot.service_key)
+        if record is None or find_pinned(self.snapshot, slot, path):
+            return False
+        has_database = (slot, path) in node.anonymous_databases
+        return has_database or not is_disposable(record.spec.task.container, path)
 
     def _is_plain(self, key: ServiceKey, record: ServiceRecord) -> bool:
         project, context = self.snapshot.projects.get(key.project), self.context
@@ -134,7 +150,7 @@ class Baseline:
             record.spec.mode.kind is ServiceModeKind.REPLICATED
             and not (has_data(record.spec.task.container) or (project and project.spec.gang))
             and not self.list_pins(SlotKey(key.project, key.service, 1))
-            and not list_database_pins(context, key)
+            and not (list_owned_volumes(self.snapshot, key) or list_awaited_nodes(context, key))
             and all(
                 len(items) == 1 and context.matches_revision(items[0], record.revision)
                 for items in context.assigned_tasks.get(key, {}).values()
@@ -177,7 +193,10 @@ class Baseline:
         """Return the pins of a slot's local data."""
         context, key = self.context, slot.service_key
         spec = self.get_target(key).spec
-        if not spec.task.container.mounts or spec.mode.kind in GLOBAL_KINDS:
+        if (
+            not list_service_mounts(self.snapshot, key.project, spec)
+            or spec.mode.kind in GLOBAL_KINDS
+        ):
             return []
         own = local_volume_pins(context, task_volume_keys(context, key, spec, slot.slot))
         return [*own, *external_volume_pins(context, key, spec)]

@@ -88,9 +88,7 @@ class Rehearsal:
         nodes = dict(self.observed.nodes)
         for node_id in node_ids:
             last = nodes.get(node_id, down)
-            nodes[node_id] = replace(
-                down, info=last.info, anonymous_databases=last.anonymous_databases
-            )
+            nodes[node_id] = replace(down, info=last.info)
         self.observed = replace(self.observed, nodes=nodes)
 
     def store_pins(self, pins: Sequence[VolumePin]) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 
 from dray.model import ExpectedPorts, NodeCondition, PortProtocol, ServiceKey, SlotKey
 from dray.scheduler.features.volumes.core.operations import Kind
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Symptom
@@ -109,7 +110,8 @@ def find_closing_reason(snapshot: Snapshot, takeover: Takeover) -> str:
     if takeover.node_id not in snapshot.nodes:
         return f"node {takeover.node} was removed"
     record = snapshot.projects.get(takeover.project)
-    volumes = record.spec.volumes if record and not record.is_removing else ()
+    is_deployed = record is not None and not record.is_removing
+    volumes = list_project_volumes(snapshot, takeover.project) if is_deployed else ()
     for volume in volumes:
         if with_default_copies(snapshot, takeover.project, volume).copies > 1:
             return f"volume {volume.key} is replicated"

@@ -10,6 +10,7 @@ from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.model import JOB_KINDS, ServiceKey, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.operations import describe
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.users import (
     list_mounts,
     list_services,
@@ -77,8 +78,8 @@ def list_recorded_volumes(snapshot: Snapshot, node_id: NodeId) -> tuple[StoredVo
     """Return the volumes whose current copy a node has reported, without asking the node."""
     keys = {
         (project, volume.name): volume.key
-        for project, record in snapshot.projects.items()
-        for volume in record.spec.volumes
+        for project in snapshot.projects
+        for volume in list_project_volumes(snapshot, project)
     }
     volumes = (
         StoredVolume(pin.volume, "", pin.project, keys.get((pin.project, pin.volume), pin.volume))

@@ -6,14 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from dray.errors import FailedPrecondition, NotFound
-from dray.model import (
-    NodeRecord,
-    ServiceKey,
-    ServiceModeKind,
-    SlotKey,
-    VolumeSpec,
-    is_in_engine,
-)
+from dray.model import NodeRecord, ServiceKey, ServiceModeKind, SlotKey, VolumeSpec, is_in_engine
 from dray.names import NodeId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.commands.core.ownership.names import NameOwnership
@@ -25,6 +18,7 @@ from dray.scheduler.features.volumes.core.inventory.unowned import check_movable
 from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
 from dray.scheduler.planning.reconcile import ObservedState
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
     pin_volume_to_node,
@@ -100,8 +94,7 @@ def check_move(
     """
     project, volume, target = key.project, key.volume, find_node(snapshot, node_id)
     refuse_if_unreadable(snapshot, project=project)
-    record = snapshot.projects.get(project)
-    declared = [spec for spec in record.spec.volumes if not spec.external] if record else []
+    declared = [spec for spec in list_project_volumes(snapshot, project) if not spec.external]
     moved = next((spec for spec in declared if spec.name == volume), None)
     template = next((spec for spec in declared if could_expand_to(spec.name, volume)), None)
     if moved is None and template is not None:
@@ -123,7 +116,7 @@ def check_move(
         raise FailedPrecondition(
             f"volume {volume} is not stored by a node's Docker Engine, so there is nothing to move"
         )
-    if gap := describe_anonymous_database(snapshot, observed, key):
+    if gap := describe_anonymous_database(snapshot, observed, key, with_pinned=False):
         raise FailedPrecondition(f"{gap}, which would stay behind", hint=ANONYMOUS_DATABASE_FIX)
     # Before asking the user to stop them.
     check_placement(snapshot, list_services(snapshot, key), target, observed, action="move")

@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition, Unavailable
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
 from dray.scheduler.store.core.records import VolumePin
@@ -222,6 +223,8 @@ def begin(
             pin = VolumePin(
                 key.project, key.volume, operation.node_id, generation=0, is_removed=True
             )
+            if parse_anonymous_key(operation.label):
+                pin = replace(pin, anonymous_key=operation.label)
         running = pin.running_operation
         if running is None and pin.is_held and operation.kind != Kind.REVERT:
             raise _build_busy_error(snapshot, pin)  # by a leader of 8a848b55

@@ -17,6 +17,7 @@ from dray.scheduler.features.volumes.core.backups.status import (
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.features.volumes.core.operations import Kind, describe
 from dray.scheduler.planning.jobs.schedule import Schedule
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
 from dray.scheduler.planning.reconcile.data.database_servers import list_server_conflicts
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
@@ -129,7 +130,9 @@ def _is_replication_wanted(snapshot: Snapshot, pin: VolumePin) -> bool:
     record = snapshot.projects.get(pin.project)
     if record is None or (pin.replication and pin.replication.is_pooled):
         return record is not None
-    specs = (spec for spec in record.spec.volumes if spec.name == pin.volume)
+    specs = (
+        spec for spec in list_project_volumes(snapshot, pin.project) if spec.name == pin.volume
+    )
     return all(with_default_copies(snapshot, pin.project, spec).copies > 1 for spec in specs)
 
 

@@ -15,6 +15,7 @@ from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.names import NodeId, check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.features.volumes.core.moves import pin_draft, volume_in_use_error
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
     current_copy,
@@ -99,8 +100,8 @@ def _volume_pins_of(snapshot: Snapshot, project: str) -> list[VolumePin]:
 
 def _find_pin(snapshot: Snapshot, nodes: NodeObservations, project: str, volume: str) -> VolumePin:
     """Return the pin that a user names; of the volumes of several replicas, the only lost one."""
-    record, pins = snapshot.projects.get(project), _volume_pins_of(snapshot, project)
-    names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
+    pins = _volume_pins_of(snapshot, project)
+    names = {spec.key: spec.name for spec in list_project_volumes(snapshot, project)}
     name = names.get(volume, volume)
     matches = [pin for pin in pins if pin.volume == name or could_expand_to(name, pin.volume)]
     matches = matches or [pin for pin in pins if pin.volume == f"{project}_{volume}"]

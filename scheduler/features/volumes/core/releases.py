@@ -19,6 +19,7 @@ from dray.scheduler.commands.core.releases import revert_project
 from dray.scheduler.features.volumes.core.operations import Kind, begin
 from dray.scheduler.features.volumes.core.promotion import PROMOTIONS_MAX
 from dray.scheduler.features.volumes.core.snapshots import RELEASE_PREFIX, find_in_report
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.users import list_tasks
@@ -46,10 +47,8 @@ _PLAIN_REVERT_HINT: Final = (
 
 def has_replicated_volumes(snapshot: Snapshot, project: str) -> bool:
     """Return whether a project's stored file or its defaults ask for replicas."""
-    record = snapshot.projects.get(project)
-    return record is not None and any(
-        with_default_copies(snapshot, project, spec).copies > 1 for spec in record.spec.volumes
-    )
+    volumes = list_project_volumes(snapshot, project)
+    return any(with_default_copies(snapshot, project, spec).copies > 1 for spec in volumes)
 
 
 def list_project_groups(groups: Sequence[VolumeGroup], project: str) -> list[VolumeGroup]:
@@ -186,7 +185,7 @@ def _refuse_running_runs(snapshot: Snapshot, project: str, affected: set[str]) -
 
 def _list_data(snapshot: Snapshot, project: str) -> set[str]:
     """Return a project's named volumes, and the directories that its services write to."""
-    return {f"{project}/{spec.key}" for spec in snapshot.projects[project].spec.volumes} | {
+    return {f"{project}/{spec.key}" for spec in list_project_volumes(snapshot, project)} | {
         mount.source
         for record in services_of(snapshot, project).values()
         for mount in record.spec.task.container.mounts

@@ -7,6 +7,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.data.backups import format_adoption_hint
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
 from dray.model import (
@@ -15,6 +16,7 @@ from dray.model import (
     NodeCondition,
     NodeRecord,
     ServiceKey,
+    SlotKey,
     VolumeSpec,
     is_everywhere,
 )
@@ -31,6 +33,8 @@ from dray.scheduler.features.volumes.core.moves import (
 )
 from dray.scheduler.features.volumes.core.releases import pin_new_lineage
 from dray.scheduler.planning.placement import PlacementRules
+from dray.scheduler.planning.reconcile.data.anonymous_pins import find_pinned, may_be_data
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
     is_copy_unreadable,
@@ -47,9 +51,7 @@ from dray.scheduler.planning.reconcile.data.users import (
     strip_slot_suffix,
 )
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.planning.replication.trial_placement import (
-    TrialPlacement,
-)
+from dray.scheduler.planning.replication.trial_placement import TrialPlacement
 from dray.scheduler.state.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -77,8 +79,7 @@ def describe_destination(
         return VolumeTarget("", name, project)
     if locate_external(snapshot, volume.key):
         return VolumeTarget("", name, project, is_external=volume.is_external)
-    record = snapshot.projects.get(project)
-    declared = record.spec.volumes if record else ()
+    declared = list_project_volumes(snapshot, project)
     spec = next((spec for spec in declared if could_expand_to(spec.name, name)), None)
     if spec is not None and spec.external:
         raise FailedPrecondition(
@@ -91,10 +92,32 @@ def describe_destination(
         )
     if not _VOLUME_NAME.fullmatch(name):
         raise InvalidRequest(f"{volume.label[:100]!r} is not a valid name of a volume")
+    if spec is None:
+        _check_new_anonymous_volume(snapshot, volume)
     spec = spec and with_default_copies(snapshot, project, spec)
     made = replace(spec, name=name) if spec else VolumeSpec(volume.label, name)
     is_adopted = volume.pin is not None and volume.pin.is_adopted
     return VolumeTarget("", name, project, made=made, is_adopted=is_adopted)
+
+
+def _check_new_anonymous_volume(snapshot: Snapshot, volume: PolicyVolume) -> None:
+    """Refuse to create an anonymous volume that its replica would not start with."""
+    if (owner := parse_anonymous_key(volume.label)) is None:
+        return
+    slot, path = SlotKey(volume.key.project, owner.service, owner.slot), owner.container_path
+    if pin := find_pinned(snapshot, slot, path):
+        raise FailedPrecondition(
+            f"{slot.project}/{slot.service} has another volume at {path} now",
+            hint=f"to replace its data, add `--into {slot.project}/{pin.anonymous_key}`",
+        )
+    record = snapshot.services.get(slot.service_key)
+    if record is not None and not may_be_data(record.spec, path, has_database=True):
+        raise FailedPrecondition(
+            f"{slot.project}/{slot.service} has another mount at {path}, or `volume_loss: accept`",
+            hint="restore it into a named volume with `--into`",
+        )
+    if record is not None and not record.spec.is_stopped:
+        raise volume_in_use_error(slot.service_key)
 
 
 def _is_written_by_project(snapshot: Snapshot, project: str, path: str) -> bool:

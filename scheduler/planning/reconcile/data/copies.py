@@ -42,6 +42,7 @@ def pin_volume_to_node(
         pin,
         generation=old.generation + 1,
         stale_copies=tuple(stale[-STALE_COPIES_MAX:]),
+        anonymous_key=old.anonymous_key,
         is_adopted=old.is_adopted and is_made,  # an empty start makes the project's own volume
         host_path=old.host_path if old.node_id == node_id and not old.is_removed else "",
     )
@@ -178,7 +179,7 @@ def volume_display_name(snapshot: Snapshot, pin: VolumePin) -> str:
         for volume in (record.spec.volumes if record else ())
         if volume.name == pin.volume
     )
-    return f"{pin.project}/{next(keys, pin.volume)}"
+    return f"{pin.project}/{next(keys, pin.anonymous_key or pin.volume)}"
 
 
 def pinned_node_name(snapshot: Snapshot, pin: VolumePin) -> str:

@@ -24,10 +24,9 @@ from dray.scheduler.planning.reconcile.actions import (
     MoveTask,
     StatusNote,
 )
-from dray.scheduler.planning.reconcile.data.anonymous_databases import list_database_pins
+from dray.scheduler.planning.reconcile.data.anonymous_pins import list_awaited_nodes
 from dray.scheduler.planning.reconcile.data.layer_databases import find_reported_layer
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
-from dray.scheduler.planning.reconcile.data.users import IndexKey
 from dray.scheduler.planning.reconcile.data.volumes import (
     external_volume_pins,
     is_on_network_file_system,
@@ -36,7 +35,7 @@ from dray.scheduler.planning.reconcile.data.volumes import (
     pins_to_restart_empty,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
-from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.snapshot import IndexKey, Snapshot, VolumeKey
 
 
 def get_host_ties(snapshot: Snapshot) -> Mapping[ServiceKey, list[HostTie]]:
@@ -151,7 +150,6 @@ class HostGroups:
             pins += external_volume_pins(context, key, spec)
             released = pins_to_restart_empty(context, key, pins)
             nodes |= {pin.node_id for pin in pins if pin not in released}
-            nodes |= {pin.node_id for pin in list_database_pins(context, key).values()}
             nodes |= {
                 item.node_id
                 for items in context.assigned_tasks.get(key, {}).values()
@@ -159,6 +157,7 @@ class HostGroups:
                 if key != moving and not (item.task.stop or context.is_down(item.node_id))
                 if find_reported_layer(context, item.node_id, item.task)
             }
+            nodes |= set(list_awaited_nodes(context, key).values())
         return sorted(filter(context.is_registered, nodes))
 
     def _list_task_nodes(self, keys: Iterable[ServiceKey]) -> list[NodeId]:

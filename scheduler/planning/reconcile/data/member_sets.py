@@ -29,9 +29,13 @@ from dray.model import (
     has_data,
 )
 from dray.names import NodeId, slot_name
-from dray.scheduler.planning.reconcile.data.users import DataMount, IndexKey, list_data_mounts
+from dray.scheduler.planning.reconcile.data.users import (
+    DataMount,
+    list_all_data_mounts,
+    list_data_mounts,
+)
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.snapshot import IndexKey, Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope
 
 _INDEXES_MAX: Final = 3  # a write compares two snapshots, while the leader reads a third
@@ -120,7 +124,9 @@ def has_replicating_peers(snapshot: Snapshot, key: ServiceKey) -> bool:
 def list_member_pins(snapshot: Snapshot, member: SlotKey) -> list[VolumePin]:
     """Return the pins of the data that keeps a task of a service's newest revision on a node."""
     pins = {}
-    for mount in list_data_mounts(snapshot, snapshot.services[member.service_key]):
+    for mount in list_all_data_mounts(snapshot, snapshot.services[member.service_key]):
+        if mount.owner_slot not in (0, member.slot):
+            continue
         name = mount.expand(member.slot)
         if member.slot > 1 and _has_directory_per_node(mount):
             name = f"{mount.name}//{member.slot}"

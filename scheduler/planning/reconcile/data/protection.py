@@ -31,13 +31,12 @@ from dray.model import (
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.users import (
     DataMount,
-    IndexKey,
-    list_data_mounts,
+    list_all_data_mounts,
     list_services,
 )
 from dray.scheduler.planning.reconcile.data.volumes import is_external_pin_valid
 from dray.scheduler.store.core.keys import PROTECTION_KEY
-from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.snapshot import IndexKey, Snapshot, VolumeKey
 from dray.units import format_duration
 from dray.views import ProtectionDefaults, Role
 
@@ -184,7 +183,7 @@ def list_data_sources(snapshot: Snapshot, project: str) -> list[DataSource]:
     """Return the data of a project, sorted by source."""
     mounts: defaultdict[str, list[DataMount]] = defaultdict(list)
     for record in _index_services(IndexKey(snapshot, (snapshot.services,))).get(project, ()):
-        for mount in list_data_mounts(snapshot, record):
+        for mount in list_all_data_mounts(snapshot, record):
             is_path = mount.mount.kind is MountKind.BIND
             if mount.volume or (is_path and not mount.mount.read_only):
                 mounts[mount.mount.source].append(mount)
@@ -199,7 +198,7 @@ def list_data_sources(snapshot: Snapshot, project: str) -> list[DataSource]:
 def _index_services(key: IndexKey) -> Mapping[str, list[ServiceRecord]]:
     records: defaultdict[str, list[ServiceRecord]] = defaultdict(list)
     for service, record in key.snapshot.services.items():
-        if record.spec.task.container.mounts and record.spec.dray.run is None:
+        if record.spec.dray.run is None:
             records[service.project].append(record)
     return dict(records)
 

@@ -26,8 +26,13 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
+    index_anonymous_volumes,
+    list_anonymous_volumes,
+    list_project_volumes,
+)
 from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
-from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.snapshot import IndexKey, Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, could_expand_to, has_placeholders, value_scope
 
 _SLOT_SUFFIX: Final = re.compile(r"//([0-9]+)$")
@@ -43,12 +48,14 @@ class DataMount:
     Attributes:
         name: Docker's name of the volume, or the path; placeholders are not expanded.
         volume: Its declaration; None: it is a bind mount, or no longer declared.
+        owner_slot: The replica whose anonymous volume it is; 0: it is no anonymous volume.
     """
 
     record: ServiceRecord
     mount: Mount
     name: str
     volume: VolumeSpec | None = None
+    owner_slot: int = 0
 
     @property
     def service(self) -> ServiceKey:
@@ -58,6 +65,8 @@ class DataMount:
     @property
     def scope(self) -> ValueScope:
         """Which of the service's tasks have the same name for it."""
+        if self.owner_slot:
+            return ValueScope.SLOT
         spec = self.record.spec
         scope = value_scope(self.name) if spec.task.container.placeholders else ValueScope.SERVICE
         is_per_node = scope is ValueScope.SLOT and spec.mode.kind in GLOBAL_KINDS
@@ -75,6 +84,8 @@ class DataMount:
 
     def is_named(self, name: str, slots: Iterable[int]) -> bool:
         """Return whether a task in one of these slots may have this name for it."""
+        if self.owner_slot:
+            return self.name == name and self.owner_slot in slots
         if not has_placeholders(self.name):
             return self.name == name
         return could_expand_to(self.name, name) and (
@@ -111,6 +122,16 @@ def list_data_mounts(snapshot: Snapshot, record: ServiceRecord) -> list[DataMoun
                 DataMount(record, mount, f"{record.project}_{mount.source}")
             ]
     return result
+
+
+def list_all_data_mounts(snapshot: Snapshot, record: ServiceRecord) -> list[DataMount]:
+    """Return `list_data_mounts`, and the pinned anonymous volumes of the revision's replicas."""
+    mounts = list_data_mounts(snapshot, record)
+    for volume in list_anonymous_volumes(snapshot, record.project, record.spec):
+        declared, _ = _get_mount_index(snapshot).get_volumes(record.project)
+        spec = declared.get(volume.mount.source)
+        mounts.append(DataMount(record, volume.mount, volume.key.volume, spec, volume.slot))
+    return mounts
 
 
 def list_services(snapshot: Snapshot, key: VolumeKey) -> frozenset[ServiceKey]:
@@ -182,7 +203,7 @@ def find_owner_slots(snapshot: Snapshot, key: VolumeKey) -> frozenset[int]:
 
 def _guess_slots(mount: DataMount, name: str) -> Iterator[int]:
     """Yield the slots that may have a name; its numbers stand for replicas that are gone."""
-    yield 1
+    yield mount.owner_slot or 1
     if mount.scope is ValueScope.SLOT:
         for digits in re.findall(rf"(?=([0-9]{{1,{_SLOT_DIGITS_MAX}}}))", name):
             yield from (int(digits[:end]) for end in range(1, len(digits) + 1))
@@ -207,7 +228,7 @@ class _MountsByName:
         self._by_prefix: defaultdict[str, list[DataMount]] = defaultdict(list)
         self._by_name: defaultdict[str, list[DataMount]] = defaultdict(list)
         for record in records:
-            for mount in list_data_mounts(snapshot, record):
+            for mount in list_all_data_mounts(snapshot, record):
                 prefix, is_template, _ = mount.name.partition("{{")
                 (self._by_prefix if is_template else self._by_name)[prefix].append(mount)
 
@@ -229,7 +250,7 @@ class _MountIndex:
         """Return a project's volumes, and the earlier form of those that its last apply changed."""
         if name not in self._volumes:
             project = self._snapshot.projects.get(name)
-            current = project.spec.volumes if project else ()
+            current = list_project_volumes(self._snapshot, name)
             earlier = project.undo.parts.volumes if project and project.undo else ()
             self._volumes[name] = ({v.key: v for v in current}, {v.key: v for v in earlier})
         return self._volumes[name]
@@ -243,22 +264,9 @@ class _MountIndex:
         return _MountsByName(self._snapshot, self._snapshot.revisions.values())
 
 
-class IndexKey:
-    """A cache key of the mappings that an index depends on; snapshots share unchanged ones."""
-
-    def __init__(self, snapshot: Snapshot, parts: tuple[object, ...]) -> None:
-        self.snapshot = snapshot  # keeps the parts alive, so their ids stay unique
-        self._ids = tuple(map(id, parts))
-
-    def __hash__(self) -> int:
-        return hash(self._ids)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, IndexKey) and other._ids == self._ids
-
-
 def _get_mount_index(snapshot: Snapshot) -> _MountIndex:
-    parts = (snapshot.services, snapshot.revisions, snapshot.projects)
+    anonymous = index_anonymous_volumes(snapshot)
+    parts = (snapshot.services, snapshot.revisions, snapshot.projects, anonymous)
     return _index_mounts(IndexKey(snapshot, parts))
 
 

@@ -25,9 +25,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.data.kinds import (
-    classify_volume,
-)
+from dray.data.kinds import classify_volume
 from dray.model import (
     GLOBAL_KINDS,
     MountKind,
@@ -42,6 +40,10 @@ from dray.names import NodeId
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.placement.eligibility import is_eligible, may_be_eligible
 from dray.scheduler.planning.reconcile.actions import StatusNote, StoreVerdict, VerdictChange
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
+    list_anonymous_volumes,
+    list_owned_volumes,
+)
 from dray.scheduler.planning.reconcile.data.copies import (
     is_copy_gone,
     is_known_to_have_no_copy,
@@ -128,6 +130,12 @@ def pinning_volume_keys(
         names = []
     if slot:  # the first one keeps the path: a service that grows keeps its data
         names += [path if slot == 1 else f"{path}//{slot}" for path in slot_paths]
+    for anonymous in list_anonymous_volumes(context.snapshot, service.project, spec):
+        # The data of the only replica is its service's, so the services that go with it follow.
+        newest = context.snapshot.services.get(service)
+        is_only = anonymous.slot == 1 and (newest.spec if newest else spec).mode.replicas <= 1
+        if slot == (0 if is_only else anonymous.slot):
+            names.append(anonymous.key.volume)
     return [VolumeKey(service.project, name) for name in dict.fromkeys(names)]
 
 
@@ -137,15 +145,16 @@ def task_volume_keys(
     """Return all volumes and paths whose data pins the task of a slot."""
     slot_keys = (
         pinning_volume_keys(context, service, spec, slot)
-        if slot and may_have_per_slot_data(spec)
+        if slot and may_have_per_slot_data(context.snapshot, service, spec)
         else []
     )
     return [*pinning_volume_keys(context, service, spec), *slot_keys]
 
 
-def may_have_per_slot_data(spec: ServiceSpec) -> bool:
+def may_have_per_slot_data(snapshot: Snapshot, service: ServiceKey, spec: ServiceSpec) -> bool:
     """Return whether the slots of a service may have different data."""
-    return spec.task.container.placeholders or must_spread_over_nodes(spec)
+    has_anonymous = bool(list_owned_volumes(snapshot, service))
+    return has_anonymous or spec.task.container.placeholders or must_spread_over_nodes(spec)
 
 
 def must_spread_over_nodes(spec: ServiceSpec) -> bool:
@@ -176,7 +185,10 @@ def per_slot_pinnings(
     Args:
         wanted: Its slots, with the node that holds the data which they share.
     """
-    if not may_have_per_slot_data(spec) or not pinning_volume_keys(context, service, spec, 1):
+    if not may_have_per_slot_data(context.snapshot, service, spec):
+        return {}
+    owners = {1, *(volume.slot for volume in list_owned_volumes(context.snapshot, service))}
+    if not any(pinning_volume_keys(context, service, spec, slot) for slot in owners):
         return {}
     pinnings = {}
     for slot, node_id in wanted.items():

@@ -5,11 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from dray.cluster.node_messages import (
-    KeptVolumeReport,
-    LoadedRoutes,
-    TaskLayer,
-)
+from dray.cluster.node_messages import KeptVolumeReport, LoadedRoutes, NodeVolume, TaskLayer
 from dray.cluster.port_reports import ServicePorts
 from dray.model import (
     AttemptReport,
@@ -63,6 +59,8 @@ class NodeObservation:
         cut_off_zone: The zone that it was lost together with; empty: it was not.
         anonymous_data: The slots and container paths of its anonymous volumes that may have data.
         anonymous_databases: Those of them in which it has seen the files of a database.
+        latest_anonymous_volumes: The anonymous volume that each slot has used last, by path.
+        unused_volumes: The anonymous ones of `volumes` that their slots now run without.
         second_servers: Its tasks that run beside another server on their database.
         is_host_up: While its daemon is gone: whether its kernel responds to a peer, so that its
             containers may run. None: no peer has probed it.
@@ -111,6 +109,10 @@ class NodeObservation:
     unreadable_volumes: frozenset[str] = frozenset()
     adopted_volumes: Mapping[str, bool] = field(default_factory=dict)
     database_volumes: frozenset[str] = frozenset()
+    latest_anonymous_volumes: Mapping[SlotKey, Mapping[str, NodeVolume]] = field(
+        default_factory=dict
+    )
+    unused_volumes: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -187,10 +187,10 @@ class PlanningContext:
     # ---- tasks
 
     @cached_property
-    def anonymous_database_slots(self) -> Mapping[ServiceKey, list[SlotKey]]:
-        """The slots with a stored or reported database in an anonymous volume, by service."""
+    def anonymous_data_slots(self) -> Mapping[ServiceKey, list[SlotKey]]:
+        """The slots that may have data in an anonymous volume, by service."""
         nodes = self.observed.nodes.values()
-        reported = {slot for node in nodes for slot, _ in node.anonymous_databases}
+        reported = {slot for node in nodes for slot, _ in node.anonymous_data}
         slots: dict[ServiceKey, list[SlotKey]] = {}
         for slot in sorted(reported.union(self.snapshot.database_pins)):
             slots.setdefault(slot.service_key, []).append(slot)

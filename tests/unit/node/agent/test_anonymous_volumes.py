@@ -9,7 +9,15 @@ from pathlib import Path
 import pytest
 
 from dray.errors import FailedPrecondition
-from dray.model import AttemptState, Mount, MountKind, ProjectParts, SlotKey, VolumeOptions
+from dray.model import (
+    AttemptState,
+    Mount,
+    MountKind,
+    ProjectParts,
+    SlotKey,
+    VolumeOptions,
+    VolumeSpec,
+)
 from dray.node.agent.core.anonymous_volumes import list_anonymous_mount_paths
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.runtime.interface import ContainerNetwork
@@ -70,6 +78,28 @@ async def test_the_next_task_of_a_slot_inherits_its_volumes(node):
         await node.assign(in_slot_1(3), entries=entries)
         assert await node.volumes(3) == first
     assert len(node.engine.volumes) == 4
+
+
+async def test_a_pinned_volume_takes_precedence_for_its_own_slot_only(node):
+    """The node also has an older volume of that slot."""
+    pinned = VolumeSpec(f"{a_task(1).slot.service}.1.abcdef@/data", "moved")
+    parts = ProjectParts("shop", volumes=(pinned,), creatable_volumes=("moved",))
+    async with node.daemon():
+        await node.assign(a_task(1))
+        await node.volumes(1)
+        await node.stop_all(1)
+        await node.assign(in_slot_1(3), a_task(2), parts=parts)
+        assert await node.volumes(3) == {"/data": "moved"}
+        assert (await node.volumes(2))["/data"] != "moved"
+
+
+async def test_a_missing_pinned_volume_is_not_replaced_by_an_empty_one(node):
+    """The task reports it."""
+    pinned = VolumeSpec(f"{a_task(1).slot.service}.1.abcdef@/data", "lost")
+    async with node.daemon():
+        await node.assign(a_task(1), parts=ProjectParts("shop", volumes=(pinned,)))
+        await node.until(lambda: "no longer on this node" in str(node.report(1)), "a refusal")
+    assert not node.engine.volumes
 
 
 async def test_keeping_volumes_precedes_container_removal_and_its_failure_is_ignored(

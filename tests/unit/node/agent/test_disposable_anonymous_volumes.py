@@ -44,6 +44,18 @@ def test_has_files_counts_regular_files_but_not_directories_pipes_or_symlinks(tm
     assert has_files(str(tmp_path))
 
 
+def test_files_from_the_image_do_not_count_until_they_are_written(tmp_path) -> None:
+    """A file with an old date counts if it arrives after the container's start."""
+    (volume := tmp_path / "_data").mkdir()
+    (file := volume / "index.html").touch()
+    os.utime(file, (1, 1))
+    copied_unix_s = file.stat().st_ctime
+    assert not has_files(str(volume), copied_unix_s + 1)
+    assert has_files(str(volume), copied_unix_s - 1)
+    file.write_text("edited")
+    assert has_files(str(volume), copied_unix_s + 3_600)
+
+
 def test_a_missing_or_too_large_directory_counts_as_having_files(tmp_path) -> None:
     """A directory that cannot be read, or a tree that is too large."""
     assert has_files(str(tmp_path / "missing"))
@@ -76,4 +88,5 @@ async def test_a_volume_that_the_slots_running_task_does_not_mount_is_dispensabl
 ) -> None:
     """The new image has no such VOLUME."""
     (tmp_path / "table").touch()
-    assert await build_inspector(tmp_path, state, "new").list_dispensable(VOLUMES) == names
+    inspector = build_inspector(tmp_path, state, "new")
+    assert await inspector.list_dispensable(VOLUMES) == inspector.unused == names

@@ -6,20 +6,16 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster.anonymous_volumes import make_anonymous_name, parse_anonymous_key
 from dray.cluster.directories import is_directory_key, make_directory_volume_name
 from dray.data.databases import find_database_mounts
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
-from dray.model import (
-    BackupPolicy,
-    ProjectSpec,
-    ServiceSpec,
-    TaskAssignment,
-    is_everywhere,
-)
+from dray.model import BackupPolicy, ServiceSpec, TaskAssignment, is_everywhere
 from dray.scheduler.features.volumes.core.inventory.unowned import locate_external
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.protection import list_backup_policies
 from dray.scheduler.planning.reconcile.data.users import (
-    list_data_mounts,
+    list_all_data_mounts,
     list_tasks,
     strip_slot_suffix,
 )
@@ -90,24 +86,23 @@ def list_policy_volumes(snapshot: Snapshot, project: str = "") -> list[PolicyVol
         volume
         for name, in_force in policies.items()
         for policy in in_force
-        for volume in _resolve_policy(snapshot.projects[name].spec, policy, pins[name])
+        for volume in _resolve_policy(snapshot, name, policy, pins[name])
     )
     return sorted(volumes, key=lambda volume: (volume.key.project, volume.label))
 
 
 def _resolve_policy(
-    spec: ProjectSpec, policy: BackupPolicy, pins: Iterable[VolumePin]
+    snapshot: Snapshot, project: str, policy: BackupPolicy, pins: Iterable[VolumePin]
 ) -> Iterator[PolicyVolume]:
-    name = next((item.name for item in spec.volumes if item.key == policy.volume), policy.volume)
+    volumes = list_project_volumes(snapshot, project)
+    name = next((item.name for item in volumes if item.key == policy.volume), policy.volume)
     matches = [pin for pin in pins if could_expand_to(name, strip_slot_suffix(pin.volume))]
     for pin in matches:
         label = policy.volume if pin.volume == name else pin.volume
         has_data = not pin.is_removed and (pin.is_made or pin.is_external or name.startswith("/"))
-        yield PolicyVolume(
-            VolumeKey(spec.name, pin.volume), label, policy, pin if has_data else None
-        )
+        yield PolicyVolume(VolumeKey(project, pin.volume), label, policy, pin if has_data else None)
     if not matches:
-        yield PolicyVolume(VolumeKey(spec.name, name), policy.volume, policy, None)
+        yield PolicyVolume(VolumeKey(project, name), policy.volume, policy, None)
 
 
 def find_policy_volume(snapshot: Snapshot, project: str, volume: str) -> PolicyVolume:
@@ -118,10 +113,11 @@ def find_policy_volume(snapshot: Snapshot, project: str, volume: str) -> PolicyV
     for known in list_policy_volumes(snapshot, project):
         if volume in (known.label, known.key.volume):
             return known
-    record = snapshot.projects.get(project)
-    names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
+    names = {spec.key: spec.name for spec in list_project_volumes(snapshot, project)}
     if volume in names:
         name, label = names[volume], volume
+    elif owner := parse_anonymous_key(volume):
+        name, label = make_anonymous_name(project, owner.service, owner.slot, volume), volume
     elif volume.startswith(("/", f"{project}_")) or volume in names.values():
         name, label = volume, next((key for key in names if names[key] == volume), volume)
     elif is_directory_key(volume):
@@ -216,6 +212,8 @@ def find_service_task(snapshot: Snapshot, volume: PolicyVolume, purpose: str) ->
     # The tenant policy has checked exactly these services, at their newest revision.
     records = services_of(snapshot, volume.key.project).values()
     runners = {spec.name for spec in volume.policy.select_runners(item.spec for item in records)}
+    if volume.pin and (owner := parse_anonymous_key(volume.pin.anonymous_key)):
+        runners = {owner.service}  # no file can give it hooks
     users = [
         user
         for user in _describe_users(snapshot, volume)
@@ -246,7 +244,8 @@ def _describe_users(snapshot: Snapshot, volume: PolicyVolume) -> Sequence[Volume
         if task.slot.project != volume.key.project or record is None:
             continue
         container = record.spec.task.container
-        mounts = list_data_mounts(snapshot, record)
+        mounts = list_all_data_mounts(snapshot, record)
+        mounts = [item for item in mounts if item.owner_slot in (0, task.slot.slot)]
         names = {item.mount: item.expand(task.slot.slot) for item in mounts}
         written = frozenset(name for mount, name in names.items() if not mount.read_only)
         databases = frozenset(

@@ -123,9 +123,8 @@ class _Decision:
                 self._result.warnings += leftovers or self._list_orphans(record)
             if has_anonymous_database(record.spec):
                 text = (
-                    f"{record.spec.name} keeps its database in an anonymous volume, which has no "
-                    "backup, cannot leave its node, and stays behind after a rename: mount a "
-                    "named volume"
+                    f"{record.spec.name} keeps its database in an anonymous volume, which stays "
+                    "behind after a rename: mount a named volume"
                 )
                 anonymous.append(Notice(NoticeKind.ANONYMOUS_DATABASE, record.spec.name, text))
         self._result.warnings += format_notices(anonymous, is_labelled=False)

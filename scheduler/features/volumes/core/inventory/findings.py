@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from dray.cluster.upgrade_rules import format_names
+from dray.cluster.node_messages import NodeVolume
 from dray.data.databases import find_database_mounts
 from dray.model import ContainerSpec, Mount, MountKind, ServiceKey, SlotKey, has_data
-from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
+from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.anonymous_pins import find_pinned, needs_pin
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
 from dray.scheduler.planning.reconcile.data.users import find_owner_slots, list_services
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
@@ -19,11 +20,16 @@ from dray.views import Problem
 ANONYMOUS_DATABASE_FIX = "dump the database, mount a named volume at that path, and load the dump"
 
 
-def describe_anonymous_database(snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey) -> str:
-    """Return which of a volume's services has its database in an anonymous volume; empty: none."""
+def describe_anonymous_database(
+    snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey, *, with_pinned: bool = True
+) -> str:
+    """Return which of a volume's services has its database in another, anonymous volume."""
     pin = snapshot.volume_pins.get(key)
     node = nodes.get(pin.node_id) if pin else None
     for slot, path in _list_anonymous_databases(snapshot, node) if node else ():
+        own = find_pinned(snapshot, slot, path)
+        if own is not None and (own is pin or not with_pinned):
+            continue
         is_user = slot.project == key.project and slot.service_key in list_services(snapshot, key)
         if is_user and slot.slot in (find_owner_slots(snapshot, key) or {slot.slot}):
             return f"the database of {slot.service} is in an anonymous volume at {path}"
@@ -31,7 +37,7 @@ def describe_anonymous_database(snapshot: Snapshot, nodes: NodeObservations, key
 
 
 def list_data_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[Symptom]:
-    """Yield the databases that have a second server, miss their volume, or have started anew."""
+    """Yield the databases that have a second server or miss their volume, and abandoned data."""
 
     def build(topic: str, key: ServiceKey, message: str, step: str) -> Symptom:
         subject = f"{key.project}/{key.service}"
@@ -50,32 +56,39 @@ def list_data_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[
             if any(_is_meant_for(mount, path) for mount in near):
                 message = (
                     f"its database is in an anonymous volume at {path}, not in the volume that it "
-                    "mounts, so backups, replicas and moves lack it"
+                    "mounts, so that volume's backups lack it"
                 )
                 yield build("anonymous database", slot.service_key, message, ANONYMOUS_DATABASE_FIX)
-    for slot, path, names in _list_abandoned_databases(snapshot, nodes):
-        message = (
-            f"it has started empty on another node, and now has a database in an anonymous volume "
-            f"at {path} on each of {format_names(names)}"
-        )
-        step = "dray volume ls lists the one that was left behind; save it with dray volume cp, "
-        step += "then remove it with dray volume rm"
-        yield build("abandoned database", slot.service_key, message, step)
+    for key, (node_name, path, label) in dict(sorted(_list_abandoned(snapshot, nodes))).items():
+        name = f"{key.project}/{label}"
+        message = f"it runs without the files that it wrote to {path} on {node_name}"
+        step = f"copy them with dray volume cp {name}:/ DIRECTORY, then run dray volume rm {name}"
+        yield build("abandoned data", key, message, step)
 
 
-def _list_abandoned_databases(
+def _list_abandoned(
     snapshot: Snapshot, nodes: NodeObservations
-) -> Iterator[tuple[SlotKey, str, list[str]]]:
-    """Yield the single replicas with an anonymous database on several nodes, and those nodes."""
-    holders: dict[tuple[SlotKey, str], list[str]] = {}
-    for node_id, node in nodes.items():
-        for slot, path in node.anonymous_databases if node_id in snapshot.nodes else ():
-            if find_anonymous_database(snapshot, node, slot) == path:
-                holders.setdefault((slot, path), []).append(snapshot.nodes[node_id].name)
-    for (slot, path), names in sorted(holders.items()):
-        # A member of a cluster gets its data back from the others.
-        if len(names) > 1 and snapshot.services[slot.service_key].spec.mode.replicas == 1:
-            yield slot, path, sorted(names)
+) -> Iterator[tuple[ServiceKey, tuple[str, str, str]]]:
+    """Yield the node, path and key of data that a replica has left before it could be pinned."""
+    holders: dict[tuple[SlotKey, str], dict[NodeId, NodeVolume]] = {}
+    for node_id in nodes.keys() & snapshot.nodes.keys():
+        for slot, volumes in nodes[node_id].latest_anonymous_volumes.items():
+            for path, volume in volumes.items():
+                holders.setdefault((slot, path), {})[node_id] = volume
+    for (slot, path), by_node in holders.items():
+        record = snapshot.services.get(slot.service_key)
+        if len(by_node) == 1 or record is None or record.spec.mode.replicas != 1:
+            continue
+        left = {node: v for node, v in by_node.items() if not _has_task(snapshot, node, slot)}
+        for node_id, volume in left.items() if len(left) < len(by_node) else ():
+            is_stale_copy = VolumeKey(slot.project, volume.name) in snapshot.volume_pins
+            if not is_stale_copy and needs_pin(snapshot, slot, path, volume):
+                yield slot.service_key, (snapshot.nodes[node_id].name, path, volume.key)
+
+
+def _has_task(snapshot: Snapshot, node_id: NodeId, slot: SlotKey) -> bool:
+    assignment = snapshot.assignments.get(node_id)
+    return assignment is not None and any(task.slot == slot for task in assignment.tasks)
 
 
 def _list_anonymous_databases(

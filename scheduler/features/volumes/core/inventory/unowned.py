@@ -59,7 +59,7 @@ def locate_external(snapshot: Snapshot, key: VolumeKey) -> VolumePin | None:
 
 
 def check_movable(snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey, target: str) -> None:
-    """Raise `FailedPrecondition` for a host directory, and an external or anonymous volume."""
+    """Raise `FailedPrecondition` for a host directory, and an external or unpinned volume."""
     if key.volume.startswith("/") and list_services(snapshot, key):
         name = f"{key.project}/{key.volume}"
         raise FailedPrecondition(
@@ -77,7 +77,7 @@ def check_movable(snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey, t
         project, label = node.volume_keys.get(key.volume, ("", ""))
         if project == key.project and (anonymous := parse_anonymous_key(label)):
             raise FailedPrecondition(
-                f"{project}/{label} is an anonymous volume, which stays on its node",
+                f"{project}/{label} is an anonymous volume that holds no task, so it is not moved",
                 hint=f"mount a named volume at {anonymous.container_path}, and copy the files "
                 "with `dray volume cp`",
             )

@@ -19,15 +19,11 @@ from dray.model import (
 from dray.scheduler.features.risks.core.facts import ImageCopies, Managers
 from dray.scheduler.features.risks.core.prediction import predict_risks
 from dray.scheduler.features.risks.core.rehearsal import run_steps
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import ProtectionRecord, VolumeReplication
 from dray.views import ProtectionDefaults
-from tests.support.builders import (
-    a_key,
-    a_slot,
-    node_id,
-    reserving,
-)
+from tests.support.builders import a_key, a_slot, node_id, reserving
 from tests.unit.scheduler.features.risks.cluster import Cluster
 
 N1, N2, N3 = map(node_id, (1, 2, 3))
@@ -65,6 +61,9 @@ def test_an_anonymous_database_is_an_outage_unless_its_loss_is_accepted(
             "job", 3, reservations=reserving(cpus=3.5)
         )
     cluster.databases[1] = frozenset({(a_slot(1, "db"), "/data")})
+    if loss is VolumeLoss.WAIT:
+        pin = VolumePin("shop", "v", N1, is_made=True, anonymous_key="db.1.abcdef@/data")
+        cluster.pins[VolumeKey("shop", "v")] = pin
     risks = cluster.predict()
     assert [name for name in risks if name.endswith("volume")] == [f"n1 {severity} volume"]
 

@@ -6,13 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.node_messages import NodeVolume
 from dray.errors import FailedPrecondition
 from dray.model import NodeCondition
 from dray.scheduler.features.volumes.core.inventory.findings import list_data_symptoms
 from dray.scheduler.features.volumes.core.moves import check_move
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.store.core.snapshot import VolumeKey
-from tests.support.builders import a_node, a_slot, node_id
+from tests.support.builders import a_node, a_slot, a_snapshot, a_task, node_id
 from tests.unit.scheduler.commands.cluster import store
 
 HOME = "/var/lib/postgresql"
@@ -60,7 +61,9 @@ def test_a_database_that_a_failover_has_left_behind_is_reported(extra, holders, 
     """The problem lasts until one of the two volumes is removed."""
     snapshot = store(db=f"image: postgres, {extra}")
     snapshot = replace(snapshot, nodes={node_id(n): a_node(n) for n in (1, 2)})
-    paths = frozenset({(a_slot(1, "db"), f"{HOME}/data")})
-    node = NodeObservation(NodeCondition.READY, 0.0, anonymous_databases=paths)
+    slot, path = a_slot(1, "db"), f"{HOME}/data"
+    snapshot = replace(snapshot, assignments=a_snapshot([], {2: [a_task(1, slot)]}).assignments)
+    volumes = {slot: {path: NodeVolume("shop", f"db.1.abcdef@{path}", "v", has_database=True)}}
+    node = NodeObservation(NodeCondition.READY, 0.0, latest_anonymous_volumes=volumes)
     symptoms = list_data_symptoms(snapshot, dict.fromkeys(map(node_id, holders), node))
-    assert ["each of n1" in s.problem.message for s in symptoms] == [True] * is_reported
+    assert ["data on n1" in s.problem.message for s in symptoms] == [True] * is_reported
