@@ -15,6 +15,7 @@ import os
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -37,7 +38,7 @@ SETTLE_S: Final = 30.0
 
 
 def deploy(cluster: MixedCluster, host: Host) -> None:
-    """Start the services that mount the volumes."""
+    """Start the services that mount the volumes, and fill those."""
     services, volumes = {}, {}
     for number in range(SERVICES):
         keys = [f"v{number}-{index}" for index in range(NAMED_PER_SERVICE)]
@@ -53,6 +54,7 @@ def deploy(cluster: MixedCluster, host: Host) -> None:
         }
     compose = json.dumps({"name": "shop", "services": services, "volumes": volumes})
     cluster.up(compose, "--timeout", "300s", limit_s=330.0)
+    fill_volumes(host)
 
 
 def fill_volumes(host: Host) -> None:
@@ -83,7 +85,9 @@ def read_cpu_s(cluster: MixedCluster, host: Host) -> dict[str, float]:
     return cpu_s | {"total": sum(cpu_s.values())}
 
 
-def measure(baseline: str, duration_s: float) -> list[dict[str, float]]:
+def measure(
+    baseline: str, duration_s: float, prepare: Callable[[MixedCluster, Host], None]
+) -> list[dict[str, float]]:
     """Return the CPU times of the baseline and of this checkout, over the same period."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -95,8 +99,7 @@ def measure(baseline: str, duration_s: float) -> list[dict[str, float]]:
             cluster.programs = {} if sides else cluster.earlier
             cluster.init(host)
             stack.enter_context(running(cluster, [host], [host]))
-            deploy(cluster, host)
-            fill_volumes(host)
+            prepare(cluster, host)
             sides.append((cluster, host))
         time.sleep(SETTLE_S)
         before = [read_cpu_s(*side) for side in sides]
@@ -114,7 +117,7 @@ def main() -> int:
     parser.add_argument("--minutes", type=int, default=5, help="nodes check volumes every minute")
     args = parser.parse_args()
     result = about("node.idle_volumes")
-    baseline, current = measure(args.baseline, args.minutes * 60)
+    baseline, current = measure(args.baseline, args.minutes * 60, deploy)
     ratios = {name: round(current[name] / baseline[name], 2) for name in ("node", "total")}
     result |= {
         "volumes": VOLUMES,
