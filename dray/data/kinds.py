@@ -70,7 +70,8 @@ def classify_mount(mount: Mount, volume: VolumeSpec | None = None) -> DataKind:
                 return DataKind.ANONYMOUS_VOLUME
             return classify_volume(volume) if volume else DataKind.NAMED_VOLUME
         case MountKind.TMPFS:
-            return DataKind.READ_ONLY_FILES if mount.files_digest else DataKind.TMPFS
+            has_files = mount.files_digest or mount.server_directory
+            return DataKind.READ_ONLY_FILES if has_files else DataKind.TMPFS
         case MountKind.IMAGE:
             return DataKind.READ_ONLY_FILES
         case MountKind.CLUSTER:

@@ -15,6 +15,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from dray.data.catalogue import STORE_BY_FILE, Store, identify_file_name, is_disposable_path
+
 READ_TIMEOUT_S: Final = 1.5
 LATE_RESULT_TTL_S: Final = 30.0  # several retries of a task that waits
 THREADS_MAX: Final = 256  # those that hang never end
@@ -22,19 +24,11 @@ ENTRIES_MAX: Final = 5_000
 _TOP_ENTRIES_MAX: Final = 8  # a database's volume has few; this runs for each volume every minute
 _WALK_TIMEOUT_S: Final = 0.2
 _DATABASE_DEPTH_MAX: Final = 3  # directories between the mount and the files: `18/docker`
-_DATABASE_BY_FILE: Final = {
-    "PG_VERSION": "PostgreSQL",
-    "ibdata1": "MySQL",
-    "aria_log_control": "MySQL",
-    "WiredTiger": "MongoDB",
-    "dump.rdb": "Redis",
-    "appendonly.aof": "Redis",
-    "appendonlydir": "Redis",
-    "master.mdf": "SQL Server",
-    "mnesia": "RabbitMQ",
-    "node.lock": "Elasticsearch",
-}
 _POSTGRES_SUBDIRECTORIES: Final = ("data", "pgdata", *(f"{n}/docker" for n in range(18, 26)))
+_LASTING_FILES: Final = (
+    *(name for name, store in STORE_BY_FILE.items() if not store.is_cache),
+    *(f"{inner}/PG_VERSION" for inner in _POSTGRES_SUBDIRECTORIES),
+)
 _Result = TypeVar("_Result")
 
 
@@ -84,15 +78,14 @@ def read_contents(path: str, timeout_s: float = _WALK_TIMEOUT_S) -> Contents:
         return Contents(True, True, size_bytes=root.st_size, modified_unix_s=root.st_mtime)
     deadline_s = time.monotonic() + timeout_s
     # By name first: the walk may end before it has listed a large directory.
-    known = (kind for name, kind in _DATABASE_BY_FILE.items() if os.path.lexists(f"{path}/{name}"))
-    database, directory = next(known, ""), "."
+    known = (store for name, store in STORE_BY_FILE.items() if os.path.lexists(f"{path}/{name}"))
+    database, directory = next(known, None), "."
     has_files, is_partial, size_bytes, modified_unix_s = False, False, 0, 0.0
     try:
         for count, (parents, name, status) in enumerate(_walk(path, root.st_dev)):
-            kind = _DATABASE_BY_FILE.get(name, "") if len(parents) <= _DATABASE_DEPTH_MAX else ""
-            # An all-in-one image has a cache beside its database.
-            if kind and (not database or (database == "Redis" != kind and directory != ".")):
-                database, directory = kind, "/".join(parents) or "."
+            store = identify_file_name(name) if len(parents) <= _DATABASE_DEPTH_MAX else None
+            if store and _is_main_store(store, parents, database, directory):
+                database, directory = store, "/".join(parents) or "."
             if stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
                 has_files, size_bytes = True, size_bytes + status.st_size
                 modified_unix_s = max(modified_unix_s, status.st_mtime)
@@ -103,9 +96,21 @@ def read_contents(path: str, timeout_s: float = _WALK_TIMEOUT_S) -> Contents:
         if not database:
             raise
         is_partial = True
+    engine = database.name if database else ""
     return Contents(
-        True, has_files or is_partial, database, directory, size_bytes, is_partial, modified_unix_s
+        True, has_files or is_partial, engine, directory, size_bytes, is_partial, modified_unix_s
     )
+
+
+def _is_main_store(
+    store: Store, parents: tuple[str, ...], earlier: Store | None, earlier_directory: str
+) -> bool:
+    """Return whether a store matters more than one found earlier; all-in-one images have many."""
+    if not store.programs:  # it may be a library, which caches use too
+        return earlier is None and not is_disposable_path("/volume/" + "/".join(parents))
+    if earlier is None or not earlier.programs:
+        return True
+    return earlier.is_cache and not store.is_cache and earlier_directory != "."
 
 
 def read_contents_without_timeout(path: str) -> Contents:
@@ -115,9 +120,9 @@ def read_contents_without_timeout(path: str) -> Contents:
 
 def has_lasting_database(directory: str) -> bool:
     """Return whether a database that is no cache is at the top of a directory; blocks briefly."""
-    names = (name for name, kind in _DATABASE_BY_FILE.items() if kind != "Redis")
-    return any(os.path.lexists(f"{directory}/{name}") for name in names) or any(
-        os.path.lexists(f"{directory}/{inner}/PG_VERSION") for inner in _POSTGRES_SUBDIRECTORIES
+    # `access` raises no exception for a missing file, which makes it much faster than `lexists`.
+    return any(
+        os.access(f"{directory}/{n}", os.F_OK, follow_symlinks=False) for n in _LASTING_FILES
     )
 
 

@@ -14,9 +14,15 @@ from typing import Final
 
 from dray.clock import Clock
 from dray.cluster.anonymous_volumes import is_generated_name, parse_anonymous_key
+from dray.data.catalogue import STORE_BY_NAME
 from dray.data.databases import find_database_mounts, identify_engine, locate_database
+from dray.data.kinds import (
+    DataKind,
+    classify_driver,
+    writes_named_data,
+)
 from dray.errors import DrayError
-from dray.model import Mount, MountKind, is_everywhere, is_in_engine
+from dray.model import Mount
 from dray.node.resources.core.mounts import parse_network_mounts
 from dray.node.runtime.core.volumes import LABEL_VOLUME_PROJECT
 from dray.node.runtime.interface import Runtime
@@ -287,10 +293,10 @@ class DataInspector:
         if (volume := await self._runtime.find_volume(name)) is None:
             return None
         options, project = dict(volume.options), dict(volume.labels).get(LABEL_VOLUME_PROJECT, "")
-        if is_in_engine(volume.driver, volume.options):
+        kind = classify_driver(volume.driver, volume.options)
+        if kind.is_managed:
             return await self._runtime.find_volume_directory(name), project
-        is_bind = not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(","))
-        return options.get("device", "") if is_bind else "", project
+        return options.get("device", "") if kind is DataKind.BOUND_VOLUME else "", project
 
     async def _resolve(self, path: str) -> str | Unknown:
         """Return a path without links."""
@@ -414,16 +420,15 @@ def _find_export(exports: dict[str, str], path: str) -> str:
 
 def _is_starting(use: DatabaseUse, now_unix_s: float) -> bool:
     # A Redis dump is too common among other files to delay a start for it.
-    return use.files != "Redis" and abs(now_unix_s - use.setup.started_unix_s) < _SERVER_START_S
+    # Nor does waiting help for a store whose server cannot be recognized.
+    store = STORE_BY_NAME.get(use.files)
+    if store is not None and (store.is_cache or not store.programs):
+        return False
+    return abs(now_unix_s - use.setup.started_unix_s) < _SERVER_START_S
 
 
 def _list_written(setup: ContainerSetup) -> Sequence[Mount]:
-    return [
-        mount
-        for mount in setup.spec.mounts
-        if mount.kind in (MountKind.VOLUME, MountKind.BIND)
-        and not (mount.read_only or is_everywhere(mount.source))
-    ]
+    return [mount for mount in setup.spec.mounts if writes_named_data(mount)]
 
 
 def _build_entry(name: str, project: str, contents: Contents) -> DataEntry:

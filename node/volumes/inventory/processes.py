@@ -6,12 +6,9 @@ import contextlib
 import os
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
+from dray.data.catalogue import STORE_BY_NAME
 from dray.data.databases import get_program_engine
-
-# These servers change into their data directory.
-_ENGINES_IN_DIRECTORY: Final = frozenset({"MySQL", "PostgreSQL", "Redis"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +37,7 @@ def read_server_processes(proc: str) -> frozenset[ServerProcess]:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has exited
             if engine := get_program_engine(os.fsdecode((process / "comm").read_bytes()).strip()):
                 cgroups = os.fsdecode((process / "cgroup").read_bytes())
-                link = f"{process}/cwd" if engine in _ENGINES_IN_DIRECTORY else ""
+                link = f"{process}/cwd" if STORE_BY_NAME[engine].runs_in_directory else ""
                 servers.add(ServerProcess(engine, cgroups, link))
     return frozenset(servers)
 

@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 
 from dray.clock import Clock
 from dray.daemon.tasks import convert_foreign_cancellation
+from dray.data.catalogue import REDIS
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import Health, Mount, MountKind
 from dray.names import ClusterId, TaskId, id_text
@@ -126,7 +127,7 @@ def _refuse_new_databases(
 ) -> None:
     for name, database in after.items():
         # Redis writes its first file whenever it first saves, so that proves nothing.
-        if database not in ("", "Redis") and before.get(name) == "":
+        if database not in ("", REDIS.name) and before.get(name) == "":
             raise FailedPrecondition(
                 f"the backup of {name} has no {database} database: {service} created an empty one",
                 hint="check where the service stores its data, or verify another backup",
