@@ -76,6 +76,7 @@ def test_three_engine_generations_form_one_cluster(lab_factory: LabFactory, tmp_
             host.start_engine()
         _all_reach_all(cluster, "after a restart of two engines")
 
+        _web(new).exec_run(["sh", "-c", r"printf 'SQLite format 3\0' >/shop.db"])
         _switch_firewall_on(new)
         _all_reach_all(cluster, "with ufw on")
         new.exec(["ufw", "reload"])
@@ -88,6 +89,11 @@ def test_three_engine_generations_form_one_cluster(lab_factory: LabFactory, tmp_
         cluster.wait_ready(3)
         _all_reach_all(cluster, "after an upgrade of one host's engine")
         assert _web(old).attrs["State"]["StartedAt"] == before
+
+        cluster.wait(
+            lambda: "/shop.db" in cluster.try_dray("status")[1],
+            "a database is noticed in a container of containerd's image store",
+        )
 
 
 def _web(host: Host) -> Any:

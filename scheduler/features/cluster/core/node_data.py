@@ -26,7 +26,6 @@ from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_da
 from dray.scheduler.planning.reconcile.data.member_sets import list_member_pins
 from dray.scheduler.planning.reconcile.data.users import list_mounts
 from dray.scheduler.planning.replication.drains import list_movable_volumes
-from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.planning.replication.trial_placement import list_slots
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -105,12 +104,9 @@ def list_layer_warnings(
     found = list_layer_databases(snapshot, node_id, nodes.get(node_id))
     for key, database in {task.slot.service_key: database for task, database in found}.items():
         spec = snapshot.services[key].spec
-        has_replicas = any(key in group.services for group in list_groups(snapshot))
         effect = f"it stays on {snapshot.nodes[node_id].name}, and a reboot deletes the database"
         if spec.mode.kind in GLOBAL_KINDS:
             effect = "the drain deletes the database"
-        elif has_replicas:
-            effect = "if it moves with its replicated volumes, the database is deleted"
         yield (
             f"{key.project}/{key.service} has a database at {database.path}, outside any volume: "
             f"{effect}"

@@ -37,7 +37,7 @@ def list_reported_layers(
         return
     for task in assignment.tasks:
         layer = node.layers.get(task.task_id)
-        if layer is not None and not task.stop and _needs_layer(snapshot, task.slot.service_key):
+        if layer is not None and not task.stop and needs_layer(snapshot, task.slot.service_key):
             yield task, layer
 
 
@@ -110,10 +110,10 @@ def confirm_no_database(
 def _may_hold_data(context: PlanningContext, task: TaskAssignment) -> bool:
     attempt = context.observed.attempts.get(task.task_id)
     may_run = attempt is None or attempt.state is AttemptState.RUNNING
-    return may_run and _needs_layer(context.snapshot, task.slot.service_key)
+    return may_run and needs_layer(context.snapshot, task.slot.service_key)
 
 
-def _needs_layer(snapshot: Snapshot, key: ServiceKey) -> bool:
+def needs_layer(snapshot: Snapshot, key: ServiceKey) -> bool:
     """Return whether a service is meant to keep running, and does not accept the loss of data."""
     record = snapshot.services.get(key)
     if record is None or record.spec.mode.kind in JOB_KINDS:
