@@ -74,7 +74,7 @@ from dray.scheduler.leader.election.prober import LeaderHostFailureDetector, wat
 from dray.scheduler.leader.election.sole_lease import SoleLease
 from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.leader.gc_tuning import unfreeze_all
-from dray.scheduler.leader.leadership import SchedulerLeadership
+from dray.scheduler.leader.leadership import SchedulerLeadership, continue_planner_time
 from dray.scheduler.leader.node_checks import NodeChecks
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.leader.store_maintenance import run_cleanup_loop, run_compaction_loop
@@ -528,7 +528,9 @@ class Server:
         self, parts: _Components, app: Application, term: LeaderTerm
     ) -> None:
         """Run the leader's loops until the term ends."""
-        streams = parts.nodes.begin_term(term.epoch)
+        streams = parts.nodes.begin_term(
+            term.epoch, continue_planner_time(parts.mirror, self._clock)
+        )
         parts.leadership.begin_term(streams)
         self._metrics.set_leading(True)
         daemon = LeadingDaemon(

@@ -7,15 +7,26 @@ from collections import Counter
 from collections.abc import Mapping
 
 from dray.addresses import parse_host_port
+from dray.clock import Clock
 from dray.errors import InvalidRequest, NotLeader
 from dray.model import Epoch, NodeCondition, ServiceKey, SlotKey, StoreRevision
 from dray.names import NodeId, SchedulerId, TaskId
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import TaskIndex
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
 from dray.scheduler.state.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus, ServiceScaling, Task
+
+
+def continue_planner_time(mirror: StoreCache, clock: Clock) -> WallClock:
+    """Return how a new leader's wall clock relates to the time of the stored timers."""
+    if mirror.timers.is_empty:
+        return UNSET_CLOCK
+    previous, wall_unix_s = WallClock(mirror.snapshot.clock_ahead_ms / 1000), clock.unix_s()
+    ahead_s = mirror.timers.choose_offset_s(wall_unix_s, clock.boottime_s(), previous.ahead_s)
+    return previous.with_offset(ahead_s, wall_unix_s - ahead_s, is_new_leader=True)
 
 
 class SchedulerLeadership:
@@ -146,8 +157,13 @@ class SchedulerLeadership:
     def leader_state(self) -> LeaderState | None:
         """Return the leader's in-memory state; None if this scheduler does not lead."""
         streams, memory = self._streams, self._leader_state
-        if streams and memory and streams.observations.silent_nodes() != memory.silent_nodes:
-            self.publish_state()  # clients balance load by this, and cannot wait for the next round
+        if streams and memory:
+            streams.read_clock()
+            observations = streams.observations
+            # Neither can wait for the next round: callers compute ages, and clients balance load.
+            is_clock_set = observations.wall_clock != memory.observed.wall_clock
+            if is_clock_set or observations.silent_nodes() != memory.silent_nodes:
+                self.publish_state()
         return self._leader_state
 
     async def wait_for_state_change(self, after: LeaderState | None) -> LeaderState | None:

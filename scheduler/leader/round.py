@@ -70,6 +70,7 @@ from dray.scheduler.planning.round.transactions import (
     step_batches,
     verdict_batches,
 )
+from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import (
     EVENT_DRAFTS_MAX,
     EventDraft,
@@ -77,7 +78,7 @@ from dray.scheduler.store.core.events import (
     event_puts,
     limit_drafts,
 )
-from dray.scheduler.store.core.keys import LEADER_KEY, assignment_key
+from dray.scheduler.store.core.keys import CLOCK_OFFSET_KEY, LEADER_KEY, assignment_key
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Committed, Conflict, Put, Store, Txn
@@ -267,7 +268,7 @@ class SchedulingLoop:
             pause_s = max(0.0, hold.release_at_s - self._clock.monotonic_s())
             quiet_s = 0.0 if self._round_scope.services else hold.hold_s / EMPTY_ROUNDS_PER_HOLD
         if self._wake_at_unix_s is not None:
-            pause_s = min(pause_s, max(0.0, self._wake_at_unix_s - self._clock.unix_s()))
+            pause_s = min(pause_s, max(0.0, self._wake_at_unix_s - self._streams.read_clock()))
         done = await wait_for_first(
             self._wait_for_reports(quiet_s),
             self._mirror.wait_changed(self._last_seen_revision),
@@ -343,7 +344,7 @@ class SchedulingLoop:
                 observed,
                 self._node_columns,
                 epoch=self._term.epoch,
-                now_unix_s=now_unix_s,
+                now_unix_s=observed.wall_clock.to_date(now_unix_s),
                 ids=self._id_factory,
                 scope=scope,
             )
@@ -411,6 +412,9 @@ class SchedulingLoop:
         self._draft_events(planned)
         verdicts = verdict_batches(planned.snapshot, planned.plan.verdicts)
         batches = merge_batches(verdicts, self._step_batches)
+        ahead_ms = round(planned.observed.wall_clock.ahead_s * 1000)
+        if ahead_ms != planned.snapshot.clock_ahead_ms:  # needed to continue after a restart
+            batches.insert(0, WriteBatch((Put(CLOCK_OFFSET_KEY, encode(str(ahead_ms))),)))
         for batch in batches:
             steps = batch.steps[: max(0, EVENT_DRAFTS_MAX - len(outcome.committed_steps))]
             own = list(task_action_events(planned, steps)) if steps else []
@@ -547,7 +551,7 @@ class SchedulingLoop:
         drafts += node_condition_events(snapshot, self._streams.take_condition_changes())
         now_s, attempts = self._clock.monotonic_s(), planned.observed.attempts
         drafts += self._task_failure_events.collect_new_events(
-            attempts, self._dirty_projects.slot_of, now_s, self._clock.unix_s()
+            attempts, self._dirty_projects.slot_of, now_s, self._streams.read_clock()
         )
         pending, fresh = pending_reasons_and_events(planned, self._pending_reasons)
         if _have_all_nodes_connected(planned):

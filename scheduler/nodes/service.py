@@ -67,6 +67,7 @@ from dray.scheduler.nodes.removals import was_node_removed
 from dray.scheduler.nodes.roles import sync_node_roles
 from dray.scheduler.nodes.streams import NodeConnection, NodeStreams
 from dray.scheduler.planning.catch import call_catching_errors
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
 from dray.scheduler.state.core.interfaces import Leadership
 from dray.scheduler.state.transfers import Transfers
 from dray.scheduler.store.core.records import ContentRecord
@@ -177,7 +178,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """The streams of this scheduler's term; None: it does not lead."""
         return self._streams
 
-    def begin_term(self, epoch: Epoch) -> NodeStreams:
+    def begin_term(self, epoch: Epoch, wall_clock: WallClock = UNSET_CLOCK) -> NodeStreams:
         """Lead from now on: nodes may connect."""
         assert self._streams is None, "the last term has not ended"
         snapshot = self._get_snapshot()
@@ -194,6 +195,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             expected=frozenset(snapshot.nodes) - down,
             node_name_of=self._node_name_of,
             zones=lambda: self._cached_zones,
+            wall_clock=wall_clock,
         )
         return self._streams
 

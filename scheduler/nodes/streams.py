@@ -60,6 +60,7 @@ from dray.scheduler.nodes.core.sessions import (
 )
 from dray.scheduler.nodes.lease_granter import SingletonLeaseGranter
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
 from dray.scheduler.state.core.traffic import TrafficRates
 from dray.scheduler.state.core.warnings import describe_disconnected_node
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -74,7 +75,7 @@ IDLE_TICK_INTERVAL_S: Final = (
 STALL_MIN_S: Final = 2.0
 CATCH_UP_S: Final = 1.0
 CLONE_CHECK_TIMEOUT_S: Final = 3.0  # for a node to show that it runs; below the timeout of a Hello
-CLOCK_STEP_MIN_S: Final = 10.0  # a smaller change of the wall clock is not treated as a step
+CLOCK_STEP_MIN_S: Final = 1.0  # a smaller change of the wall clock is not treated as a step
 DECODE_ERROR_CHARS_MAX: Final = 200  # characters of the error of an unreadable report
 PENDING_CHANGES_MAX: Final = 20_000  # changes of condition that no round has taken yet
 
@@ -153,6 +154,7 @@ class NodeStreams:
         numbers: Iterable[int] = (),
         node_name_of: Callable[[NodeId], str] = str,
         zones: Callable[[], Mapping[NodeId, str]] = dict,
+        wall_clock: WallClock = UNSET_CLOCK,
     ) -> None:
         """Begin a term without streams.
 
@@ -168,6 +170,7 @@ class NodeStreams:
         self.node_name_of = node_name_of
         started_s = clock.monotonic_s()
         self.observations = Observations(started_s, expected)
+        self.observations.wall_clock = wall_clock
         self.lease_granter = SingletonLeaseGranter(self.observations, started_s, clock)
         self._sessions = Sessions(self.observations, started_s)
         self.upgrade_report_count = 0
@@ -183,7 +186,7 @@ class NodeStreams:
         self._condition_changes: list[ConditionChange] = []
         self._push_cache: PushCache | None = None
         self._has_term_ended = False
-        self._boot_unix_s = clock.unix_s() - clock.boottime_s()
+        self._boot_unix_s = wall_clock.to_planner_time(clock.unix_s()) - clock.boottime_s()
 
     async def run(self) -> None:
         """Judge nodes and ping suspects until cancelled."""
@@ -214,16 +217,21 @@ class NodeStreams:
         self._handle_event(TimerTicked(self._get_registered_nodes(), now_unix_s, self._get_zones()))
 
     def read_clock(self) -> float:
-        """Return the wall clock; if it has jumped, first shift all observed times with it."""
-        now_unix_s = self._clock.unix_s()
-        before_s, self._boot_unix_s = self._boot_unix_s, now_unix_s - self._clock.boottime_s()
-        if abs(step_s := self._boot_unix_s - before_s) >= CLOCK_STEP_MIN_S:
+        """Return planner time; if the wall clock has stepped, record its new offset."""
+        before_s = self._boot_unix_s + self._clock.boottime_s()
+        wall_unix_s = self._clock.unix_s()
+        now_unix_s = self._boot_unix_s + self._clock.boottime_s()
+        wall_clock = self.observations.wall_clock
+        step_s = wall_clock.to_planner_time(wall_unix_s) - now_unix_s
+        # The process may have been paused between the readings.
+        if abs(step_s) >= CLOCK_STEP_MIN_S + (now_unix_s - before_s):
             self._log.warning("the clock was set", duration_ms=round(step_s * 1000))
-            self.observations.shift_clock(step_s, now_unix_s)
+            wall_clock = wall_clock.with_offset(wall_unix_s - now_unix_s, now_unix_s)
+            self.observations.wall_clock = wall_clock
             for link in self._connections.values():
                 link.put(Ping(0))  # nodes compare their clocks with each message
             self._round_needed.set()
-        return now_unix_s
+        return wall_clock.to_planner_time(wall_unix_s)
 
     # ---- streams
 
@@ -275,7 +283,7 @@ class NodeStreams:
             f"a copy of this node's disk was started at {address}, and runs no tasks: run "
             "`dray leave` there, then `dray join`"
         )
-        self.observations.record_clone_fault(node_id, message, self._clock.unix_s())
+        self.observations.record_clone_fault(node_id, message, self.read_clock())
         self._log.warning("copy of a node refused", node=info.name, address=address)
         self._round_needed.set()
         return info.advertise_address

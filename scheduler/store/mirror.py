@@ -27,6 +27,7 @@ from dray.retry import Backoff
 from dray.scheduler.store.core.keys import KEY_ROOT, MIGRATED_MARKER_KEY, KeyKind, ParsedKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.tables import DecodedChange, StoreTables, decode_change
+from dray.scheduler.store.core.timers import StoredTimers
 from dray.scheduler.store.interface import Change, Compacted, Restored, RevisionChanges, Store
 
 NO_CLUSTER_HINT: Final = (
@@ -62,6 +63,7 @@ class StoreCache:
         self._change_event = asyncio.Event()
         self._restore_detected = asyncio.Event()
         self.restore_count = 0
+        self.timers = StoredTimers()
         self._expected_assignments: dict[str, tuple[bytes, Assignment]] = {}
         self._logged_damage_revisions: dict[str, StoreRevision] = {}
 
@@ -197,7 +199,9 @@ class StoreCache:
         listing = await self._store.list(KEY_ROOT)
         changes = tuple(Change(item.key, item) for item in listing.items)
         view = StoreTables()
-        view.apply(await self._decode_changes(changes))
+        decoded = await self._decode_changes(changes)
+        view.apply(decoded)
+        self.timers.load(decoded)
         if not view.has_cluster:
             has_migrated = any(item.key == MIGRATED_MARKER_KEY for item in listing.items)
             raise _migrated_error() if has_migrated else _no_cluster_error()
@@ -234,6 +238,7 @@ class StoreCache:
         decoded = await self._decode_changes(changes.changes)
         if not self._restore_detected.is_set():
             self._store_tables.apply(decoded)
+            self.timers.follow(decoded, self._clock.boottime_s())
             if not self._store_tables.has_cluster:
                 self._publish_tables(StoreTables(), StoreRevision(0))
                 raise _migrated_error()

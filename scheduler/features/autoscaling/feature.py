@@ -114,8 +114,9 @@ class ScalingLoop:
                 if traffic.window_s and autoscale.requests_target
                 else None
             )
+            now_unix_s = observed.wall_clock.to_planner_time(self._clock.unix_s())
             recommendations = recommend_replicas(
-                record, tasks, observed, memory.usage, answers, per_s, self._clock.unix_s()
+                record, tasks, observed, memory.usage, answers, per_s, now_unix_s
             )
             state = decide_replicas(
                 autoscale,

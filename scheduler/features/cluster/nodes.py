@@ -88,8 +88,8 @@ class NodeHandlers(Handlers):
             )
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            attempts = before.leader_state.observed.attempts if before.leader_state else None
-            return nodes.update_node(snapshot, request.node, change, call, attempts)
+            observed = before.leader_state.observed if before.leader_state else None
+            return nodes.update_node(snapshot, request.node, change, call, observed)
 
         before = self._states.current()  # afterwards, the tasks may have moved already
         result = await self._writer.commit_or_dry_run(request, draft)

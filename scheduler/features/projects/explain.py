@@ -170,8 +170,7 @@ def _explain_restart(
 ) -> RestartExplanation:
     """Return the attempts and log tail of a task that keeps restarting."""
     assert task.task_id is not None
-    memory = state.leader_state
-    earlier = memory.earlier_attempts.get(task.task_id, ()) if memory else ()
+    earlier = state.list_earlier_attempts(task.task_id)
     attempts = (*((task.observed,) if task.observed else ()), *earlier)[:LISTED_ATTEMPTS_MAX]
     return RestartExplanation(task.slot, task.task_id, task.node_name, attempts, lines)
 

@@ -196,7 +196,7 @@ class RebootService(Handlers):
                 environment.log.warning("reboot not confirmed", node=name, error=problem)
         elif step.reboot != reboot:
             call = WriteContext(reboot.reboot_id, environment.clock.unix_s(), user=reboot.by)
-            draft = draft_step(context.snapshot, step, call, context.observed.attempts)
+            draft = draft_step(context.snapshot, step, call, context.observed)
             events = _list_events(context, reboot, step.reboot)
             keys = tuple(compare.key for compare in draft.compares)
             if revision := await commit_with_events(

@@ -1,4 +1,4 @@
-"""Converts the timestamps in a node's task reports to the leader's clock. Pure.
+"""Converts the timestamps in a node's task reports to planner time. Pure.
 
 Node clocks can be off by an hour. So each timestamp is read as an age, relative to the node's clock
 when it sent the report, and the leader keeps its own time minus that age. Network delay makes an
@@ -20,11 +20,11 @@ _EMPTY_REPORT: Final = AttemptReport(TaskId(""), 0, AttemptState.PENDING)
 def to_leader_clock(
     said: AttemptReport, last: AttemptReport | None, sent_unix_s: float, now_unix_s: float
 ) -> AttemptReport:
-    """Return a report with its times on the leader's wall clock.
+    """Return a report with its times in planner time.
 
     Args:
         said: The report as sent, with times of the node's wall clock.
-        last: The last report of the task, with times of the leader's clock, or None.
+        last: The last report of the task, in planner time, or None.
         sent_unix_s: The node's wall clock when it sent the report; 0: unknown, and everything in it
             is taken to have happened just now.
     """
@@ -51,19 +51,4 @@ def to_leader_clock(
         since_unix_s=own(said.since_unix_s, previous_since),
         started_unix_s=own(said.started_unix_s, previous.started_unix_s),
         next_attempt_unix_s=due_unix_s,
-    )
-
-
-def shift_time(unix_s: float, step_s: float) -> float:
-    """Return a time after the leader's clock was set forward by `step_s`; 0 stays "never"."""
-    return unix_s + step_s if unix_s else 0.0
-
-
-def shift_times(report: AttemptReport, step_s: float) -> AttemptReport:
-    """Return a report with the same ages after the leader's clock was set forward by `step_s`."""
-    return replace(
-        report,
-        since_unix_s=shift_time(report.since_unix_s, step_s),
-        started_unix_s=shift_time(report.started_unix_s, step_s),
-        next_attempt_unix_s=shift_time(report.next_attempt_unix_s, step_s),
     )

@@ -4,8 +4,8 @@ Nothing here is stored; nodes resend everything on each new stream. The newest a
 is kept. (attempt, state) only grows, so a late report of an earlier state is dropped. The end of a
 stream proves nothing: its reports are kept, and the node's condition says how far to trust them.
 
-Times are on the leader's monotonic clock (`now_s`). The exceptions are `since_unix_s`, which users
-see, and attempt times, which are converted to the leader's wall clock (`attempt_times`).
+Times are on the leader's monotonic clock (`now_s`). Those that end in `unix_s` are in planner time,
+to which the times of attempts are converted (`attempt_times`).
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, TaskId
-from dray.scheduler.nodes.core.attempt_times import shift_time, shift_times, to_leader_clock
+from dray.scheduler.nodes.core.attempt_times import to_leader_clock
 from dray.scheduler.nodes.core.conditions import (
     MASS_FAILURE_VERDICT_DELAY_S,
     WITNESSES_NEEDED,
@@ -78,6 +78,7 @@ from dray.scheduler.planning.reconcile.inputs.observed import (
     ObservedState,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK
 from dray.scheduler.state.core.traffic import TrafficAggregator
 from dray.utils.sharded_map import ShardedMap
 from dray.views import Orphan, SecondServer
@@ -259,9 +260,7 @@ class Observations:
         ] = {}  # by target: the reporters that do not reach it
         self._lease_requested_at_s: dict[NodeId, float] = {}  # by node with singletons
         self._clone_seen_unix_s: dict[NodeId, float] = {}  # when each node's clone last connected
-        self._clock_step_count = 0
-        self._is_clock_set_back = False
-        self._clock_set_unix_s = 0.0
+        self.wall_clock = UNSET_CLOCK
         self._is_warmup_over = False
         self._false_alarm_at_s = -math.inf
         self._few_reporters_since_s: float | None = None
@@ -354,33 +353,15 @@ class Observations:
         self._clone_seen_unix_s[node_id] = now_unix_s
         if node.clone_fault is None:
             node.cached_observation = None
-            node.clone_fault = Fault(FaultKind.CLONE, now_unix_s, message)
+            node.clone_fault = Fault(FaultKind.CLONE, self.wall_clock.to_date(now_unix_s), message)
 
     def expire_clone_faults(self, now_unix_s: float) -> None:
         """Clear the faults of nodes whose clone has not connected for `CLONE_FAULT_TTL_S`."""
         for node_id, called_unix_s in tuple(self._clone_seen_unix_s.items()):
-            if abs(now_unix_s - called_unix_s) >= CLONE_FAULT_TTL_S:
+            if now_unix_s - called_unix_s >= CLONE_FAULT_TTL_S:
                 del self._clone_seen_unix_s[node_id]
                 if (node := self._nodes.get(node_id)) is not None:
                     node.clone_fault, node.cached_observation = None, None
-
-    def shift_clock(self, step_s: float, now_unix_s: float) -> None:
-        """Keep all ages as they are: the leader's wall clock was set forward by `step_s`."""
-        self._clock_step_count += 1
-        self._is_clock_set_back = step_s < 0
-        self._clock_set_unix_s = now_unix_s
-        for node in self._nodes.values():
-            node.since_unix_s = shift_time(node.since_unix_s, step_s)
-            node.lease_expires_unix_s = shift_time(node.lease_expires_unix_s, step_s)
-            node.engine_down_since_unix_s = shift_time(node.engine_down_since_unix_s, step_s)
-            node.host_silent_since_unix_s = shift_time(node.host_silent_since_unix_s, step_s)
-            node.cached_observation = None
-        for task_id, report in self._attempts.view().items():
-            self._attempts.put(task_id, shift_times(report, step_s))
-        self._earlier_attempts = {
-            task_id: tuple(shift_times(report, step_s) for report in reports)
-            for task_id, reports in self._earlier_attempts.items()
-        }
 
     def record_unreadable_report(self, node_id: NodeId, reason: str) -> bool:
         """Note that a report of a node cannot be read; return whether it is the first one.
@@ -618,10 +599,8 @@ class Observations:
             nodes,
             self._attempts.view(),
             self.traffic.counts_by_revision(),
-            self._clock_step_count,
-            self._is_clock_set_back,
             self.task_usage(),
-            clock_set_unix_s=self._clock_set_unix_s,
+            wall_clock=self.wall_clock,
         )
 
     def task_usage(self) -> Mapping[TaskId, TaskUsage]:

@@ -221,7 +221,7 @@ def find_copy_state(context: PlanningContext, move: TaskMove) -> CopyState:
         return CopyState.ARRIVED
     if group is None or group.node_id != move.from_node or _has_problem(group):
         return CopyState.FAILED
-    is_late = abs(context.now_unix_s - move.since_unix_s) >= COPY_TIMEOUT_S
+    is_late = context.now_unix_s - move.since_unix_s >= COPY_TIMEOUT_S
     return CopyState.FAILED if is_late or context.is_down(move.from_node) else CopyState.COPYING
 
 

@@ -54,6 +54,7 @@ class _Candidate:
 
 def list_recent_reliefs(record: MovesRecord, now_unix_s: float) -> list[TaskMove]:
     """Return the relieving moves whose tasks must not move again yet."""
+    # Ended moves are no running timers, so a later leader may find them in its future.
     recent = [move for move in record.reliefs if abs(now_unix_s - move.since_unix_s) < TASK_REST_S]
     return recent[-RELIEFS_MAX:]
 
@@ -133,7 +134,7 @@ class _Planner:
             need, used = needs.get(task.slot.service_key), context.observed.usage.get(task.task_id)
             attempt = context.observed.attempts.get(task.task_id)
             if need and attempt and not task.stop and (used or attempt.exit_code == 0):
-                is_new = abs(context.now_unix_s - attempt.started_unix_s) < NODE_REST_S
+                is_new = context.now_unix_s - attempt.started_unix_s < NODE_REST_S
                 growth = need.peak_bytes - used.needed_bytes if used and is_new else 0
                 due_bytes -= need.memory_bytes - max(0, growth)
         total = usage.memory_total_bytes or node.capacity.memory_bytes

@@ -98,7 +98,9 @@ def advance_rebalancing(
         return step
     if run is None or run.ended_unix_s:
         run_id, reason = RequestId(context.ids.new()), "a node is out of memory"
-        run = MovesRun(run_id, RebalanceGoal.EVEN, True, reason, "", now_unix_s, is_relief=True)
+        run = MovesRun(
+            run_id, RebalanceGoal.EVEN, True, reason, "", context.wall_unix_s, is_relief=True
+        )
     reliefs = (*list_recent_reliefs(record, now_unix_s), *moves)[-RELIEFS_MAX:]
     record = replace(record, run=replace(run, moves=(*run.moves, *moves)), reliefs=reliefs)
     return RebalancingStep(record, tuple(_relief_event(context, move) for move in moves))
@@ -144,14 +146,18 @@ def _advance_run(context: PlanningContext, node_columns: ClusterViewBuilder) -> 
         )
     run = _update_move_progress(context, record.run)
     record = _date_ended_reliefs(record, run, context.now_unix_s)
-    is_late = run.is_automatic and not is_in_time_window(requested.settings, context.now_unix_s)
+    is_late = run.is_automatic and not is_in_time_window(requested.settings, context.wall_unix_s)
     if requested.stopped == run.run_id or is_late:
         run = replace(run, moves_left=0)
     run, is_waiting = add_next_moves(context, node_columns, run)
-    waits = is_waiting and context.now_unix_s - run.started_unix_s < DISRUPTION_BUDGET_TIMEOUT_S
+    waits = (
+        is_waiting
+        and context.now_unix_s - context.locate_date(run.started_unix_s)
+        < DISRUPTION_BUDGET_TIMEOUT_S
+    )
     if run.moves or waits:
         return RebalancingStep(replace(record, run=run))
-    run = replace(run, ended_unix_s=context.now_unix_s)
+    run = replace(run, ended_unix_s=context.wall_unix_s)
     node_ids = record.node_ids if run.is_relief else schedulable_nodes(context)
     record = replace(record, run=run, node_ids=node_ids)
     return RebalancingStep(
@@ -168,7 +174,7 @@ def _start_requested_run(
         order.goal,
         reason="asked for",
         by=order.by,
-        started_unix_s=context.now_unix_s,
+        started_unix_s=context.wall_unix_s,
         moves_left=order.moves_max,
         moves=() if record.run is None else record.run.moves,
         avoids_pauses=order.avoids_pauses,
@@ -186,14 +192,14 @@ def _start_automatic_run(
     snapshot = context.snapshot
     settings = (snapshot.rebalancing or RebalancingRecord()).settings
     if cause is RebalanceTrigger.TIME_WINDOW_OPENED:
-        record = replace(record, looked_unix_s=context.now_unix_s)
+        record = replace(record, looked_unix_s=context.wall_unix_s)
     relieved = {move.slot.service_key for move in list_recent_reliefs(record, context.now_unix_s)}
     run = MovesRun(
         RequestId(context.ids.new()),
         settings.goal,
         is_automatic=True,
         reason=cause.value,
-        started_unix_s=context.now_unix_s,
+        started_unix_s=context.wall_unix_s,
         moves_left=AUTOMATIC_MOVES_MAX,
         left_alone=tuple(sorted(relieved)),
     )
@@ -240,7 +246,7 @@ def _update_move_progress(context: PlanningContext, run: MovesRun) -> MovesRun:
     for move in run.moves:
         live = live_tasks_of_slot(context, move.slot)
         others = [item for item in live if item.task.task_id != move.task_id]
-        age_s = abs(context.now_unix_s - move.since_unix_s)  # the clock may have been set back
+        age_s = context.now_unix_s - move.since_unix_s
         if move.is_with_data:
             outcome = _follow_data_move(context, move, others)
             left += [outcome] if isinstance(outcome, TaskMove) else []
@@ -278,7 +284,7 @@ def _follow_data_move(
         return replace(move, has_data_arrived=True, since_unix_s=context.now_unix_s)
     if replacements and not is_disrupted(context, replacements):
         return True
-    is_late = abs(context.now_unix_s - move.since_unix_s) >= REPLACEMENT_READY_TIMEOUT_S
+    is_late = context.now_unix_s - move.since_unix_s >= REPLACEMENT_READY_TIMEOUT_S
     has_failed = any(_has_replacement_failed(context, item) for item in replacements)
     return False if is_late or has_failed else move
 
@@ -332,7 +338,7 @@ def find_trigger(
     context: PlanningContext, requested: RebalancingRecord, record: MovesRecord
 ) -> RebalanceTrigger | None:
     """Return the trigger for rebalancing now; None if there is none or the cluster is unstable."""
-    now_unix_s = context.now_unix_s
+    now_unix_s = context.wall_unix_s
     if not is_in_time_window(requested.settings, now_unix_s):
         return None
     length_s, since_s = _window_length_and_elapsed_s(requested.settings, now_unix_s)

@@ -72,7 +72,9 @@ def list_failover_delays(context: PlanningContext, service: ServiceKey) -> Itera
     for node_id in sorted({item.node_id for items in slots for item in items}):
         due_unix_s = context.failover_due_unix_s(node_id, service)
         if due_unix_s is not None and not context.has_passed_else_wake_at(due_unix_s):
-            yield reasons.FailoverDelay(context.node_name(node_id), due_unix_s)
+            yield reasons.FailoverDelay(
+                context.node_name(node_id), context.observed.wall_clock.to_date(due_unix_s)
+            )
 
 
 def list_singleton_waits(context: PlanningContext, key: ServiceKey) -> Iterator[Reason]:
@@ -86,4 +88,6 @@ def list_singleton_waits(context: PlanningContext, key: ServiceKey) -> Iterator[
                 and not node.has_singleton_lease_expired
             ):
                 name = context.node_name(item.node_id)
-                yield reasons.SingletonLease(name, node.singleton_lease_expiry_unix_s)
+                yield reasons.SingletonLease(
+                    name, context.observed.wall_clock.to_date(node.singleton_lease_expiry_unix_s)
+                )

@@ -104,13 +104,13 @@ def _plan_scheduled_runs(
     context: PlanningContext, key: ServiceKey, record: ServiceRecord, plan: ServicePlan
 ) -> None:
     """Decide what is due. A schedule is counted from when it was applied."""
-    dray, now_unix_s = record.spec.dray, context.now_unix_s
+    dray, now_unix_s = record.spec.dray, context.wall_unix_s
     schedule = Schedule.parse(dray.schedule, dray.schedule_timezone)
     schedule_text = f"{dray.schedule} {dray.schedule_timezone}".strip()
     stored = context.snapshot.cron_verdicts.get(key)
     if stored is None or stored.schedule != schedule_text:
         known = CronVerdict(key, _schedule_applied_unix_s(record, now_unix_s), schedule_text)
-    elif context.observed.is_clock_set_back and should_reset_after_clock_change(
+    elif context.observed.wall_clock.was_set_back and should_reset_after_clock_change(
         schedule, stored.tick_unix_s, now_unix_s
     ):
         known = CronVerdict(key, now_unix_s, schedule_text)
@@ -131,7 +131,7 @@ def _plan_scheduled_runs(
         plan.verdicts.append(StoreVerdict(verdict, "ticks decided"))
     following = schedule.next_time_after(max(now_unix_s, verdict.tick_unix_s))
     if following is not None:
-        context.request_wakeup_at(following)
+        context.request_wakeup_at(context.observed.wall_clock.to_planner_time(following))
 
 
 def _advance_schedule(
@@ -142,9 +142,9 @@ def _advance_schedule(
     plan: ServicePlan,
 ) -> TickState:
     """Return what becomes of the due ticks, and plan the runs that they start and end."""
-    key, dray, now_unix_s = known.service, record.spec.dray, context.now_unix_s
+    key, dray, now_unix_s = known.service, record.spec.dray, context.wall_unix_s
     runs = context.unfinished_runs_of(key)
-    ahead_max_s = MISSED_AFTER_S if context.observed.is_clock_set_back else CLOCK_AHEAD_MAX_S
+    ahead_max_s = MISSED_AFTER_S if context.observed.wall_clock.was_set_back else CLOCK_AHEAD_MAX_S
     before = _recover_tick_state(known, runs, now_unix_s + ahead_max_s)
     progress = [
         assess_run_progress(context, active, _slot_numbers(context, active)) for active in runs
@@ -188,10 +188,11 @@ def _may_clock_be_behind(context: PlanningContext, stored: CronVerdict) -> bool:
     The alternative is that an earlier leader's clock was ahead. Resetting the schedule too soon
     would repeat old ticks.
     """
-    leader, now_unix_s = context.snapshot.leader, context.now_unix_s
+    leader, now_unix_s = context.snapshot.leader, context.wall_unix_s
     if leader is None or stored.tick_unix_s <= now_unix_s + CLOCK_AHEAD_MAX_S:
         return False
-    return 0.0 <= now_unix_s - leader.record.since_unix_s < CLOCK_SYNC_GRACE_S
+    elected_unix_s = context.locate_date(leader.record.since_unix_s)
+    return 0.0 <= context.now_unix_s - elected_unix_s < CLOCK_SYNC_GRACE_S
 
 
 def _recover_tick_state(
@@ -234,7 +235,7 @@ def plan_run(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -
     is_orphan = not has_job and not run.is_standalone
     reason = _REMOVED_REASON if is_orphan else run.stopped
     if run.is_attached and not reason and not context.assigned_tasks.get(key):
-        deadline_unix_s = record.created_unix_s + ATTACHED_PENDING_TIMEOUT_S
+        deadline_unix_s = context.locate_date(record.created_unix_s) + ATTACHED_PENDING_TIMEOUT_S
         if context.now_unix_s < deadline_unix_s:
             context.request_wakeup_at(deadline_unix_s)
         else:
@@ -289,8 +290,8 @@ def _stopped_slot_result(context: PlanningContext, slot: SlotKey, reason: str) -
         STOPPED_EXIT_CODE,
         reason,
         items[0].node_id if items else None,
-        attempt.started_unix_s if attempt else 0.0,
-        context.now_unix_s,
+        context.observed.wall_clock.to_date(attempt.started_unix_s) if attempt else 0.0,
+        context.wall_unix_s,
         attempt.task_id if attempt else None,
         attempt.attempt if attempt else 0,
     )
@@ -308,7 +309,7 @@ def _record_run_history(
         run,
         record.created_unix_s,
         min(started, default=0.0),
-        max((result.ended_unix_s for result in ends), default=0.0) or context.now_unix_s,
+        max((result.ended_unix_s for result in ends), default=0.0) or context.wall_unix_s,
         failed.exit_code if failed else 0,
         failed.reason if failed else "",
         tuple(
@@ -363,10 +364,11 @@ def assess_run_progress(
     held, verdicts = context.assigned_tasks.get(key, {}), context.snapshot.job_verdicts
     reasons: list[str] = []
     starts: list[float] = []
-    idle_since_unix_s, has_failure, has_vacancy = record.created_unix_s, False, False
+    idle_since_unix_s = context.locate_date(record.created_unix_s)
+    has_failure, has_vacancy = False, False
     for number in slots:
         if verdict := verdicts.get(SlotKey(key.project, key.service, number)):
-            idle_since_unix_s = max(idle_since_unix_s, verdict.ended_unix_s)
+            idle_since_unix_s = max(idle_since_unix_s, context.locate_date(verdict.ended_unix_s))
             continue
         has_vacancy |= not held.get(number)
         for task in held.get(number, []):
@@ -381,7 +383,7 @@ def assess_run_progress(
                 reasons.append(attempt.reason or "its container has not started")
                 has_failure |= attempt.restarts > 0 or attempt.next_attempt_unix_s > 0
     if starts:
-        return RunProgress(retrying_since_unix_s=min(starts))
+        return RunProgress(retrying_since_unix_s=context.observed.wall_clock.to_date(min(starts)))
     if not reasons and not has_vacancy:
         return RunProgress()
     stuck_at_unix_s = idle_since_unix_s + START_GRACE_S

@@ -60,9 +60,8 @@ def _is_reliable(context: PlanningContext, item: AssignedTask) -> bool:
 
 
 def has_elapsed(context: PlanningContext, since_unix_s: float, duration_s: float) -> bool:
-    """Return whether a duration has passed, or the clock was set back; if not, plan again then."""
-    is_set_back = since_unix_s - context.now_unix_s > duration_s
-    return is_set_back or context.has_passed_else_wake_at(since_unix_s + duration_s)
+    """Return whether a duration has passed; if not, plan again then."""
+    return context.has_passed_else_wake_at(since_unix_s + duration_s)
 
 
 def _find_unproven_slots(context: PlanningContext, key: ServiceKey) -> Collection[int]:

@@ -85,7 +85,7 @@ def reconcile(
     """Return the changes that bring the cluster to the requested state.
 
     Args:
-        now_unix_s: The leader's wall clock, seconds; verdicts of other leaders have their own.
+        now_unix_s: The leader's wall clock, which `observed.wall_clock` converts to planner time.
         scope: The part to plan; None: everything.
 
     Returns:

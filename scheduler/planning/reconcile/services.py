@@ -326,6 +326,7 @@ def _plan_long_running_service(
         stored,
         views,
         context.now_unix_s,
+        wall_clock=context.observed.wall_clock,
         no_way_back=blocker,
         awaits=describe(awaits) if awaits else "",
         traffic=traffic,
@@ -973,7 +974,8 @@ def _job_result(
             exit_code, reason = attempt.exit_code or _NOT_STARTED_EXIT_CODE, attempt.reason
         else:
             continue
-        times = (attempt.started_unix_s, attempt.since_unix_s)
+        dated = context.observed.wall_clock.with_dates(attempt)
+        times = (dated.started_unix_s, dated.since_unix_s)
         source = (attempt.task_id, attempt.attempt)
         ends.append(
             JobVerdict(slot, record.revision, exit_code, reason, item.node_id, *times, *source)

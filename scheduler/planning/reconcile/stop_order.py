@@ -45,7 +45,8 @@ def _list_needed_services(context: PlanningContext, name: str) -> list[ServiceKe
     needed = _find_dependencies(specs, running) & grace_by_stopping.keys()
     timeout_s = sum(_GRACE_PERIODS * s + STOP_MARGIN_S for s in grace_by_stopping.values())
     context.current_project = name
-    if not needed or context.has_passed_else_wake_at(project.updated_unix_s + timeout_s):
+    requested_unix_s = context.locate_date(project.updated_unix_s)
+    if not needed or context.has_passed_else_wake_at(requested_unix_s + timeout_s):
         return []
     return list(needed)
 

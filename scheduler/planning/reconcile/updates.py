@@ -212,6 +212,7 @@ def _rollout_status_of_slot(
         bool(failed),
         next(filter(None, map(_describe_failure, failed)), ""),
         any(attempt.state is AttemptState.REJECTED for attempt in failed),
+        started_unix_s=min((a.started_unix_s for a in attempts if a.attempt == 1), default=0.0),
         needs_repair=has_budget
         and not new
         and any(context.observed.is_task_broken(item.task.task_id) for item in live),
@@ -306,7 +307,7 @@ def _collect_canary_task_health(
                 new_ports.append(set(usage.listening_ports))
             else:
                 age_s = context.now_unix_s - attempt.started_unix_s
-                is_unmeasured |= abs(age_s) < PORT_REPORT_TIMEOUT_S
+                is_unmeasured |= age_s < PORT_REPORT_TIMEOUT_S
         elif usage is not None and context.are_revisions_equivalent(
             key, revision, rollout.from_revision
         ):

@@ -149,7 +149,8 @@ def _obsolete_job_records(context: PlanningContext) -> Iterable[VerdictChange]:
         is_kept = (
             verdict.run.is_standalone
             and key.project in context.snapshot.projects
-            and context.now_unix_s < verdict.ended_unix_s + _STANDALONE_RESULT_TTL_S
+            and context.now_unix_s
+            < context.locate_date(verdict.ended_unix_s) + _STANDALONE_RESULT_TTL_S
         )
         if key not in services and key.project not in unreadable and not is_kept:
             yield DeleteVerdict(verdict, _SUBJECT_DELETED_REASON)

@@ -26,7 +26,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 @dataclass(frozen=True, slots=True)
 class ReplicationView:
-    """The store and the nodes' reports at one moment."""
+    """The store and the nodes' reports at one moment of the wall clock."""
 
     snapshot: Snapshot
     observed: ObservedState
@@ -54,7 +54,11 @@ class ReplicationView:
     def seconds_in_condition(self, node_id: NodeId) -> float:
         """Return how long a node has had its condition, as far as this leader knows."""
         node = self.observed.nodes.get(node_id)
-        return max(0.0, self.now_unix_s - node.condition_since_unix_s) if node else 0.0
+        return max(0.0, self.seconds_since(node.condition_since_unix_s)) if node else 0.0
+
+    def seconds_since(self, observed_unix_s: float) -> float:
+        """Return the age of an observed time, which a step of the wall clock does not change."""
+        return self.observed.wall_clock.to_planner_time(self.now_unix_s) - observed_unix_s
 
     def boot_number_of(self, node_id: NodeId) -> int:
         """Return a number that changes when a node's daemon restarts; 0: unknown."""

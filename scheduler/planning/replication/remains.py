@@ -39,7 +39,7 @@ def is_unfenced_host_just_silent(view: ReplicationView, group: VolumeGroup) -> b
         node is not None
         and group.node_id in view.snapshot.nodes
         and any(volume.state.has_host_outlived_daemon for volume in group.volumes)
-        and view.now_unix_s - node.host_silent_since_unix_s < UNFENCED_SILENCE_S
+        and view.seconds_since(node.host_silent_since_unix_s) < UNFENCED_SILENCE_S
     )
 
 

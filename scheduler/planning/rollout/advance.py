@@ -40,7 +40,9 @@ from dray.model import (
     UpdatePolicy,
 )
 from dray.scheduler.planning.rollout.canary import CanaryInputs, CanaryProgress, advance_canary
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
 from dray.scheduler.store.core.records import CanaryVerdict, RolloutBatch, RolloutVerdict
+from dray.scheduler.store.core.timers import SKEW_TOLERANCE_S
 from dray.views import RolloutState
 
 LAST_WATCH_S: Final = 1.0  # shows a task that cannot run on its node at all
@@ -67,6 +69,7 @@ class SlotRolloutStatus:
         has_data: Its new task may have written to a volume or a directory of its host.
         is_member: It belongs to a set, which the stop gate paces.
         is_primary: Its old task is the primary of that set; None: not known yet.
+        started_unix_s: When its new task started; 0: unknown, or it has restarted since.
     """
 
     old_revision: ServiceRevision | None = None
@@ -80,6 +83,7 @@ class SlotRolloutStatus:
     has_data: bool = False
     is_member: bool = False
     is_primary: bool | None = False
+    started_unix_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +123,7 @@ def advance_rollout(
     slots: Mapping[int, SlotRolloutStatus],
     now_unix_s: float,
     *,
+    wall_clock: WallClock = UNSET_CLOCK,
     no_way_back: str = "",
     awaits: str = "",
     traffic: CanaryInputs | None = None,
@@ -140,7 +145,7 @@ def advance_rollout(
         begins_by_degrees: A rollout that begins now moves shares of the traffic first.
         confirm: Returns whether the reports of some slots are known to be complete up to a time.
     """
-    last = verdict
+    last, date_unix_s = verdict, wall_clock.to_date(now_unix_s)
     if verdict is not None and verdict.to_revision != record.revision:
         verdict = None
     target = target_revision(record, verdict)
@@ -148,11 +153,11 @@ def advance_rollout(
     if verdict is None:
         if not has_old:
             return RolloutStep(None, target)
-        verdict = _start_rollout(record, last, slots, now_unix_s, by_degrees=begins_by_degrees)
+        verdict = _start_rollout(record, last, slots, date_unix_s, by_degrees=begins_by_degrees)
     elif verdict.state is RolloutState.COMPLETED and any(
         view.old_revision is not None and not view.has_new_task for view in slots.values()
     ):  # with start-first an old task stays beside a failing new one
-        verdict = _start_rollout(record, verdict, slots, now_unix_s)
+        verdict = _start_rollout(record, verdict, slots, date_unix_s)
     if verdict.state is RolloutState.PAUSED:
         return RolloutStep(verdict, target, _slots_awaiting_update(slots, verdict))
     if verdict.state not in ACTIVE_ROLLOUT_STATES:
@@ -161,12 +166,14 @@ def advance_rollout(
     if not slots and not is_rollback:  # scaled to zero, or its nodes are away
         return RolloutStep(replace(verdict, batches=(), failed_slots=()), target)
     if not is_rollback and verdict.canary is not None and verdict.canary.step:
-        result = _advance_canary(record, verdict, slots, now_unix_s, traffic, no_way_back, awaits)
+        result = _advance_canary(
+            record, verdict, slots, now_unix_s, date_unix_s, traffic, no_way_back, awaits
+        )
         if isinstance(result, RolloutStep):
             return result
         verdict = result
     return _advance_rolling_update(
-        record, verdict, target, slots, now_unix_s, no_way_back, awaits, confirm
+        record, verdict, target, slots, now_unix_s, date_unix_s, no_way_back, awaits, confirm
     )
 
 
@@ -176,6 +183,7 @@ def _advance_rolling_update(
     target: ServiceRevision,
     slots: Mapping[int, SlotRolloutStatus],
     now_unix_s: float,
+    date_unix_s: float,
     no_way_back: str,
     awaits: str,
     confirm: _Confirm,
@@ -196,7 +204,7 @@ def _advance_rolling_update(
     if is_refused or _exceeds_failure_ratio(verdict, policy, len(slots)):
         reason = next((view.failure_reason for view in failed_views), "")
         failed = _apply_failure_action(
-            verdict, policy, reason, no_way_back=no_way_back, now_unix_s=now_unix_s
+            verdict, policy, reason, no_way_back=no_way_back, now_unix_s=date_unix_s
         )
         if failed is not None:  # the next step handles the rollback, with its own target
             return RolloutStep(failed, target, _slots_awaiting_update(slots, failed), now_unix_s)
@@ -237,6 +245,7 @@ def _advance_canary(
     verdict: RolloutVerdict,
     slots: Mapping[int, SlotRolloutStatus],
     now_unix_s: float,
+    date_unix_s: float,
     traffic: CanaryInputs | None,
     no_way_back: str,
     awaits: str,
@@ -251,10 +260,12 @@ def _advance_canary(
         return RolloutStep(
             replace(verdict, message=awaits), verdict.to_revision, canary_slots=frozenset()
         )
+    since_unix_s = _bound_timer(before.since_unix_s, slots, slots, now_unix_s)
+    before = replace(before, since_unix_s=since_unix_s)
     progress = advance_canary(canary, before, slots, traffic, now_unix_s)
     verdict = replace(verdict, canary=progress.verdict, message="")
     if progress.failed_slots or progress.rollback_reason:
-        back = _roll_back_canary(verdict, progress, slots, now_unix_s)
+        back = _roll_back_canary(verdict, progress, slots, date_unix_s)
         return RolloutStep(
             back, verdict.to_revision, wake_at_unix_s=now_unix_s, canary_slots=frozenset()
         )
@@ -308,9 +319,10 @@ def _advance_batches(
     is_held: bool,
 ) -> RolloutStep:
     """Settle the current batch, begin the next one unless the rollout waits, or complete it."""
-    # An earlier leader's clock may have been ahead: clip its times, or the rollout would wait.
     batches = [
-        replace(entry, settled_unix_s=min(entry.settled_unix_s, now_unix_s))
+        replace(
+            entry, settled_unix_s=_bound_timer(entry.settled_unix_s, entry.slots, slots, now_unix_s)
+        )
         if entry.settled_unix_s or not _is_batch_finished(entry, verdict, slots)
         else replace(entry, settled_unix_s=now_unix_s)
         for entry in verdict.batches
@@ -363,6 +375,22 @@ def _advance_batches(
     watch_s = math.inf if _awaits_proof(verdict, slots) else policy.monitor_s
     verdict = replace(verdict, batches=_drop_old_batches(batches, now_unix_s, watch_s))
     return RolloutStep(verdict, target, _slots_awaiting_update(slots, verdict), wake_at)
+
+
+def _bound_timer(
+    since_unix_s: float,
+    watched: Iterable[int],
+    slots: Mapping[int, SlotRolloutStatus],
+    now_unix_s: float,
+) -> float:
+    """Return when a watch began; it begins anew if that is in the future or before all its tasks.
+
+    A leader that has just started may have had to guess the time, while nodes report true ages.
+    """
+    views = (slots[number] for number in watched if number in slots)
+    first_s = min((view.started_unix_s for view in views if view.has_new_task), default=0.0)
+    is_too_early = 0 < since_unix_s < first_s - SKEW_TOLERANCE_S
+    return now_unix_s if is_too_early else min(since_unix_s, now_unix_s)
 
 
 def _count_slots_allowed(

@@ -207,7 +207,7 @@ def advance_canary(
         slots: The desired slots; at least one.
         traffic: Request counts and promotions.
     """
-    # An earlier leader's clock may have been ahead: clip its times, or the update would wait.
+    # Earlier releases stored wall times, which may be in the future.
     verdict = replace(
         verdict,
         since_unix_s=min(verdict.since_unix_s, now_unix_s),

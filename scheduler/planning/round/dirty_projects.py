@@ -40,6 +40,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import (
 )
 from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
 from dray.scheduler.planning.round.reconnection import ReconnectionHold
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.sharded_map import changed_keys
 
@@ -83,7 +84,7 @@ class DirtyProjects:
         self._projects_with_pending_tasks: set[str] = set()
         self._projects_with_wakeup: set[str] = set()
         self._last_node_checks: Mapping[NodeNeed, NodeCheck] = {}
-        self._clock_jump_count = 0
+        self._wall_clock = UNSET_CLOCK
         self.hold: ReconnectionHold | None = None  # from the first round on
 
     @property
@@ -146,10 +147,8 @@ class DirtyProjects:
         _enqueue(self._changed_projects, {need.service.project for need, _ in checked})
         if nodes or touched:
             _enqueue(self._changed_projects, self._projects_with_pending_tasks)
-        is_clock_set, self._clock_jump_count = (
-            observed.clock_jump_count != self._clock_jump_count,
-            observed.clock_jump_count,
-        )
+        is_clock_set = observed.wall_clock != self._wall_clock  # schedules are due at other times
+        self._wall_clock = observed.wall_clock
         if is_time or is_clock_set:
             _enqueue(self._changed_projects, self._projects_with_wakeup)
             self._projects_with_wakeup = set()

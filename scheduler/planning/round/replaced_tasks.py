@@ -78,6 +78,7 @@ def _find_removed_task(snapshot: Snapshot, edit: RemoveTaskEdit) -> TaskAssignme
 def _last_report(observed: ObservedState, task_id: TaskId, now_unix_s: float) -> AttemptReport:
     """Return how a task ended; without a report of that, only when it was given up."""
     report = observed.attempts.get(task_id) or AttemptReport(task_id, 1, AttemptState.PENDING)
+    report = observed.wall_clock.with_dates(report)
     if report.state in TERMINAL_ATTEMPT_STATES:
         return report
     return replace(report, state=AttemptState.STOPPED, since_unix_s=now_unix_s, reason="")

@@ -9,6 +9,7 @@ from dray.scheduler.planning.rollout.canary import (
     requests_since,
     split_request_counts,
 )
+from dray.scheduler.planning.wall_clock import WallClock
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import CanaryStatus, RolloutState
@@ -36,11 +37,14 @@ def canary_status(
     )
     old = requests_since(verdict.old_baseline_counts, old) or RequestCounts()
     new = requests_since(verdict.new_baseline_counts, new) or RequestCounts()
+    wall_clock = observed.wall_clock if observed else WallClock(snapshot.clock_ahead_ms / 1000)
     return CanaryStatus(
         verdict.step,
         len(steps),
         verdict.percent,
-        verdict.since_unix_s + pause_s if verdict.since_unix_s and pause_s else 0.0,
+        wall_clock.to_date(verdict.since_unix_s) + pause_s
+        if verdict.since_unix_s and pause_s
+        else 0.0,
         is_held=bool(verdict.since_unix_s) and pause_s is None,
         old_requests=old.requests,
         old_errors=old.errors,

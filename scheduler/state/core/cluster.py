@@ -54,6 +54,7 @@ from dray.scheduler.planning.reconcile import (
     TaskIndex,
 )
 from dray.scheduler.planning.rollout.advance import LAST_WATCH_S
+from dray.scheduler.planning.wall_clock import WallClock
 from dray.scheduler.state.core.blockers import (
     describe_dead_dependency,
     describe_stuck_runs,
@@ -125,6 +126,13 @@ class ClusterState:
     leader_state: LeaderState | None = None
     now_unix_s: float = 0.0
 
+    @property
+    def wall_clock(self) -> WallClock:
+        """Converts observed times and stored timers to dates, which all views have."""
+        if self.leader_state is None:
+            return WallClock(self.snapshot.clock_ahead_ms / 1000)
+        return self.leader_state.observed.wall_clock
+
     # --- tasks ---
 
     def task_view(self, held: AssignedTask, *, with_usage: bool = False) -> Task:
@@ -177,7 +185,7 @@ class ClusterState:
         ):
             return reason
         if report.short_runs_s and (state is SlotState.RUNNING or not reason):
-            earlier = self.leader_state.earlier_attempts.get(assigned.task.task_id, ())
+            earlier = self.list_earlier_attempts(assigned.task.task_id)
             reason = crash_warning(report, earlier, self.now_unix_s) or reason
         record = self.snapshot.services.get(assigned.task.slot.service_key)
         node, observation = (
@@ -367,11 +375,16 @@ class ClusterState:
         return "waits for a node"
 
     def _attempt_report(self, assigned: AssignedTask) -> AttemptReport | None:
-        return (
-            self.leader_state.observed.attempts.get(assigned.task.task_id)
-            if self.leader_state
-            else None
-        )
+        if self.leader_state is None:
+            return None
+        observed = self.leader_state.observed
+        report = observed.attempts.get(assigned.task.task_id)
+        return observed.wall_clock.with_dates(report) if report else None
+
+    def list_earlier_attempts(self, task_id: TaskId) -> tuple[AttemptReport, ...]:
+        """Return a task's earlier attempts with their dates, newest first."""
+        earlier = self.leader_state.earlier_attempts.get(task_id, ()) if self.leader_state else ()
+        return tuple(map(self.wall_clock.with_dates, earlier))
 
     def _node_observation(self, node_id: NodeId) -> NodeObservation | None:
         return self.leader_state.observed.nodes.get(node_id) if self.leader_state else None
@@ -644,7 +657,7 @@ class ClusterState:
         uptime_s = LAST_WATCH_S if _was_watched_by_rollout(record, rollout) else monitor_s
         stable_times = [self._stable_at_unix_s(task, uptime_s) for task in tasks]
         if rollout is not None and rollout.state is RolloutState.RUNNING and rollout.batches:
-            settled = [batch.settled_unix_s for batch in rollout.batches]
+            settled = [self.wall_clock.to_date(batch.settled_unix_s) for batch in rollout.batches]
             stable_times.append(max(settled) + monitor_s if all(settled) else NEVER_UNIX_S)
         return max(stable_times, default=0.0)
 
@@ -660,9 +673,7 @@ class ClusterState:
         """Return from when on a task counts as stable.
 
         A task with a health check is stable once that has succeeded, any other one after
-        `monitor_s`. After a crash it has to outlast its last runs as well. If its start is in the
-        future, the leader's clock was set back: then a task is stable at once unless it has
-        restarted.
+        `monitor_s`. After a crash it has to outlast its last runs as well.
         """
         report = task.observed
         if report is None or task.state is SlotState.COMPLETED:
@@ -670,8 +681,6 @@ class ClusterState:
         watch_s = required_stable_uptime_s(report.short_runs_s)
         if report.health is Health.HEALTHY:
             return report.started_unix_s + watch_s if watch_s else 0.0
-        if report.started_unix_s > self.now_unix_s + monitor_s:
-            return NEVER_UNIX_S if report.restarts else 0.0
         return report.started_unix_s + max(monitor_s, watch_s)
 
     def project_view(self, name: str) -> Project:
@@ -718,7 +727,7 @@ class ClusterState:
         return Node(
             record,
             observation.condition if observation else NodeCondition.UNKNOWN,
-            observation.condition_since_unix_s if observation else 0.0,
+            self.wall_clock.to_date(observation.condition_since_unix_s) if observation else 0.0,
             reasons.get(node_id, unknown),
             observation.faults if observation else (),
             observation.info if observation else None,

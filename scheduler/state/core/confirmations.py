@@ -87,7 +87,7 @@ def assess_ports(
             node_id: items for node_id, items in refusals.items() if _UNCONFIRMED not in items
         }
     is_awaited = any(_UNCONFIRMED in items for items in refusals.values()) and (
-        abs(now_unix_s - max(starts)) < CONFIRMATION_TIMEOUT_S
+        now_unix_s - max(starts) < CONFIRMATION_TIMEOUT_S
     )
     counts = Counter(port for items in refusals.values() for port in {item.port for item in items})
     lacking_all = counts.pop(_ALL_PORTS, 0)

@@ -150,7 +150,7 @@ def observed_outcome(state: ClusterState, record: ServiceRecord) -> RevisionOutc
     attempts_of_revision = [
         attempts.get(task.task_id) for task in tasks if task.service_revision in current
     ]
-    reports = [report for report in attempts_of_revision if report is not None]
+    reports = [state.wall_clock.with_dates(report) for report in attempts_of_revision if report]
     failing = [_is_attempt_failing(report, state.now_unix_s) for report in reports]
     is_up = any(
         _is_attempt_up(attempt) and not fails

@@ -25,9 +25,7 @@ def task_history(state: ClusterState, key: ServiceKey) -> list[Task]:
     attempts = [
         _earlier_container(state.task_view(held), report)
         for held in assigned
-        for report in state.leader_state.earlier_attempts.get(held.task.task_id, ())[
-            :EARLIER_ATTEMPTS_MAX
-        ]
+        for report in state.list_earlier_attempts(held.task.task_id)[:EARLIER_ATTEMPTS_MAX]
     ]
     current = {held.task.task_id for held in assigned}  # the snapshot may lag behind the leader
     replaced = state.leader_state.replaced_tasks.get(key, ())

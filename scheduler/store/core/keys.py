@@ -40,6 +40,7 @@ from dray.views import Reboot, Silence, Takeover, Upgrade, User
 
 KEY_ROOT: Final = "/dray/v1/"
 CA_KEY: Final = KEY_ROOT + "authority"
+CLOCK_OFFSET_KEY: Final = KEY_ROOT + "status/clock-offset"
 CLUSTER_KEY: Final = KEY_ROOT + "cluster"
 DEPUTY_LEASES_PREFIX: Final = KEY_ROOT + "deputy-leases/"
 """Keys that expire within seconds, and are no part of a snapshot; see `nodes/lease_granter.py`."""
@@ -126,6 +127,7 @@ class KeyKind(enum.Enum):
     DATABASE = "status/databases", 3, DatabasePin, "database_pins", _parse_slot
     ROLLOUT = "status/rollouts", 2, records.RolloutVerdict, "rollouts", ServiceKey
     NODE_VERDICT = "status/nodes", 1, records.NodeVerdict, "node_verdicts"
+    CLOCK_OFFSET = "status/clock-offset", 0, str, "clock_ahead_ms", None, int
     CRON = "status/cron", 2, records.CronVerdict, "cron_verdicts", ServiceKey
     SCALING = "status/scaling", 2, records.ScalingVerdict, "scalings", ServiceKey
     USAGE = "status/usage", 2, UsageRecord, "usage", ServiceKey

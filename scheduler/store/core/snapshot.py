@@ -136,6 +136,7 @@ class Snapshot:
         takeovers: The latest takeover from `docker compose`, by project.
         upgrade: The latest upgrade of dray, or None.
         reboot: The latest rolling reboot of the hosts, or None.
+        clock_ahead_ms: The last leader's wall clock minus planner time.
         web: The settings of the shared dashboard, or None.
         web_sessions: Its sessions and links, also ended ones, by the SHA-256 of their secret.
         mod_revisions: Mod revision of every existing key, for compare-and-set.
@@ -190,6 +191,7 @@ class Snapshot:
     upgrade: Upgrade | None = None
     reboot: Reboot | None = None
     takeovers: Mapping[str, Takeover] = field(default_factory=dict)
+    clock_ahead_ms: int = 0
     web: WebRecord | None = None
     web_sessions: Mapping[str, WebSessionRecord] = field(default_factory=dict)
     usage: Mapping[ServiceKey, UsageRecord] = field(default_factory=dict)

@@ -9,6 +9,7 @@ import pytest
 from dray.names import SchedulerId
 from dray.scheduler.features.projects.jobs import job_view
 from dray.scheduler.planning.reconcile import ObservedState, TaskIndex
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.core.snapshot import Leader, Snapshot
@@ -20,7 +21,7 @@ from tests.support.builders import CLUSTER_ID, a_key, an_id
 class Corrected(World):
     """A world whose leader was elected at 1,000 s, and can have its clock set back."""
 
-    is_set_back = False
+    wall_clock = UNSET_CLOCK
 
     def snapshot(self) -> Snapshot:
         """Return the store with the leader's record."""
@@ -28,18 +29,21 @@ class Corrected(World):
         return replace(super().snapshot(), leader=Leader(record, 1, 1))
 
     def observed(self) -> ObservedState:
-        """Return the reports, and whether the clock was set back."""
-        return replace(super().observed(), is_clock_set_back=self.is_set_back)
+        """Return the reports, and how the clock was set."""
+        return replace(super().observed(), wall_clock=self.wall_clock)
 
 
 def _corrected_after_a_run(schedule: str, error_s: float) -> World:
     world = Corrected.of(a_job(schedule=schedule), nodes=1)
     world.carry_out(world.plan())
-    world.now_unix_s = 1_000.0 + error_s
+    world.now_unix_s, world.wall_clock = (
+        1_000.0 + error_s,
+        UNSET_CLOCK.with_offset(error_s, 1_000.0),
+    )
     go_on(world)
     end_all(world)
     assert len(ended(world)) == 1
-    world.now_unix_s, world.is_set_back = 1_040.0, True
+    world.now_unix_s, world.wall_clock = 1_040.0, world.wall_clock.with_offset(0.0, 1_040.0)
     go_on(world)
     return world
 

@@ -25,6 +25,7 @@ class TickChecks:
         """Start before the first tick."""
         self.runs: Counter[float] = Counter()
         self.skipped: set[float] = set()
+        self.may_go_back = False  # the wall clock was set far back
         self._made: set[str] = set()
         self._last: CronVerdict | None = None
 
@@ -47,6 +48,8 @@ class TickChecks:
             return
         tick = verdict.tick_unix_s
         if tick < last.tick_unix_s:
+            if self.may_go_back:
+                return
             yield f"the clock of {verdict.service} goes back to {tick}"
         if not self.runs[tick] and tick not in (verdict.skipped_unix_s, verdict.waits_unix_s):
             yield f"nothing was decided of the tick {tick}"

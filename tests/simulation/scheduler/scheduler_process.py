@@ -20,7 +20,7 @@ from dray.scheduler.features.rebalancing.feature import RebalancingLoop
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
 from dray.scheduler.leader.election.prober import LeaderHostFailureDetector
 from dray.scheduler.leader.election.state_file import StateFile
-from dray.scheduler.leader.leadership import SchedulerLeadership
+from dray.scheduler.leader.leadership import SchedulerLeadership, continue_planner_time
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.relays import NodeRelayBroker
@@ -181,7 +181,7 @@ class SimScheduler:
         self.nodes = nodes
 
         async def lead(term: LeaderTerm) -> None:
-            streams = nodes.begin_term(term.epoch)
+            streams = nodes.begin_term(term.epoch, continue_planner_time(mirror, clock))
             leadership.begin_term(streams)
 
             def on_news(status: RoundStatus | None) -> None:

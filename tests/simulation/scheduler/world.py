@@ -58,7 +58,7 @@ QUIET_LIMIT_S = 90.0  # everything must be as asked by then; usually it takes 20
 SETTLED_S = 20.0  # after the faults a leader is elected, and knows the nodes
 CHECK_S = 0.5
 TICKS_EVERY = 10  # of so many worlds one has a job that runs by the clock
-CLOCK_JUMPS_S = (0.0, 0.0, 60.0, -1.0)  # of a scheduler's wall clock, in the other worlds
+CLOCK_JUMPS_S = (0.0, 0.0, 60.0, -60.0)  # of a scheduler's wall clock, in the other worlds
 _EXTENSIONS = {
     SINGLETON: ServiceExtensions(singleton=True),
     "web": ServiceExtensions(priority=5, preempt=True),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -12,7 +12,6 @@ from dray.cluster.crash_loops import is_looping
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
     GLOBAL_KINDS,
-    AttemptReport,
     AttemptState,
     Availability,
     GossipKey,
@@ -26,9 +25,9 @@ from dray.model import (
     Taint,
     string_map,
 )
-from dray.names import TaskId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.nodes.core.admission import is_label_protected, protect_labels
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.state.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.state.core.warnings import describe_condition
 from dray.scheduler.store.core.codec import encode
@@ -72,9 +71,9 @@ def update_node(
     name: str,
     change: NodeChange,
     call: WriteContext,
-    attempts: Mapping[TaskId, AttemptReport] | None = None,
+    observed: ObservedState | None = None,
 ) -> Draft:
-    """Change a node's registry entry; `attempts` are the reports that only the leader has.
+    """Change a node's registry entry; only the leader has `observed`.
 
     Raises:
         DrayError: It does not exist, has another revision, or a label is malformed.
@@ -109,7 +108,9 @@ def update_node(
         writes: tuple[Operation, ...] = (Put(unchanged.key, encode(after)),)
         if after.availability is not record.availability:
             turn, is_drain = drain_key(record.node_id), after.availability is Availability.DRAIN
-            slots = _list_sound_slots(snapshot, record, attempts or {}, call.now_unix_s)
+            slots = _list_sound_slots(
+                snapshot, record, observed or ObservedState(), call.now_unix_s
+            )
             writes += (Put(turn, encode(" ".join(slots))) if is_drain else Delete(turn),)
         draft = Draft((unchanged,), writes, dataclasses.replace(snapshot, nodes=nodes), reply)
     # Without users, a node could make this call itself, so protection would only be in the way.
@@ -119,17 +120,17 @@ def update_node(
 def _list_sound_slots(
     snapshot: Snapshot,
     node: NodeRecord,
-    attempts: Mapping[TaskId, AttemptReport],
+    observed: ObservedState,
     now_unix_s: float,
 ) -> Iterator[str]:
     """Yield a node's slots, except those that fail already: they must not hold up its drain."""
     assignment = snapshot.assignments.get(node.node_id)
     for task in assignment.tasks[:DRAINED_SLOTS_MAX] if assignment else ():
-        attempt = attempts.get(task.task_id)
+        attempt = observed.attempts.get(task.task_id)
         is_failing = attempt is not None and (
             attempt.state in (AttemptState.FAILED, AttemptState.REJECTED)
             or attempt.health is Health.UNHEALTHY
-            or is_looping(attempt, now_unix_s)
+            or is_looping(attempt, observed.wall_clock.to_planner_time(now_unix_s))
         )
         if not (task.stop or is_failing):
             yield format_drained_slot(task.slot)

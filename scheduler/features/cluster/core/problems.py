@@ -92,7 +92,8 @@ def _find_earlier_downtime_s(state: ClusterState, node: Node) -> float | None:
         return 0.0 if is_down else None
     leader, record = state.snapshot.leader, node.record
     verdict = state.snapshot.node_verdicts.get(record.node_id)
-    times = [verdict.down_since_unix_s] if verdict and verdict.down_since_unix_s else []
+    down_unix_s = state.wall_clock.to_date(verdict.down_since_unix_s) if verdict else 0.0
+    times = [down_unix_s] if down_unix_s else []
     if not (is_down or times):
         return None
     times += [max(leader.record.since_unix_s, record.created_unix_s)] if leader else []

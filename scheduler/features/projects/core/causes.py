@@ -130,8 +130,7 @@ def _find_last_failure(
     state: ClusterState, task: Task, report: AttemptReport
 ) -> AttemptReport | None:
     """Return the attempt that has failed last, also while the next one starts."""
-    memory = state.leader_state
-    earlier = memory.earlier_attempts.get(report.task_id, ()) if memory else ()
+    earlier = state.list_earlier_attempts(report.task_id)
     last = next((item for item in (report, *earlier) if item.state > AttemptState.STOPPING), None)
     if last is None or last.interruption:
         return None

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from dray.model import AttemptReport, StoreRevision
-from dray.names import TaskId
+from dray.model import StoreRevision
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.features.cluster.core.nodes import NodeChange, update_node
 from dray.scheduler.features.rebalancing.core import RebalancingChange, update_rebalancing
 from dray.scheduler.features.reboots.core.machine import RebootStep
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import REBOOT_KEY
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -25,15 +24,15 @@ def draft_step(
     snapshot: Snapshot,
     step: RebootStep,
     call: WriteContext,
-    attempts: Mapping[TaskId, AttemptReport] | None = None,
+    observed: ObservedState | None = None,
 ) -> Draft:
-    """Return the write of a step; `attempts` are the reports that only the leader has."""
+    """Return the write of a step; only the leader has `observed`."""
     call = replace(call, if_revision=None)
     draft = Draft((), (), snapshot, UpdateRebootResponse())
     if step.availability and step.availability[0] in snapshot.nodes:
         node_id, availability = step.availability
         draft = update_node(
-            snapshot, node_id, NodeChange(availability=availability), call, attempts
+            snapshot, node_id, NodeChange(availability=availability), call, observed
         )
     elif step.starts_rebalancing:
         change = RebalancingChange(None, RebalanceGoal.EVEN, _MOVES_MAX, avoids_pauses=True)

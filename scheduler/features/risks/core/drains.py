@@ -150,7 +150,7 @@ def _has_started_well(base: Baseline, item: AssignedTask) -> bool:
     if (attempt := context.latest_attempt(item)) is None:
         return False
     is_done = attempt.state is AttemptState.COMPLETED and context.has_reported_final_exit(item)
-    uptime_s = abs(context.now_unix_s - attempt.started_unix_s)  # the node's clock may be ahead
+    uptime_s = context.now_unix_s - attempt.started_unix_s
     needed_s = max(
         0.0 if attempt.health is Health.HEALTHY else _PROVEN_UPTIME_S,
         required_stable_uptime_s(attempt.short_runs_s),

@@ -207,7 +207,7 @@ def _describe_copies(base: Baseline, loss: Loss, pins: Sequence[VolumePin]) -> s
             age_s, holder = min(replicas)
             left = f"a replica on {base.context.node_name(holder)}, {_format_age(age_s)} old"
         elif status is not None and (at_s := status.backups.succeeded_unix_s):
-            age = _format_age(base.context.now_unix_s - at_s)
+            age = _format_age(base.context.wall_unix_s - at_s)
             left = f"no replica, and its last backup is {age} old"
             if _is_repository_lost(base, loss, pin, status.url):
                 left = "no replica and no backup that survives: the backup target is lost too"

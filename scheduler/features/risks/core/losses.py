@@ -386,7 +386,7 @@ def _promote_replica(base: Baseline, loss: Loss, group: VolumeGroup) -> None:
     rehearsal, ages_s = loss.rehearsal, base.facts.replica_ages_s.get(group.key, {})
     rehearsal.apply_steps()
     view = ReplicationView(
-        rehearsal.snapshot, rehearsal.observed, base.context.now_unix_s, base.trials
+        rehearsal.snapshot, rehearsal.observed, base.context.wall_unix_s, base.trials
     )
     keys = [volume.key for volume in group.volumes]
     obstacle = base.facts.failover_obstacles.get(group.key)

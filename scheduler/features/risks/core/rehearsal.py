@@ -138,7 +138,7 @@ class Rehearsal:
                 self.observed,
                 self._columns,
                 epoch=NO_EPOCH,
-                now_unix_s=self._context.now_unix_s,
+                now_unix_s=self._context.wall_unix_s,
                 ids=self._context.ids,
                 scope=PlanScope(self.tasks, services),
             )
@@ -192,7 +192,7 @@ class Rehearsal:
     def build_context(self) -> PlanningContext:
         """Return the state after all rounds so far."""
         self.apply_steps()
-        now_unix_s, ids = self._context.now_unix_s, self._context.ids
+        now_unix_s, ids = self._context.wall_unix_s, self._context.ids
         return PlanningContext(self.snapshot, self.observed, now_unix_s, ids, self.tasks)
 
     def store_assignments(self, assignments: Mapping[NodeId, Assignment]) -> None:

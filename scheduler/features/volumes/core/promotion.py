@@ -200,7 +200,7 @@ def _limit_stopped_s(
     node = view.observed.nodes.get(group.node_id)
     if node is None or not node.host_silent_since_unix_s:
         return stopped_s
-    return min(stopped_s, view.now_unix_s - node.host_silent_since_unix_s)
+    return min(stopped_s, view.seconds_since(node.host_silent_since_unix_s))
 
 
 def explain_excess_loss(view: ReplicationView, group: VolumeGroup, takeover: Takeover) -> str:

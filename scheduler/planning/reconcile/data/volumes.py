@@ -250,7 +250,7 @@ def compute_volume_pinning(
         )
     fresh = [
         _with_reported_export(
-            context, pin_volume_to_node(context.snapshot, key, node_id, context.now_unix_s)
+            context, pin_volume_to_node(context.snapshot, key, node_id, context.wall_unix_s)
         )
         for key in open_keys
         if any(item.node_id == node_id for item in items) and _is_mount_known(context, node_id, key)

@@ -25,6 +25,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
 from dray.views import SecondServer
 
 _CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
@@ -47,12 +48,12 @@ class NodeObservation:
         unreadable_report_error: Why one of its reports cannot be read, which blocks new tasks;
             empty: all can.
         assignment_rejection: Why it refused its last assignment; empty: it accepted it.
-        singleton_lease_expiry_unix_s: When its singleton leases expire, by the wall clock; 0: it is
+        singleton_lease_expiry_unix_s: When its singleton leases expire, in planner time; 0: it is
             reachable.
         has_singleton_lease_expired: Its singleton leases have expired, so no singleton runs there.
         is_catching_up: It has reconnected, and has not reported its tasks again yet.
-        engine_unresponsive_since_unix_s: Since when its Docker Engine has not responded, by the
-            leader's clock; 0: it responds.
+        engine_unresponsive_since_unix_s: Since when its Docker Engine has not responded, in
+            planner time; 0: it responds.
         anonymous_volumes: The slots that have anonymous volumes on it, with the time of their last
             use in Unix seconds; 0: no container with them has started yet.
         paths: How it reaches the other nodes; None: it has no mesh address.
@@ -125,11 +126,9 @@ class ObservedState:
             ended.
         request_counts: What the cluster's proxies have answered, by service and revision. The
             counts may fall when another scheduler leads or a machine restarts.
-        clock_jump_count: How often the leader's wall clock was set in this term.
-        is_clock_set_back: Whether the last of these steps went back.
         usage: The last measurements of each task. A change of them starts no round.
         node_checks: What nodes have responded to needs. None, in a preview: none is waited for.
-        clock_set_unix_s: What the leader's wall clock was last set to; 0: it was not set.
+        wall_clock: Converts the times of these reports, which are in planner time, to dates.
     """
 
     nodes: Mapping[NodeId, NodeObservation] = field(default_factory=dict)
@@ -137,11 +136,9 @@ class ObservedState:
     request_counts: Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]] = field(
         default_factory=dict
     )
-    clock_jump_count: int = 0
-    is_clock_set_back: bool = False
     usage: Mapping[TaskId, TaskUsage] = field(default_factory=dict)
     node_checks: Mapping[NodeNeed, NodeCheck] | None = None
-    clock_set_unix_s: float = 0.0
+    wall_clock: WallClock = UNSET_CLOCK
 
     def is_task_broken(self, task_id: TaskId) -> bool:
         """Return whether a task's last report says that it does not serve; False if unknown."""

@@ -10,7 +10,6 @@ run, the replacement is stopped instead.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -66,20 +65,26 @@ _REASON_BY_BLOCKING_FAULT: Final = {
 
 
 class PlanningContext:
-    """The input of one plan."""
+    """The input of one plan.
+
+    Attributes:
+        now_unix_s: Planner time, which never steps: for waits, ages and wake-ups.
+        wall_unix_s: The leader's wall clock: for schedules, and for the dates in records.
+    """
 
     def __init__(
         self,
         snapshot: Snapshot,
         observed: ObservedState,
-        now_unix_s: float,
+        wall_unix_s: float,
         ids: IdFactory,
         held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]] | None = None,
     ) -> None:
         """Index the assignments, unless `held` already does."""
         self.snapshot = snapshot
         self.observed = observed
-        self.now_unix_s = now_unix_s
+        self.wall_unix_s = wall_unix_s
+        self.now_unix_s = observed.wall_clock.to_planner_time(wall_unix_s)
         self.ids = ids
         self.wake_at_unix_s: float | None = None
         self.current_project = ""  # the one being planned; empty: none
@@ -95,6 +100,10 @@ class PlanningContext:
             snapshot.moves, self.assigned_tasks, self.has_exited_or_is_lost
         )
         self._runs_by_job: dict[ServiceKey, list[ServiceRecord]] | None = None
+
+    def locate_date(self, date_unix_s: float) -> float:
+        """Return the planner time of a record's date, so that a wait can be counted from it."""
+        return self.observed.wall_clock.locate_past_date(date_unix_s, self.now_unix_s)
 
     def request_wakeup_at(self, at_unix_s: float) -> None:
         """Request the next plan of the project at that time at the latest."""
@@ -137,13 +146,9 @@ class PlanningContext:
         node = self.node_observation(node_id)
         if node is None or node.condition is not NodeCondition.DOWN:
             return None
-        # The stored verdict survives a failover. A time in the future comes from a wrong clock.
-        verdict = self.snapshot.node_verdicts.get(node_id)
-        times = (
-            node.condition_since_unix_s,
-            self._find_wait_start(verdict.down_since_unix_s) if verdict else math.inf,
-        )
-        since_unix_s = min((at_s for at_s in times if at_s <= self.now_unix_s), default=0.0)
+        since_unix_s = node.condition_since_unix_s
+        if verdict := self.snapshot.node_verdicts.get(node_id):  # it survives a change of leader
+            since_unix_s = min(since_unix_s, verdict.down_since_unix_s)
         record = self.snapshot.services.get(service)
         if record is None or node.is_leaving:
             return since_unix_s
@@ -217,12 +222,8 @@ class PlanningContext:
         verdict = self.snapshot.node_verdicts.get(item.node_id)
         if verdict is None or not is_singleton:
             return True
-        since_unix_s = self._find_wait_start(verdict.down_since_unix_s or self.now_unix_s)
+        since_unix_s = verdict.down_since_unix_s or self.now_unix_s
         return self.has_passed_else_wake_at(since_unix_s + SINGLETON_FAILOVER_WAIT_S)
-
-    def _find_wait_start(self, stored_unix_s: float) -> float:
-        """Return when a stored wait began, since a step of the clock must not shorten it."""
-        return max(stored_unix_s, self.observed.clock_set_unix_s)
 
     def has_singleton_lease_expired(self, node_id: NodeId) -> bool:
         """Return whether a node has been unreachable for so long that its singletons have stopped.

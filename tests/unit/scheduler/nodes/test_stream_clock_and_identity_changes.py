@@ -63,10 +63,11 @@ async def test_task_and_node_ages_survive_a_jump_of_the_leaders_clock(step_s):
     clock.set_unix(now_s + step_s)
     streams.tick()
     observed = streams.observations.observed()
-    assert observed.attempts[task_id(1)].started_unix_s == clock.unix_s() - 5.0
-    assert observed.nodes[NODE].condition_since_unix_s == clock.unix_s()
-    assert (observed.clock_jump_count, observed.is_clock_set_back) == (1, step_s < 0)
-    assert observed.clock_set_unix_s == clock.unix_s()
+    assert streams.read_clock() == observed.nodes[NODE].condition_since_unix_s == now_s
+    attempt, wall_clock = observed.attempts[task_id(1)], observed.wall_clock
+    assert attempt.started_unix_s == now_s - 5.0
+    assert wall_clock.with_dates(attempt).started_unix_s == clock.unix_s() - 5.0
+    assert wall_clock.was_set_back == (step_s < 0)
 
 
 async def test_a_clone_of_a_connected_node_raises_a_fault_that_clears_later():

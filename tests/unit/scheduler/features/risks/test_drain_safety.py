@@ -7,6 +7,7 @@ import pytest
 from dray.model import AttemptReport, AttemptState, Availability, Health, MemoryKill, NodeUsage
 from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.features.cluster.core.nodes import NodeChange, update_node
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.store.core.keys import node_key
 from tests.support.builders import a_node, a_slot, a_snapshot, a_task, node_id
 from tests.unit.scheduler.features.risks.cluster import Cluster
@@ -47,5 +48,7 @@ def test_a_drain_records_the_slots_that_are_not_failing():
     states = {tasks[0].task_id: AttemptState.RUNNING, tasks[1].task_id: AttemptState.FAILED}
     attempts = {key: AttemptReport(key, 1, state) for key, state in states.items()}
     change = NodeChange(availability=Availability.DRAIN)
-    draft = update_node(snapshot, node_id(1), change, WriteContext("", NOW_S), attempts)
+    draft = update_node(
+        snapshot, node_id(1), change, WriteContext("", NOW_S), ObservedState(attempts=attempts)
+    )
     assert draft.operations[-1].value == b"shop/web/1 shop/web/3"

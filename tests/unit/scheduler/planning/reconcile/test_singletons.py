@@ -21,6 +21,7 @@ from dray.scheduler.planning.reconcile import (
     reconcile,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
+from dray.scheduler.planning.wall_clock import WallClock
 from dray.scheduler.store.core.records import NodeVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.support.builders import (
@@ -111,12 +112,14 @@ def test_a_step_of_the_clock_does_not_end_the_wait_for_a_removed_nodes_singleton
     """The node may still run it."""
     snapshot, set_s = removed(NodeCondition.DOWN, NOW_S - 2.0), NOW_S + 86_400.0
     nodes = {node_id(2): NodeObservation(NodeCondition.READY, 0.0, an_info(2))}
-    plan = reconcile(snapshot, ObservedState(nodes, clock_set_unix_s=set_s), set_s, CountingIds())
-    assert (plan.actions, plan.wake_at_unix_s) == ((), set_s + SINGLETON_FAILOVER_WAIT_S)
+    plan = reconcile(
+        snapshot, ObservedState(nodes, wall_clock=WallClock(86_400.0)), set_s, CountingIds()
+    )
+    assert (plan.actions, plan.wake_at_unix_s) == ((), NOW_S - 2.0 + SINGLETON_FAILOVER_WAIT_S)
 
 
 def test_a_step_of_the_clock_does_not_end_a_failover_delay() -> None:
-    """Observed times move with the clock, but the stored verdict does not."""
+    """The rest of the delay stays the same."""
     record = a_record(a_service(replicas=1, dray=ServiceExtensions(failover_delay_s=60.0)))
     snapshot = replace(
         a_snapshot([record], {1: [a_task(1)]}, nodes=[a_node(1), a_node(2)]),
@@ -124,11 +127,13 @@ def test_a_step_of_the_clock_does_not_end_a_failover_delay() -> None:
     )
     set_s = NOW_S + 86_400.0
     nodes = {
-        node_id(1): NodeObservation(NodeCondition.DOWN, set_s - 20.0, an_info(1)),
+        node_id(1): NodeObservation(NodeCondition.DOWN, NOW_S - 20.0, an_info(1)),
         node_id(2): NodeObservation(NodeCondition.READY, 0.0, an_info(2)),
     }
-    plan = reconcile(snapshot, ObservedState(nodes, clock_set_unix_s=set_s), set_s, CountingIds())
-    assert (plan.actions, plan.wake_at_unix_s) == ((), set_s + 40.0)
+    plan = reconcile(
+        snapshot, ObservedState(nodes, wall_clock=WallClock(86_400.0)), set_s, CountingIds()
+    )
+    assert (plan.actions, plan.wake_at_unix_s) == ((), NOW_S + 40.0)
 
 
 def test_a_non_singleton_on_a_removed_node_moves_at_once() -> None:

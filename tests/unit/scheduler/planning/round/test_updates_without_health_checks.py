@@ -138,6 +138,18 @@ def test_a_release_on_the_wrong_port_is_rolled_back_without_stopping_an_old_task
     assert service.tasks() == before
 
 
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_a_restarted_leader_whose_clock_is_ahead_completes_no_crashing_release(replicas):
+    """It has not seen the step, but the nodes report that the tasks are younger than the watch."""
+    service = PlainService(listen_after(0), replicas)
+    service.deploy(lambda _, age_s: {80} if age_s < 4 else None, 1.5)
+    service.now_s += 60
+    for key, state in service.states.items():
+        service.states[key] = replace(state, started_unix_s=state.started_unix_s + 60)
+    assert service.run(30) is RolloutState.ROLLED_BACK
+    assert service.server_counts[-1] == replicas
+
+
 @pytest.mark.parametrize(("replicas", "kept"), [(1, 1), (2, 1), (3, 2), (20, 14)])
 def test_a_release_that_crashes_within_monitor_leaves_old_replicas(replicas, kept):
     """It listens before it crashes."""
