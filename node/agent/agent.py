@@ -104,6 +104,7 @@ from dray.node.runtime.interface import (
 )
 from dray.node.system.signals import ChangeSignal
 from dray.node.volumes.capture import PauseRegistry
+from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.keeping import VolumeKeeping
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.utils.backoff import Backoff
@@ -168,6 +169,7 @@ class AgentDependencies:
     has_stalled: Callable[[], bool] = bool
     memory_kills: MemoryKills | None = None
     directories: LocalDirectories | None = None
+    journals: JournalKeeper | None = None
     port_probe: PortProbe | None = None
 
 
@@ -215,6 +217,7 @@ class Agent:
             self.volume_keeping.mark_used,
             parts.memory_kills,
             parts.directories,
+            parts.journals,
         )
         self.singletons = SingletonLeaseManager(
             self.tasks, parts.singleton_guard, self.get_attempt_spec, parts.clock, parts.log
@@ -247,11 +250,7 @@ class Agent:
     # ---- stored state ----------------------------------------------------------------------------
 
     async def load_stored_state(self) -> None:
-        """Read the tasks and the assignment that the previous daemon stored; called once, first.
-
-        Raises:
-            DrayError: The disk cannot be read.
-        """
+        """Read the tasks and the assignment that the previous daemon stored; called once, first."""
         await self.pauses.recover()
         await self.log_archive.load()
         disk = self._parts.disk

@@ -37,6 +37,7 @@ from dray.node.session.reports import StatusReporter
 from dray.node.session.stream import Session, SessionDependencies, SessionSettings
 from dray.node.settings import NodeSettings
 from dray.node.system.faults import FaultRegistry
+from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.pool.pool import Pool
 
@@ -94,6 +95,7 @@ def make_agent(
     fence: Fence | None = None,
     prepare_volumes: VolumePreparer | None = None,
     directories: LocalDirectories | None = None,
+    journals: JournalKeeper | None = None,
 ) -> Agent:
     """Build the agent; one that only joins does without the optional parts."""
     settings = host.settings
@@ -113,6 +115,7 @@ def make_agent(
         fence=fence or NullFence(),
         prepare_volumes=prepare_volumes,
         directories=directories,
+        journals=journals,
         has_stalled=host.faults.has_stalled,
         memory_kills=host.memory_kills,
         port_probe=SocketProbe(),

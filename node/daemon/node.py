@@ -44,6 +44,7 @@ from dray.node.session.relays import Relay, RelayServer
 from dray.node.session.reports import ReportLoop, SendToLeader, StatusReporter
 from dray.node.session.stream import Session, SessionDependencies
 from dray.node.transfer.transport import Transport
+from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.pool.store import ReplicaStore
 from dray.node.volumes.transfers import VolumeTransfers
@@ -116,6 +117,7 @@ class Node:
         )
         self.peer_images = PeerImages(lambda: self.session)
         self.directories = LocalDirectories(runtime, host.settings.data_dir / "directories", log)
+        self.journals = JournalKeeper(runtime, settings.data_dir / "journals", log)
         self.agent: Agent = make_agent(
             host,
             identity,
@@ -127,6 +129,7 @@ class Node:
             self.fence,
             lambda *volumes: self.replicas.prepare_for_task(*volumes),
             self.directories,
+            self.journals,
         )
         agent = self.agent
         self.host_monitor = make_host_monitor(
@@ -141,6 +144,7 @@ class Node:
             clock,
             log,
             agent.volumes_changed.notify,
+            self.journals.prepare_copy,
         )
         self._features: Sequence[Feature] = ()
         self._relays = RelayServer(host.session_settings, identity, self.transport, clock, log)
@@ -236,6 +240,7 @@ class Node:
         """Run all loops until cancelled; they keep running during `shut_down`."""
         self._register(features)
         await early_renewal.renew_stored_leases(self.settings)
+        await asyncio.to_thread(self.journals.load)
         await self.agent.load_stored_state()
         self.agent.set_cluster_id(self.cluster_id)
         await self.host_monitor.take_first_readings()

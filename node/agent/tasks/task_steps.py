@@ -89,6 +89,7 @@ from dray.node.runtime.interface import (
 )
 from dray.node.volumes.inventory.core import ACCEPT_UNKNOWN_LABEL
 from dray.node.volumes.inventory.inspector import DataInspector
+from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.keeping import VolumeKeeping
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.templates.swarm import expand_file_content
@@ -234,6 +235,7 @@ class TaskStepExecutor:
         on_volumes_used: Callable[[list[str]], None] = lambda _: None,
         memory_kills: MemoryKills | None = None,
         directories: LocalDirectories | None = None,
+        journals: JournalKeeper | None = None,
     ) -> None:
         """Make the steps.
 
@@ -249,7 +251,9 @@ class TaskStepExecutor:
             prepare_volumes: Creates replicated volumes; None: all are plain.
             on_volumes_used: Called with the named volumes of each new container.
             directories: Fills local directories; None: their mounts are left as they are.
+            journals: Recovers those of mounted database files; None: they stay in the containers.
         """
+        self.journals = journals
         self._directories = directories
         self.attach_gate = AttachGate(clock)
         self._data_inspector = DataInspector(runtime, clock)
@@ -578,6 +582,8 @@ class TaskStepExecutor:
         entry = work.spec_entry
         if not has_data(entry.template.container):
             return await self._start_with_leases(work, state)
+        if self.journals:
+            await self.journals.prepare_start(state.container_id)
         async with self._data_inspector.guard_start(
             state.container_id,
             is_job=entry.is_job,
@@ -664,6 +670,7 @@ class TaskStepExecutor:
         with contextlib.suppress(DrayError):  # repeated before the container is removed
             await self._anonymous_volumes.record_volume_use(work, container_id)
         await self._stop_abandoned_terminal(work, state)
+        await self._track_journals(work, container_id)
         rules = RestartRules(work.spec_entry.template.restart, is_job=work.spec_entry.is_job)
         may_return = not rules.is_job and rules.restart.condition is not RestartCondition.NONE
 
@@ -677,6 +684,8 @@ class TaskStepExecutor:
         container = await self._runtime.wait(container_id, process_ended)
         if container is None:
             return ContainerGone()
+        if self.journals:
+            await self.journals.try_to_recover(container_id)
         has_lapsed = self._context.has_lease_expired(work.task.task_id)
         is_fenced = await self._write_leases.has_stopped(work, container_id)
         ended = replace(
@@ -696,6 +705,16 @@ class TaskStepExecutor:
         self._context.on_process_exited(container_id, may_return=False)  # before the log is read
         ended = await self.add_exit_cause(state, ended, LOG_TAIL_TIMEOUT_S)
         return replace(ended, report_delay_s=self._clock.monotonic_s() - now.monotonic_s)
+
+    async def _track_journals(self, work: AttemptSpec, container_id: str) -> None:
+        if self.journals and has_data(work.spec_entry.template.container):
+            with contextlib.suppress(DrayError):  # it runs in any case; `stop` repeats this
+                await self.journals.track(container_id)
+
+    async def _recover_journals(self, container_id: str) -> None:
+        """Complete a container's database files, before they are moved or it is removed."""
+        if self.journals:
+            await self.journals.recover(container_id)
 
     async def _stop_abandoned_terminal(self, work: AttemptSpec, state: TaskState) -> None:
         """Stop a run whose terminal was attached through an earlier daemon: it gets no EOF."""
@@ -757,7 +776,9 @@ class TaskStepExecutor:
             ContainerState.RUNNING,
             ContainerState.PAUSED,
         ):
+            await self._recover_journals(container_id)
             return ContainerStopped()
+        await self._track_journals(work, container_id)
         has_others = False
         if state.started_unix_s:
             has_others = await self._context.wait_for_endpoint_withdrawal(state)
@@ -769,6 +790,7 @@ class TaskStepExecutor:
                     await self._finish_last_requests(container.pid)
         hook_failure = await self._stop_container(work, container_id, decision)
         await self._anonymous_volumes.record_volume_use(work, container_id)
+        await self._recover_journals(container_id)
         return ContainerStopped(hook_failure)
 
     async def _stop_container(self, work: AttemptSpec, container_id: str, decision: Stop) -> str:
@@ -852,6 +874,7 @@ class TaskStepExecutor:
         if self._archive_log is not None and container.identity is not None:
             await self._archive_log(container, self.secrets.get_values(container.identity.task_id))
         await self._wait_for_log_readers(container.container_id)
+        await self._recover_journals(container.container_id)
         await self._anonymous_volumes.retain_volumes(container)
         with contextlib.suppress(DrayError):  # on a full disk, the removal frees space
             await self._runtime.keep_mounted_volumes(container.container_id)

@@ -58,6 +58,7 @@ class Handover:
         await self._check_unchanged()
         for container in self._containers:
             await self._adopt_volumes(container)
+        await self._for_journals(self._node.journals.track)
         for container in self._containers:
             if container.restart_policy != "no":
                 await self._engine.set_restart_policy(container.container_id, "no")
@@ -65,10 +66,13 @@ class Handover:
             await _run_all(stage, lambda c: self._engine.stop(c.container_id, c.stop_grace_s))
         if running := await self._check_unchanged():
             raise FailedPrecondition(f"container {running[0]} was started again by another program")
+        await self._for_journals(self._node.journals.recover)
 
     async def resume(self) -> None:
         """Give the containers their restart policies, and start those that ran."""
         await self._check_no_task_runs()
+        for container in self._containers:
+            await self._node.journals.prepare_restart(container.container_id)
         problems = []
         for container in self._containers:
             try:
@@ -88,6 +92,14 @@ class Handover:
         """Remove the containers; the engine refuses one that runs."""
         for container in self._containers:
             await self._engine.remove(container.container_id)
+
+    async def _for_journals(self, step: Callable[[str], Awaitable[None]]) -> None:
+        """Take a step for each container; a failure returns the project, which may be down."""
+        for container in self._containers:
+            try:
+                await step(container.container_id)
+            except DrayError as error:
+                raise FailedPrecondition(error.message) from error
 
     async def _check_unchanged(self) -> list[str]:
         """Refuse containers that the takeover does not know; return those that run."""
@@ -162,8 +174,11 @@ class Handover:
             if details is None or not details["State"].get("Running"):
                 return f"{container.name} has exited"
             ports = set(await read_listening_ports(details))
-            health = get_health(details)
-            if health == "healthy" or (not health and ports >= set(container.listening_ports)):
+            is_healthy = get_health(details) == "healthy"
+            # A health check may pass before the published ports are open.
+            published = {port.target for port in container.ports}
+            awaited = {p for p in container.listening_ports if p in published or not is_healthy}
+            if ports >= awaited and (is_healthy or not get_health(details)):
                 return ""
         return f"{container.name} runs, but does not serve after {_SERVING_TIMEOUT_S:g} s"
 

@@ -61,6 +61,7 @@ def declare_volumes(node: Node) -> Feature:
         loops={
             "container-layers": layers.run,
             "fence": node.fence.run,
+            "journals": partial(node.journals.run, node.clock),
             "pool": node.host.pool.run,
             "volume-changes": node.replicas.run,
             "standing-rounds": standing.run,
@@ -151,6 +152,10 @@ async def _serve_copy_from(node: Node, relay: Relay, options: CopyOptions) -> No
 async def _send_volume(
     node: Node, relay: Relay, volume: VolumeTarget, *, is_manifest: bool
 ) -> None:
+    if not is_manifest:
+        directory = await node.runtime.find_volume_directory(volume.name)
+        if add_journals := await node.journals.prepare_copy([directory]):
+            await add_journals()
     pieces = node.volume_transfers.read(volume, is_manifest=is_manifest)
     async with contextlib.aclosing(pieces):
         async for piece in pieces:

@@ -7,9 +7,9 @@ import contextlib
 import json
 import os
 import sys
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from dray.clock import Clock
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition
@@ -30,6 +30,9 @@ _MESSAGE_BYTES_MAX: Final = 1_048_576
 
 # Monitoring agents and log collectors mount these. They do not write to applications' data.
 _SYSTEM_DIRECTORIES: Final = frozenset({"/", "/var", "/var/lib"})
+
+PausedStep: TypeAlias = Callable[[], Awaitable[None]]
+"""Completes the directories that are being copied, while their writers are paused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +79,7 @@ async def capture_directories(
     clock: Clock,
     pause_timeout_s: float,
     on_progress: Callable[[int, int], None],
+    while_paused: PausedStep | None = None,
 ) -> CaptureResult:
     """Copy directories as they all were at one instant, as if the power had failed then.
 
@@ -92,7 +96,9 @@ async def capture_directories(
     data_root = (await runtime.info()).data_root
     paused_s = 0.0
     async with _start_worker(sources, on_progress) as worker:
-        capture = _Capture(worker, runtime, pauses, directories, data_root, pause_timeout_s)
+        capture = _Capture(
+            worker, runtime, pauses, directories, data_root, pause_timeout_s, while_paused
+        )
         for attempt in range(FINAL_PASSES_MAX):
             await clock.sleep(0.2 * attempt)
             await worker.request("live")
@@ -134,6 +140,7 @@ class _Capture:
     directories: Sequence[str]
     data_root: str
     pause_timeout_s: float
+    while_paused: PausedStep | None
 
     async def run_final_pass(self) -> _FinalPass:
         """Pause the writers, finish the copy, and check that no other writer has appeared."""
@@ -145,6 +152,8 @@ class _Capture:
             ):
                 result = await self._copy_while_frozen(freezer, cgroups, pause.to_json())
         else:
+            if self.while_paused:
+                await self.while_paused()
             result = _FinalPass(0.0, **await self.worker.request("final"))
         # The worker notices a new writer by the timestamps of files, but not all of its writes
         # through a memory mapping.
@@ -164,6 +173,8 @@ class _Capture:
         with contextlib.suppress(TimeoutError):  # the guard is stopped or stuck
             async with asyncio.timeout(self.pause_timeout_s + GUARD_EXIT_TIMEOUT_S):
                 if await freezer.freeze(cgroups, details):
+                    if self.while_paused:
+                        await self.while_paused()
                     response = await self._copy_until_thawed(freezer)
         report = await freezer.thaw()
         if report.thawed_container:

@@ -23,7 +23,7 @@ from dray.errors import FailedPrecondition, NotFound
 from dray.node.runtime.interface import Runtime
 from dray.node.transfer.channel import PIECE_BYTES_MAX
 from dray.node.volumes.capture import PauseRegistry
-from dray.node.volumes.capture.coordinator import locate_writers
+from dray.node.volumes.capture.coordinator import PausedStep, locate_writers
 from dray.node.volumes.capture.freezer import start_freezer
 from dray.node.volumes.pool import btrfs
 from dray.node.volumes.pool.blocking import call, run_helper
@@ -206,15 +206,18 @@ def _check_received(staging: Path) -> None:
 
 
 async def snapshot_together(
-    targets: Mapping[Path, Path], runtime: Runtime, pauses: PauseRegistry
+    targets: Mapping[Path, Path],
+    runtime: Runtime,
+    pauses: PauseRegistry,
+    while_paused: PausedStep | None = None,
 ) -> float:
     """Create a read-only snapshot of each subvolume at its target; return the pause in seconds.
 
     Raises:
         DrayError: The snapshots may be missing or inconsistent. No container is left paused.
     """
-    if len(targets) == 1:
-        await _create_snapshots(targets)
+    if len(targets) == 1 and while_paused is None:
+        await _create_snapshots(targets, while_paused)
         return 0.0
     directories = [str(subvolume / "data") for subvolume in targets]
     data_root = (await runtime.info()).data_root
@@ -232,7 +235,7 @@ async def snapshot_together(
                     async with asyncio.timeout(2 * PAUSE_TIMEOUT_S):
                         is_frozen = await freezer.freeze(cgroups, pause.to_json())
                 if is_frozen:
-                    await _create_snapshots(targets)
+                    await _create_snapshots(targets, while_paused)
                 report = await freezer.thaw()
             paused_s = report.paused_s
             if report.thawed_container:
@@ -240,7 +243,7 @@ async def snapshot_together(
             elif report.has_timed_out or not is_frozen:
                 problem = f"they did not finish within a pause of {PAUSE_TIMEOUT_S:g} s"
         else:
-            await _create_snapshots(targets)
+            await _create_snapshots(targets, while_paused)
         known = {(writer.container_id, writer.pid) for writer in writers}
         for writer in (await locate_writers(runtime, pauses, directories, data_root))[0]:
             if (writer.container_id, writer.pid) not in known:
@@ -250,11 +253,13 @@ async def snapshot_together(
     return paused_s
 
 
-async def _create_snapshots(targets: Mapping[Path, Path]) -> None:
+async def _create_snapshots(targets: Mapping[Path, Path], prepare: PausedStep | None) -> None:
     def create_all() -> None:
         for source, target in targets.items():
             btrfs.create_snapshot(source, target, is_read_only=True)
 
+    if prepare:
+        await prepare()
     await call(create_all)
 
 

@@ -32,6 +32,7 @@ from dray.node.resources.proc_files import read_boot_id
 from dray.node.runtime.core.volumes import LABEL_VOLUME_PROJECT, build_volume_request
 from dray.node.runtime.interface import Runtime, Volume, VolumeRequest
 from dray.node.volumes.capture import PauseRegistry
+from dray.node.volumes.capture.coordinator import PausedStep
 from dray.node.volumes.pool import records
 from dray.node.volumes.pool.blocking import call
 from dray.node.volumes.pool.changes import lock_volumes
@@ -75,12 +76,14 @@ class ReplicaStore:
         clock: Clock,
         log: Logger,
         on_volumes_changed: Callable[[], None],
+        prepare_copy: Callable[[list[str]], Awaitable[PausedStep | None]] | None = None,
     ) -> None:
         """Store the dependencies; `on_volumes_changed` is called when Docker volumes may have."""
         self._pool = pool
         self._runtime = runtime
         self._transfers = transfers
         self._pauses = pauses
+        self._prepare_copy = prepare_copy
         self._clock = clock
         self._log = log
         self._on_volumes_changed = on_volumes_changed
@@ -341,7 +344,9 @@ class ReplicaStore:
             staged = {name: await stack.enter_async_context(self._pool.stage()) for name in names}
             targets = {self._pool.get_subvolume(n): path / SUBVOLUME for n, path in staged.items()}
             started_boottime_s = self._clock.boottime_s()
-            paused_s = await snapshot_together(targets, self._runtime, self._pauses)
+            directories = [str(self._pool.get_data_directory(name)) for name in names]
+            step = await self._prepare_copy(directories) if self._prepare_copy else None
+            paused_s = await snapshot_together(targets, self._runtime, self._pauses, step)
             for volume in command.volumes:
                 name, record = (
                     volume.spec.name,

@@ -125,7 +125,8 @@ async def back_up(node: Node, *names: str) -> list[tuple[int, float]]:
         reports.append(report.saved.paused_s)
 
     context = JobContext(
-        *(SimpleNamespace(pauses=node.pauses), node.runtime, node.transfers),
+        SimpleNamespace(pauses=node.pauses, steps=SimpleNamespace(journals=None)),
+        *(node.runtime, node.transfers),
         *(ScratchDirectories(node.pool.directory.with_name("scratch"), LOG), node.clock),
         SimpleNamespace(back_up=upload, list_snapshots=lambda _: asyncio.sleep(0)),
         *("n1", "", send, TransferProgress("connecting")),

@@ -48,14 +48,19 @@ async def back_up_volumes(context: JobContext, job: VolumeBackupJob) -> None:
             return
         # A target that cannot be reached is no reason to run hooks or to pause a container.
         directories = await _tag_expected_sizes(context, job, directories)
+        journals = context.agent.steps.journals
+        add_journals = await journals.prepare_copy([*directories.values()]) if journals else None
         if not job.pause_s:
             async with _run_hooks_around(context, job):
+                if add_journals:
+                    await add_journals()
                 now_s = context.clock.unix_s()
                 for source, directory in directories.items():
                     await _upload(context, source, directory, unix_s=now_s)
             return
         source, directory = next(iter(directories.items()))
-        if len(directories) == 1 and (pool := await find_pool(context.runtime, source.name)):
+        needs_pause = len(directories) > 1 or add_journals is not None
+        if not needs_pause and (pool := await find_pool(context.runtime, source.name)):
             async with _run_hooks_around(context, job):
                 snapshot = await stack.enter_async_context(open_snapshot(pool, source.name))
                 now_s = context.clock.unix_s()
@@ -74,6 +79,7 @@ async def back_up_volumes(context: JobContext, job: VolumeBackupJob) -> None:
                 clock=context.clock,
                 pause_timeout_s=job.pause_s,
                 on_progress=context.begin_step("copying"),
+                while_paused=add_journals,
             )
             now_s = context.clock.unix_s()
         size_bytes = result.size_bytes if len(copies) == 1 else None
