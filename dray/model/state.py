@@ -189,6 +189,7 @@ class ProjectParts:
             outside the cluster.
         held_services: Services with tasks on this node whose new connections wait for a stopped
             task's successor.
+        imported_hostnames: The host names that slots keep from an import, by "SERVICE.SLOT".
     """
 
     project: str
@@ -202,6 +203,11 @@ class ProjectParts:
     adoptable_volumes: tuple[str, ...] = ()
     tenant_volumes: tuple[str, ...] = ()
     held_services: tuple[str, ...] = ()
+    imported_hostnames: StringMap = ()
+
+    def get_imported_hostname(self, service: str, slot: int) -> str:
+        """Return the host name of the Compose container that a slot has replaced, if it is kept."""
+        return dict(self.imported_hostnames).get(f"{service}.{slot}", "")
 
 
 @dataclass(frozen=True, slots=True)

@@ -87,6 +87,13 @@ class ComposeSetup:
         file_digests: The SHA-256 of each mounted file of up to 500 kB, in hexadecimal, by path in
             the container.
         neighbours: The running containers of others that are on one of its networks, at most 10.
+        hostname: Its host name; empty: it has that of its host or of another container. From
+            `wire_minor` 18 on, like the fields below.
+        is_image_lost: The engine no longer has its image. The fields above describe the image that
+            has that name now; `image_id` is empty if there is none.
+        unmounted_databases: The paths of the databases that it has written outside its mounts, at
+            most 10.
+        inspection_error: Why it is unknown whether it has such databases; empty: it is known.
     """
 
     image: str = ""
@@ -99,6 +106,10 @@ class ComposeSetup:
     mounts: tuple[Mount, ...] = ()
     file_digests: StringMap = ()
     neighbours: tuple[str, ...] = ()
+    hostname: str = ""
+    is_image_lost: bool = False
+    unmounted_databases: tuple[str, ...] = ()
+    inspection_error: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,6 +171,7 @@ class Takeover:
         closing_reason: Why it can no longer be undone; empty: it can.
         completed_jobs: The jobs that have completed under Compose, and do not run again.
         directories: The paths that have become volumes in place.
+        hostnames: The host names that slots keep from Compose's containers, by "SERVICE.SLOT".
     """
 
     project: str
@@ -176,6 +188,7 @@ class Takeover:
     closing_reason: str = ""
     completed_jobs: tuple[str, ...] = ()
     directories: tuple[DirectoryClaim, ...] = ()
+    hostnames: StringMap = ()
 
     @property
     def is_running(self) -> bool:

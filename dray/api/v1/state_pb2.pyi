@@ -1164,6 +1164,7 @@ class ProjectParts(_message.Message):
     ADOPTABLE_VOLUMES_FIELD_NUMBER: _builtins.int
     TENANT_VOLUMES_FIELD_NUMBER: _builtins.int
     HELD_SERVICES_FIELD_NUMBER: _builtins.int
+    IMPORTED_HOSTNAMES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     @_builtins.property
@@ -1210,6 +1211,10 @@ class ProjectParts(_message.Message):
     def held_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Services with tasks on this node whose new connections wait for a stopped task's successor."""
 
+    @_builtins.property
+    def imported_hostnames(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """The host names that slots keep from an import, by "SERVICE.SLOT"."""
+
     def __init__(
         self,
         *,
@@ -1224,10 +1229,11 @@ class ProjectParts(_message.Message):
         adoptable_volumes: _abc.Iterable[_builtins.str] | None = ...,
         tenant_volumes: _abc.Iterable[_builtins.str] | None = ...,
         held_services: _abc.Iterable[_builtins.str] | None = ...,
+        imported_hostnames: _abc.Iterable[_types_pb2.StringPair] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "held_services", b"held_services", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "tenant_volumes", b"tenant_volumes", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "held_services", b"held_services", "imported_hostnames", b"imported_hostnames", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "tenant_volumes", b"tenant_volumes", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

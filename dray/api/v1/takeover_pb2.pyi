@@ -137,6 +137,7 @@ class Takeover(_message.Message):
     CLOSING_REASON_FIELD_NUMBER: _builtins.int
     COMPLETED_JOBS_FIELD_NUMBER: _builtins.int
     DIRECTORIES_FIELD_NUMBER: _builtins.int
+    HOSTNAMES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project's name, in Compose and in the cluster."""
     node_id: _builtins.bytes
@@ -173,6 +174,10 @@ class Takeover(_message.Message):
     def directories(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryClaim]:
         """The paths that have become volumes in place."""
 
+    @_builtins.property
+    def hostnames(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """The host names that slots keep from Compose's containers, by "SERVICE.SLOT"."""
+
     def __init__(
         self,
         *,
@@ -190,10 +195,11 @@ class Takeover(_message.Message):
         closing_reason: _builtins.str = ...,
         completed_jobs: _abc.Iterable[_builtins.str] | None = ...,
         directories: _abc.Iterable[_directories_pb2.DirectoryClaim] | None = ...,
+        hostnames: _abc.Iterable[_types_pb2.StringPair] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "closing_reason", b"closing_reason", "completed_jobs", b"completed_jobs", "containers", b"containers", "directories", b"directories", "failure", b"failure", "log_tail", b"log_tail", "node", b"node", "node_id", b"node_id", "phase", b"phase", "problem", b"problem", "project", b"project", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "closing_reason", b"closing_reason", "completed_jobs", b"completed_jobs", "containers", b"containers", "directories", b"directories", "failure", b"failure", "hostnames", b"hostnames", "log_tail", b"log_tail", "node", b"node", "node_id", b"node_id", "phase", b"phase", "problem", b"problem", "project", b"project", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -301,6 +307,10 @@ class ComposeSetup(_message.Message):
     MOUNTS_FIELD_NUMBER: _builtins.int
     FILE_DIGESTS_FIELD_NUMBER: _builtins.int
     NEIGHBOURS_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
+    IS_IMAGE_LOST_FIELD_NUMBER: _builtins.int
+    UNMOUNTED_DATABASES_FIELD_NUMBER: _builtins.int
+    INSPECTION_ERROR_FIELD_NUMBER: _builtins.int
     image: _builtins.str
     """The image as the file named it."""
     image_id: _builtins.str
@@ -309,6 +319,16 @@ class ComposeSetup(_message.Message):
     """The digest by which that image can be pulled; empty: no registry is known to have it."""
     content_digest: _builtins.str
     """The digest by which `dray up` would name that image after a build."""
+    hostname: _builtins.str
+    """Its host name; empty: it has that of its host or of another container. From `wire_minor` 18 on,
+    like the fields below.
+    """
+    is_image_lost: _builtins.bool
+    """The engine no longer has its image. The fields above describe the image that has that name now;
+    `image_id` is empty if there is none.
+    """
+    inspection_error: _builtins.str
+    """Why it is unknown whether it has such databases; empty: it is known."""
     @_builtins.property
     def image_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The paths that the image declares with `VOLUME`."""
@@ -337,6 +357,10 @@ class ComposeSetup(_message.Message):
     def neighbours(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The running containers of others that are on one of its networks, at most 10."""
 
+    @_builtins.property
+    def unmounted_databases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The paths of the databases that it has written outside its mounts, at most 10."""
+
     def __init__(
         self,
         *,
@@ -350,10 +374,14 @@ class ComposeSetup(_message.Message):
         mounts: _abc.Iterable[_spec_pb2.Mount] | None = ...,
         file_digests: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         neighbours: _abc.Iterable[_builtins.str] | None = ...,
+        hostname: _builtins.str = ...,
+        is_image_lost: _builtins.bool = ...,
+        unmounted_databases: _abc.Iterable[_builtins.str] | None = ...,
+        inspection_error: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["image_process", b"image_process", "process", b"process"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_digest", b"content_digest", "file_digests", b"file_digests", "image", b"image", "image_id", b"image_id", "image_process", b"image_process", "image_volumes", b"image_volumes", "mounts", b"mounts", "neighbours", b"neighbours", "process", b"process", "registry_digest", b"registry_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_digest", b"content_digest", "file_digests", b"file_digests", "hostname", b"hostname", "image", b"image", "image_id", b"image_id", "image_process", b"image_process", "image_volumes", b"image_volumes", "inspection_error", b"inspection_error", "is_image_lost", b"is_image_lost", "mounts", b"mounts", "neighbours", b"neighbours", "process", b"process", "registry_digest", b"registry_digest", "unmounted_databases", b"unmounted_databases"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -190,7 +190,8 @@ def build_container_request(
     shares_hostname = network.name.startswith(("container:", "host")) or security.uts_mode == "host"
     # Programs ask Docker for their own container by their host name: it stays the engine's, the id.
     keeps_id = reaches_docker(template.container)
-    hostname = f"{dns_label(slot.service)}-{slot.slot}"[-63:].lstrip("-")
+    default_hostname = f"{dns_label(slot.service)}-{slot.slot}"[-63:].lstrip("-")
+    hostname = work.project_parts.get_imported_hostname(slot.service, slot.slot) or default_hostname
     return ContainerRequest(
         name=format_container_name(work),
         identity=work.identity,

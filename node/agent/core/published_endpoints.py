@@ -266,7 +266,7 @@ def build_endpoint(
         for network, attachment in attached
         for alias in (*attachment.aliases, *container_names)
     }
-    if attached and (hostname := _format_hostname_alias(task, entry, state, node)):
+    if attached and (hostname := _format_hostname_alias(task, entry, parts, state, node)):
         aliases.add((HOSTNAME_NETWORK, hostname))
     if entry.confinement is not None:
         aliases.add(TENANT_ALIAS)
@@ -305,12 +305,18 @@ def build_endpoint(
 
 
 def _format_hostname_alias(
-    task: TaskAssignment, entry: TaskSpecEntry, state: TaskState, node: PlaceholderValues
+    task: TaskAssignment,
+    entry: TaskSpecEntry,
+    parts: ProjectParts,
+    state: TaskState,
+    node: PlaceholderValues,
 ) -> str:
     """Return the host name to publish; empty for `web-1`, which peers derive from the slot."""
     container, slot = entry.template.container, task.slot
     if not container.hostname:
-        return state.container_id[:_SHORT_ID_LENGTH] if reaches_docker(container) else ""
+        if reaches_docker(container):
+            return state.container_id[:_SHORT_ID_LENGTH]
+        return parts.get_imported_hostname(slot.service, slot.slot)
     if entry.is_job and job_of_run(slot.service):  # a run must not get its service's traffic
         return ""
     if not has_placeholders(container.hostname):

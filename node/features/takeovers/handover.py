@@ -71,8 +71,7 @@ class Handover:
     async def resume(self) -> None:
         """Give the containers their restart policies, and start those that ran."""
         await self._check_no_task_runs()
-        for container in self._containers:
-            await self._node.journals.prepare_restart(container.container_id)
+        await self._node.journals.prepare_restart([c.container_id for c in self._containers])
         problems = []
         for container in self._containers:
             try:
@@ -95,7 +94,8 @@ class Handover:
 
     async def _for_journals(self, step: Callable[[str], Awaitable[None]]) -> None:
         """Take a step for each container; a failure returns the project, which may be down."""
-        for container in self._containers:
+        # Where several have a journal of one file, the first one counts.
+        for container in sorted(self._containers, key=lambda container: not container.is_running):
             try:
                 await step(container.container_id)
             except DrayError as error:

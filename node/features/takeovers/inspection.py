@@ -49,9 +49,12 @@ async def inspect_containers(
     for container_id in ids:
         if (details := await engine.inspect(container_id)) is None:
             continue
-        image = await engine.inspect_image(details["Image"])
-        setup = parse_container_setup(details, image, entries)
-        setup = replace(setup, file_digests=await asyncio.to_thread(_hash_mounted_files, setup))
+        # containerd's image store forgets an image when a build or a pull takes its tag.
+        own_image = await engine.inspect_image(details["Image"])
+        image = own_image or await engine.inspect_image(details["Config"]["Image"])
+        setup = parse_container_setup(details, image or {}, entries)
+        file_digests = await asyncio.to_thread(_hash_mounted_files, setup)
+        setup = replace(setup, file_digests=file_digests, is_image_lost=own_image is None)
         ports = await read_listening_ports(details)
         containers.append(replace(parse_container(details), listening_ports=ports, setup=setup))
     return await asyncio.gather(*(_confirm_digest(node, container) for container in containers))
@@ -82,7 +85,7 @@ def _hash_mounted_files(setup: ComposeSetup) -> StringMap:
 async def _confirm_digest(node: Node, container: ComposeContainer) -> ComposeContainer:
     """Drop a digest that no registry knows: containerd's image store gives one to every image."""
     setup = container.setup
-    if setup is None or setup.registry_digest != setup.image_id:
+    if setup is None or not setup.image_id or setup.registry_digest != setup.image_id:
         return container
     with contextlib.suppress(DrayError, TimeoutError):  # then nodes copy the image
         async with asyncio.timeout(_REGISTRY_TIMEOUT_S):

@@ -14,6 +14,7 @@ from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_
 from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.core.compose import summarize_projects
 from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT
+from dray.node.runtime.docker.images import find_image
 from dray.views import ComposeProject
 
 PROJECTS_MAX: Final = 100
@@ -43,11 +44,9 @@ class ComposeEngine:
         details: EngineJson | None = await self._call("GET", container_id, "/json")
         return details
 
-    async def inspect_image(self, image_id: str) -> EngineJson:
-        """Return an image's description."""
-        path = f"/images/{quote_path_segment(image_id)}/json"
-        details: EngineJson = await self._client.call("GET", path)
-        return details
+    async def inspect_image(self, name: str) -> EngineJson | None:
+        """Return the description of the image with an id or a tag; None: it does not exist."""
+        return await find_image(self._client, name)
 
     async def set_restart_policy(self, container_id: str, policy: str) -> None:
         """Set what `docker update --restart` sets."""

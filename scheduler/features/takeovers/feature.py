@@ -59,6 +59,7 @@ TIMEOUT_S_MAX: Final = 86_400.0
 _CONCURRENT_NODES_MAX: Final = 32
 _LISTED_PROJECTS_MAX: Final = 1_000
 _SHOWN_MAX: Final = 10
+_INSPECTION_WIRE_MINOR: Final = 18  # the first whose nodes fill in all of `ComposeSetup`
 
 
 class TakeoverHandlers(Handlers):
@@ -144,12 +145,16 @@ class TakeoverHandlers(Handlers):
             timeout_s=request.timeout_s,
             completed_jobs=tuple(plan.completed_jobs),
             directories=claims,
+            hostnames=string_map(plan.hostnames),
         )
         result = await self._apply(request, plan, takeover, intent, is_dry_run=True)
         await self._check_placement(result.state.snapshot, takeover)
         if request.write.dry_run:
             # The planner's notes, such as "shop/web: waits for …", only repeat that tasks are held.
             warnings = [text for text in result.warnings if not text.startswith(f"{spec.name}/")]
+            if kept := [f"{slot} ({name})" for slot, name in takeover.hostnames]:
+                slots = join_truncated(kept, _SHOWN_MAX)
+                warnings.append(f"note: these replicas keep their host names: {slots}")
             if reason := find_closing_reason(result.state.snapshot, takeover):
                 warnings.append(f"there will be no way back to Compose: {reason}")
             result = replace(result, warnings=tuple(warnings))
@@ -172,6 +177,7 @@ class TakeoverHandlers(Handlers):
     ) -> TakeoverPlan:
         """Return the plan for the containers as they are now, unless it must be refused."""
         await asyncio.to_thread(check_project, spec)
+        self._check_node_release(node)
         command = ComposeCommand(ComposeAction.INSPECT, spec.name)
         reports = await send_command(
             self._environment.relays, node.node_id, command, INSPECT_TIMEOUT_S
@@ -186,7 +192,7 @@ class TakeoverHandlers(Handlers):
         if plan.obstacles:
             raise FailedPrecondition(
                 _list_reasons(f"{spec.name} cannot be imported as it runs", plan.obstacles),
-                hint="use the files that Compose used, or run `docker compose up -d` first",
+                hint="nothing was stopped. If the files have changed, use those that Compose used",
             )
         if plan.differences and not (request.accepts_differences or request.write.dry_run):
             raise FailedPrecondition(
@@ -194,6 +200,16 @@ class TakeoverHandlers(Handlers):
                 hint="run `docker compose up -d` first, or accept that with --force",
             )
         return plan
+
+    def _check_node_release(self, node: NodeRecord) -> None:
+        leader = self._states.current().leader_state
+        observed = leader.observed.nodes.get(node.node_id) if leader else None
+        if observed and observed.info and 0 < observed.info.wire_minor < _INSPECTION_WIRE_MINOR:
+            raise FailedPrecondition(
+                f"{node.name} runs an earlier release of dray, which cannot check the host names "
+                "and databases of containers",
+                hint="finish the upgrade first",
+            )
 
     async def _claim_directories(
         self, request: Any, project: str, claims: Sequence[DirectoryClaim], *, is_dry_run: bool

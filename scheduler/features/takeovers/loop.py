@@ -86,7 +86,11 @@ class TakeoverLoop:
         if takeover.keeps_containers and progress.find_closing_reason(snapshot, takeover):
             return True
         age_s = self._environment.clock.unix_s() - takeover.started_unix_s
-        return takeover.project not in snapshot.projects and age_s > RETENTION_S
+        if takeover.project in snapshot.projects or age_s <= RETENTION_S:
+            return False
+        # The data of a removed project may still be stored under its host names.
+        pins = (pin for pin in snapshot.volume_pins.values() if not pin.is_removed)
+        return not (takeover.hostnames and any(pin.project == takeover.project for pin in pins))
 
     async def _drive(self, project: str) -> None:
         environment = self._environment

@@ -82,6 +82,8 @@ class PushCache:
             records = [record for record, _ in filter(None, map(self.find_revision, keys))]
             parts = _project_parts(self.snapshot, assignment, project, records)
             parts = replace(parts, held_services=list_held_services(self.snapshot, parts))
+            if takeover := self.snapshot.takeovers.get(project):
+                parts = replace(parts, imported_hostnames=takeover.hostnames)
             if not parts.volumes:  # only those depend on the node and on its slots
                 self._parts[project, keys] = parts
         return parts

@@ -9,14 +9,34 @@ from dataclasses import replace
 import pytest
 
 from dray.client import Write
+from dray.cluster.directories import make_directory_volume_name
 from dray.errors import AlreadyExists, FailedPrecondition, Unavailable
-from dray.model import AttemptState, Health, Mount, MountKind, ServiceKey, TaskPorts
+from dray.model import (
+    AttemptState,
+    Health,
+    LocalDirectory,
+    Mount,
+    MountKind,
+    ServiceKey,
+    TaskPorts,
+    VolumeSpec,
+)
 from dray.names import RequestId
+from dray.node.agent.core.container_request import AttemptSpec, build_container_request
+from dray.node.agent.core.published_endpoints import build_endpoint
+from dray.node.agent.core.task import TaskState
+from dray.node.dns.core.hostnames import read_hostname
+from dray.node.runtime.interface import ContainerNetwork
+from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.features.takeovers import loop
+from dray.scheduler.features.takeovers.core import progress, writes
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile import CreateTask, reconcile
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import takeover_key
+from dray.scheduler.store.core.keys import takeover_key, volume_key
+from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.scheduler.store.interface import Put
 from dray.views import (
     ComposeAction,
@@ -27,12 +47,14 @@ from dray.views import (
     DataEntry,
     DataInventory,
     DataWriter,
+    DirectoryClaim,
+    DirectoryReport,
     TakeoverPhase,
 )
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import DEADLINE_S, FakeRelay, cluster, running
 from tests.contract.sync.rig import FENCE, run_in_background
-from tests.support.builders import CountingIds, a_node, a_slot, a_task, an_id, node_id
+from tests.support.builders import CLUSTER_ID, CountingIds, a_node, a_slot, a_task, an_id, node_id
 from tests.unit.dray.compose.loading import load_project
 
 TARGET = "/var/lib/postgresql/data"
@@ -42,6 +64,7 @@ services:
   web: {{image: web, restart: always, depends_on: {{db: {{condition: service_healthy}}}}}}
 volumes: {{data: {{}}}}
 """
+CALL = WriteContext(RequestId(an_id(9)), 0.0)
 DB, WEB = a_task(1, a_slot(1, "db")), a_task(2, a_slot(1, "web"))
 
 
@@ -73,6 +96,9 @@ class Rig:
     @asynccontextmanager
     async def open(self, node, request):
         """Play the node's part."""
+        if request.directory is not None:
+            yield FakeRelay([DirectoryReport()], request)
+            return
         if (command := request.compose) is None:
             async with self._open(node, request) as relay:
                 yield relay
@@ -90,6 +116,11 @@ class Rig:
         """Begin a takeover."""
         project = await asyncio.to_thread(load_project, text)
         return await self.client.start_takeover(project, "n2", write or Write(), **options)
+
+    async def change(self, **changes):
+        """Change the stored takeover."""
+        takeover = replace(self.snapshot.takeovers["shop"], **changes)
+        await self.made.write(Put(takeover_key("shop"), encode(takeover)))
 
     async def begin_term(self):
         """End the loop, and start one that knows only what is stored."""
@@ -279,3 +310,123 @@ async def test_the_result_of_undoing_an_old_import_is_kept():
         returned = replace(returning, phase=TakeoverPhase.RETURNED)
         expiry = loop.TakeoverLoop(rig.made.first.app, FENCE)
         assert not expiry._is_due(replace(rig.snapshot, projects={}), returned)
+
+
+async def test_an_imported_host_name_outlasts_later_deployments():
+    """Only its own slot has it, peers resolve it, and it is kept as long as the data."""
+    async with two_nodes() as rig:
+        db, web = rig.containers
+        rig.containers = (replace(db, setup=replace(db.setup, hostname="0123456789ab")), web)
+        await rig.take_over()
+        await rig.client.apply_project(await asyncio.to_thread(load_project, FILE))
+        task = replace(DB, service_revision=rig.snapshot.services[DB.slot.service_key].revision)
+        await rig.made.assign({2: [task]})
+        push = build_assignment_push(rig.snapshot, node_id(2))
+        [entry], [parts] = push.assignment.specs, push.projects
+        for slot, hostname in ((1, "0123456789ab"), (2, "db-2")):
+            work = AttemptSpec(CLUSTER_ID, "n2", a_task(1, a_slot(slot, "db")), entry, parts, 1)
+            request = build_container_request(work, ContainerNetwork(), mounts=(), shared={})
+            assert request.hostname == hostname
+        state = TaskState(task.task_id, task.slot, task.service_revision)
+        assert read_hostname(build_endpoint(task, entry, parts, state, "")) == "0123456789ab"
+        old = replace(rig.snapshot.takeovers["shop"], started_unix_s=1.0)
+        expiry = loop.TakeoverLoop(rig.made.first.app, FENCE)
+        assert not expiry._is_due(replace(rig.snapshot, projects={}), old)
+        assert expiry._is_due(replace(rig.snapshot, projects={}, volume_pins={}), old)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"node_id": node_id(1), "is_adopted": True},
+        {"node_id": node_id(1), "is_adopted": False, "generation": 2},
+        {"operation": VolumeOperation("1", "move", "stop", node_id=node_id(1))},
+    ],
+)
+async def test_an_import_is_not_undone_once_its_volume_moves(changes):
+    """Also before the leader has removed Compose's containers, and after an incomplete return."""
+    async with two_nodes() as rig:
+        await rig.take_over()
+        await rig.term.aclose()
+        pin = replace(rig.snapshot.volume_pins[VolumeKey("shop", "shop_data")], **changes)
+        await rig.made.write(Put(volume_key("shop", "shop_data"), encode(pin)))
+        with pytest.raises(FailedPrecondition, match="shop_data has left n2"):
+            await rig.client.end_takeover("shop", is_undo=True)
+        done = rig.snapshot.takeovers["shop"]
+        returned = replace(done, phase=TakeoverPhase.RETURNED, problem="shop-db-1 has exited")
+        later = replace(rig.snapshot, projects={}, takeovers={"shop": returned})
+        with pytest.raises(FailedPrecondition, match="shop_data has left n2"):
+            writes.end_takeover(later, "shop", CALL, is_undo=True)
+        await rig.begin_term()
+        await rig.wait(TakeoverPhase.CLOSED)
+        assert ComposeAction.RESUME not in rig.actions
+
+
+async def test_an_undo_is_refused_where_compose_would_not_get_the_current_data():
+    """Its containers are stopping, its node or directory is gone, or dray runs it again."""
+    async with two_nodes() as rig:
+        await rig.start()
+        with pytest.raises(FailedPrecondition, match="are being stopped"):
+            await rig.client.end_takeover("shop", is_undo=True)
+        await rig.change(phase=TakeoverPhase.RETURNED, problem="shop-db-1 has exited")
+        with pytest.raises(FailedPrecondition, match="has returned"):
+            await rig.client.end_takeover("shop", is_undo=True)
+        name = make_directory_volume_name("shop", "./data")
+        volume = VolumeSpec("./data", name, local=LocalDirectory())
+        claim = DirectoryClaim(volume, "/srv/shop/data", ("n2",), True)
+        await rig.change(phase=TakeoverPhase.DONE, problem="", directories=(claim,))
+        with pytest.raises(FailedPrecondition, match="node n2 was removed"):
+            writes.end_takeover(replace(rig.snapshot, nodes={}), "shop", CALL, is_undo=True)
+        pin = rig.snapshot.volume_pins[VolumeKey("shop", "shop_data")]
+        pin = replace(pin, volume=name, node_id=node_id(1), node_name="n1", is_adopted=False)
+        await rig.made.write(Put(volume_key("shop", name), encode(pin)))
+        with pytest.raises(FailedPrecondition, match="would start on old data"):
+            await rig.client.end_takeover("shop", is_undo=True)
+
+
+async def test_an_import_does_not_begin_beside_other_data_or_earlier_releases():
+    """Nor while the last one runs."""
+    async with two_nodes() as rig:
+        observed = rig.made.observed
+        node = observed.nodes[node_id(2)]
+        older = {node_id(2): replace(node, info=replace(node.info, wire_minor=17))}
+        rig.made.lead(observed=replace(observed, nodes={**observed.nodes, **older}))
+        with pytest.raises(FailedPrecondition, match="n2 runs an earlier release"):
+            await rig.start()
+        rig.made.lead()
+        await rig.start()
+        with pytest.raises(FailedPrecondition, match="has not ended"):
+            await rig.start()
+        removed = replace(rig.snapshot, projects={}, takeovers={})
+        with pytest.raises(FailedPrecondition, match="has left shop_data on n2"):
+            writes.check_importable(removed, "shop", a_node(1))
+        managers = {an_id(n): SchedulerRecord(an_id(n), "", f"0.{n}") for n in (1, 2)}
+        with pytest.raises(FailedPrecondition, match="different releases"):
+            writes.check_importable(replace(removed, schedulers=managers), "shop", a_node(2))
+
+
+async def test_a_node_that_does_not_report_neither_completes_an_import_nor_its_return():
+    """Its last reports may be outdated, and its tasks may still run."""
+    async with two_nodes() as rig:
+        await rig.start()
+        await rig.change(phase=TakeoverPhase.STARTING)
+        rig.made.observed = replace(rig.made.observed, nodes={})
+        await rig.run_tasks(running(DB, health=Health.HEALTHY), running(WEB))
+        await rig.begin_term()
+        await rig.wait(TakeoverPhase.STARTING, has_problem=True)
+        await rig.client.end_takeover("shop", is_undo=True)
+        await rig.wait(TakeoverPhase.RETURNING, has_problem=True)
+        await rig.term.aclose()
+        assert progress.may_have_tasks(rig.made.first.app.states.current(), "shop")
+        await rig.made.assign({2: []})
+        rig.made.lead(planned_revision=1)  # a plan from before the undo may still assign tasks
+        assert progress.may_have_tasks(rig.made.first.app.states.current(), "shop")
+        assert ComposeAction.RESUME not in rig.actions
+
+
+async def test_an_import_whose_services_never_serve_returns_to_compose():
+    """After the user's timeout."""
+    async with two_nodes() as rig:
+        await rig.start(timeout_s=0.01)
+        await rig.begin_term()
+        assert "does not serve after" in (await rig.wait(TakeoverPhase.RETURNED)).failure

@@ -11,6 +11,7 @@ import pytest
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.e2e.docker_compose import ComposeProject
 from tests.lab.etcd import EtcdCluster
+from tests.support.fakes.sqlite_containers import CREATE_TABLE, count_rows, insert, run_and_crash
 
 COMPOSE: Final = """
 x-box: &box {image: "dray-test/busybox:1", init: true}
@@ -25,7 +26,7 @@ services:
     restart: always
     command: [sh, -c, "echo started | tee -a /data/log >>/anonymous/log; exec sleep 1d"]
     environment: {LEVEL: "${LEVEL}"}
-    volumes: ["data:/data", /anonymous]
+    volumes: ["data:/data", /anonymous, "./app.db:/app.db"]
     networks: {default: {ipv4_address: 172.29.0.5}}
     depends_on: {seed: {condition: service_completed_successfully}}
   web:
@@ -59,6 +60,8 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
     lab = lab_factory(2)
     manager, host = lab.hosts
     site = ComposeProject(host, "site", {"docker-compose.yml": COMPOSE, ".env": "LEVEL=1\n"})
+    run_and_crash(tmp_path / "app.db", CREATE_TABLE)
+    host.exec(["cp", str(tmp_path / "app.db"), str(site.directory)])
     command = ("import", "compose", "site", "--yes")
     with (
         EtcdCluster(1, tmp_path, hosts=[manager]) as etcd,
@@ -84,11 +87,14 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         status, _, errors = cluster.try_dray(*command, "--force", "--timeout", "5s", limit_s=120.0)
         assert (status, "db does not serve" in errors) == (3, True), errors
         assert site.list_states() == UNDER_COMPOSE
-        cluster.wait(lambda: _is_served(cluster, host), "Compose's container listens again")
+        assert _is_served(cluster, host)
         site.write("docker-compose.yml", COMPOSE)
 
         host.exec(["docker", "exec", "the-db", "sh", "-c", "echo mark >/anonymous/log"])
+        hostname = host.exec(["docker", "exec", "the-db", "hostname"]).stdout
+        _commit_to_journal(site, "the-db", tmp_path / "compose.db")
         _import_with_interruptions(cluster, site, command)
+        assert cluster.dray("exec", "site/db", "hostname") == hostname
         assert set(site.list_states().values()) == {("exited", "no")}
         assert _is_served(cluster, host)
         assert cluster.dray("exec", "site/db", "cat", "/anonymous/log") == "mark\nstarted\n"
@@ -99,11 +105,16 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         assert {change["change"] for change in changes} == {"unchanged"}, changes
 
         cluster.dray("exec", "site/db", "sh", "-c", "echo later >/anonymous/log")
+        task = host.exec(["docker", "ps", "-qf", "name=dray-site-db"]).stdout.strip()
+        _commit_to_journal(site, task, tmp_path / "task.db")
         cluster.dray(*command, "--undo", limit_s=120.0)
         assert site.list_states() == UNDER_COMPOSE
-        cluster.wait(lambda: _is_served(cluster, host), "Compose's container listens again")
+        assert _is_served(cluster, host)
         log = host.exec(["docker", "exec", "the-db", "cat", "/anonymous/log"]).stdout
         assert log == "later\nstarted\n"
+        for suffix in ("", "-wal"):
+            host.exec(["docker", "cp", f"the-db:/app.db{suffix}", f"{tmp_path}/now.db{suffix}"])
+        assert count_rows(tmp_path / "now.db") == 20
 
         cluster.dray(*command, limit_s=120.0)
         volumes = _list_volumes(site)
@@ -119,6 +130,13 @@ def _import_with_interruptions(cluster: Cluster, site: ComposeProject, command) 
         cluster.wait(lambda: site.list_states()["db"][1] == "no", "the import has begun")
     cluster.start_node(site.host)  # in place of the running one
     cluster.dray(*command, limit_s=120.0)
+
+
+def _commit_to_journal(site: ComposeProject, container: str, copy: Path) -> None:
+    """Give a container the journal that SQLite leaves after ten more rows."""
+    site.host.exec(["cp", f"{site.directory}/app.db", str(copy)])
+    run_and_crash(copy, insert(10))
+    site.host.exec(["docker", "cp", f"{copy}-wal", f"{container}:/app.db-wal"])
 
 
 def _is_served(cluster: Cluster, host) -> bool:

@@ -110,7 +110,10 @@ def parse_container_setup(
 
     Its registry digest is unconfirmed if it equals the image's id.
     """
-    reference, image_id = details["Config"].get("Image") or "", details["Image"]
+    reference, image_id = details["Config"].get("Image") or "", image.get("Id", "")
+    network_mode = details["HostConfig"].get("NetworkMode") or ""
+    modes = (network_mode.partition(":")[0], details["HostConfig"].get("UTSMode"))
+    shares_hostname = "host" in modes or "container" in modes
     digests = dict(text.split("@", 1) for text in image.get("RepoDigests") or ())
     by_repository = {repository_of(name): digest for name, digest in digests.items()}
     project = details["Config"]["Labels"][LABEL_COMPOSE_PROJECT]
@@ -133,6 +136,7 @@ def parse_container_setup(
         _parse_process(image.get("Config") or {}),
         parse_setup(details).spec.mounts,
         neighbours=tuple(sorted(neighbours)[:_NEIGHBOURS_MAX]),
+        hostname="" if shares_hostname else details["Config"].get("Hostname") or "",
     )
 
 

@@ -94,6 +94,9 @@ class ProjectMounts:
             volume = self._volumes.get(new.source) if old.kind is MountKind.VOLUME else None
             if volume is not None and not volume.external:
                 result.named_volumes[volume.name] = volume.key
+            if new.read_only != old.read_only:
+                access = "read-only" if new.read_only else "writable"
+                result.differences.append(f"{old.target} becomes {access}")
             if not old.read_only and not is_everywhere(source):
                 result.data.append(source)
             return

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import graphlib
+import re
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.anonymous_volumes import AnonymousVolumeKey
+from dray.cluster.docker_sockets import reaches_docker
 from dray.images import imported_reference, is_reference, names_registry, sent_reference
 from dray.model import (
     JOB_KINDS,
@@ -18,6 +20,7 @@ from dray.model import (
     PullPolicy,
     ServiceModeKind,
     ServiceSpec,
+    VolumeLoss,
     string_map,
 )
 from dray.names import pre_start_name
@@ -33,6 +36,7 @@ from dray.views.text import join_truncated
 
 _STORED_PORTS_MAX: Final = 64  # of a container
 _NAMES_SHOWN_MAX: Final = 5
+_GENERATED_HOSTNAME_PATTERN: Final = re.compile(r"[0-9a-f]{12}")  # the start of a container's id
 _ANONYMOUS_OWNER: Final = "import"  # in a volume's key, in place of the first task's id
 
 
@@ -44,6 +48,7 @@ class TakeoverPlan:
         project: The project as it is stored.
         containers: All of Compose's, as `Takeover` has them.
         image_tags: The ids of the images that need a name, by that name.
+        hostnames: As in `Takeover`.
         obstacles: Why it cannot be done: data would be left behind, or have two writers.
         differences: What else would change; a user may accept these.
     """
@@ -53,6 +58,7 @@ class TakeoverPlan:
     services: list[ServiceTakeover] = field(default_factory=list)
     completed_jobs: list[str] = field(default_factory=list)
     image_tags: dict[str, str] = field(default_factory=dict)
+    hostnames: dict[str, str] = field(default_factory=dict)
     obstacles: list[str] = field(default_factory=list)
     differences: list[str] = field(default_factory=list)
 
@@ -87,6 +93,7 @@ class _Planner:
         self._built_services = frozenset(built_services)
         self._mounts = ProjectMounts(project, directories)
         self._stages = _number_stages(project.services)
+        self._lenders = {name for service in project.services for name in service.task.lenders}
         self._now_unix_s = now_unix_s
 
     def plan(self, containers: Sequence[ComposeContainer]) -> TakeoverPlan:
@@ -196,13 +203,58 @@ class _Planner:
             changes = (*compare_process(service, setup), *compare_ports(service, container))
             self._plan.differences += (f"{name}: {t}" for t in (*changes, *mounts.differences))
         data += mounts.data
+        if service.mode.kind not in JOB_KINDS:
+            self._plan_hostname(service, container, slot, has_data=bool(mounts.data))
         adopted = dict(mounts.named_volumes)
         for volume, path in mounts.anonymous_volumes.items():
             if service.mode.kind not in JOB_KINDS:  # each task of a job gets new ones
                 adopted[volume] = str(AnonymousVolumeKey(name, slot, _ANONYMOUS_OWNER, path))
         return replace(container, adopted_volumes=string_map(adopted))
 
+    def _plan_hostname(
+        self, service: ServiceSpec, container: ComposeContainer, slot: int, *, has_data: bool
+    ) -> None:
+        """Keep a container's host name, under which programs such as RabbitMQ store their data."""
+        plan, spec, actual = self._plan, service.task.container, _get_setup(container).hostname
+        if not actual or actual == spec.hostname:
+            return
+        if not spec.hostname and _GENERATED_HOSTNAME_PATTERN.fullmatch(actual):
+            # A container that joins this one's network also gets its host name.
+            may_name_data = has_data or service.name in self._lenders
+            # A program that asks Docker about itself needs the id of its new container.
+            if not may_name_data or reaches_docker(spec):
+                return
+            if service.mode.kind is not ServiceModeKind.GLOBAL:  # its slots are not known yet
+                plan.hostnames[f"{service.name}.{slot}"] = actual
+                return
+        text = f"{service.name}: its host name would change; set `hostname: {actual}` to keep it"
+        if has_data:
+            plan.obstacles.append(text)
+        elif container.is_running:
+            plan.differences.append(text)
+
+    def _check_unmounted_databases(
+        self, container: ComposeContainer, service: ServiceSpec | None
+    ) -> None:
+        """Refuse a database in a container itself: no task gets it, and it is removed later."""
+        setup, name = _get_setup(container), container.service
+        is_job = not name or (service is not None and service.mode.kind in JOB_KINDS)
+        if is_job or (service is not None and service.dray.volume_loss is VolumeLoss.ACCEPT):
+            return
+        if setup.unmounted_databases:
+            paths = join_truncated(setup.unmounted_databases, _NAMES_SHOWN_MAX)
+            self._plan.obstacles.append(
+                f"{name}: {container.name} has a database outside its mounts, at {paths} (copy it "
+                "out with `docker cp` and mount it, or set `x-dray.volume_loss: accept`)"
+            )
+        elif setup.inspection_error:
+            self._plan.obstacles.append(
+                f"{name}: it is unknown whether {container.name} has a database outside its "
+                f"mounts: {setup.inspection_error} (retry, or set `x-dray.volume_loss: accept`)"
+            )
+
     def _keep(self, container: ComposeContainer, service: ServiceSpec | None) -> None:
+        self._check_unmounted_databases(container, service)
         stored = replace(container, setup=None, ports=container.ports[:_STORED_PORTS_MAX])
         if service is not None:
             grace_s = service.task.container.stop_grace_s
@@ -215,6 +267,12 @@ class _Planner:
         """Return a service with the image that its containers run, named as `dray up` would."""
         setup, image = _get_setup(containers[0]), service.task.container.image
         reference, is_built = image.reference, service.name in self._built_services
+        lost = f"{service.name}: Docker no longer has the image of {containers[0].name}"
+        if not setup.image_id:
+            self._plan.obstacles.append(f"{lost} (build or pull {setup.image} again)")
+            return service
+        if any(_get_setup(c).is_image_lost and c.is_running for c in containers):
+            self._plan.differences.append(f"{lost}; it gets the current {setup.image}")
         if len({_get_setup(container).image_id for container in containers}) > 1:
             text = f"its containers run different images; all get that of {containers[0].name}"
             self._plan.differences.append(f"{service.name}: {text}")

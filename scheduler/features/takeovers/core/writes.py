@@ -95,7 +95,7 @@ def end_takeover(snapshot: Snapshot, project: str, call: WriteContext, *, is_und
     ):
         raise FailedPrecondition(f"project {project} has returned to `docker compose` already")
     reason = takeover.closing_reason
-    if phase is TakeoverPhase.DONE:
+    if phase in (TakeoverPhase.DONE, TakeoverPhase.RETURNED):
         reason = find_closing_reason(snapshot, takeover)
     if reason:
         raise FailedPrecondition(

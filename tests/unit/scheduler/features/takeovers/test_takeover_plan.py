@@ -164,3 +164,45 @@ def test_image_defaults_and_port_ranges_are_not_reported_as_differences():
     ports = tuple(PublishedPort(n, n + 1000, host_ip="::") for n in range(7000, 7200))
     container = a_container(ports=ports, process=process, image_process=process)
     assert not plan_web("ports: ['8000-8199:7000-7199']", container).differences
+
+
+@pytest.mark.parametrize(
+    ("keys", "setup", "kept", "counts"),
+    [
+        ("volumes: [/data]", {"mounts": (ANONYMOUS,)}, True, (0, 0)),
+        ("", {}, False, (0, 0)),
+        ("hostname: mq", {"hostname": "mq"}, False, (0, 0)),
+        ("hostname: mq", {}, False, (0, 1)),
+        ("hostname: mq, volumes: [/data]", {"mounts": (ANONYMOUS,)}, False, (1, 0)),
+        ("volumes: [/data]", {"mounts": (ANONYMOUS,), "hostname": "mq"}, False, (1, 0)),
+    ],
+)
+def test_a_container_with_data_keeps_its_host_name_or_is_refused(keys, setup, kept, counts):
+    """Without data, another name in the file is a difference that a user may accept."""
+    plan = plan_web(keys, a_container(number=3, **{"hostname": "0123456789ab", **setup}))
+    assert plan.hostnames == ({"web.1": "0123456789ab"} if kept else {})
+    assert (len(plan.obstacles), len(plan.differences)) == counts
+
+
+@pytest.mark.parametrize("state", ["running", "stopped"])
+@pytest.mark.parametrize("setup", [{"unmounted_databases": ("/a.db",)}, {"inspection_error": "x"}])
+def test_a_database_that_may_be_inside_a_container_is_an_obstacle(setup, state):
+    """Unless the file accepts its loss."""
+    container = a_container(state=state, **setup)
+    [obstacle] = plan_web("", container).obstacles
+    assert obstacle.startswith("web: ")
+    assert plan_web("x-dray: {volume_loss: accept}", container).obstacles == []
+
+
+def test_a_lost_image_is_replaced_only_with_the_users_consent():
+    """Without another image of that name, the service is refused."""
+    [difference] = plan_web("", a_container(is_image_lost=True)).differences
+    [obstacle] = plan_web("", a_container(is_image_lost=True, image_id="")).obstacles
+    assert (difference[:5], obstacle[:5]) == ("web: ", "web: ")
+
+
+def test_a_mount_that_becomes_read_only_is_a_difference():
+    """The program's writes would fail."""
+    container = a_container(mounts=(Mount(MountKind.BIND, "/srv/a", "/a"),))
+    plan = plan_web('volumes: ["/srv/a:/a:ro"]', container)
+    assert plan.differences == ["web: /a becomes read-only"]
