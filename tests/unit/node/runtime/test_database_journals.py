@@ -8,14 +8,23 @@ import os
 import shutil
 import time
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from dray.clock import SystemClock
 from dray.errors import NotFound, Unavailable
-from dray.model import ContainerSpec, ImageOptions, Mount, MountKind, VolumeOptions
+from dray.model import ContainerSpec, ImageOptions, Mount, MountKind, ProjectParts, VolumeOptions
+from dray.node.agent.core.container_request import AttemptSpec, build_container_request
+from dray.node.agent.core.stop_gate import StopCause, decide_stop
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.tasks.task_steps import TaskStepExecutor
+from dray.node.runtime.interface import ContainerNetwork, ContainerState
 from dray.node.volumes.journals import core, files, records
 from dray.node.volumes.journals.keeper import JournalKeeper, list_file_mounts
+from tests.support.clusters.node_agent import CLUSTER, IMAGE, a_task, an_entry
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 from tests.support.fakes.sqlite_containers import (
     CREATE_TABLE,
     SqliteRuntime,
@@ -242,3 +251,27 @@ def test_only_files_whose_journal_is_in_the_container_are_recorded():
     ]
     spec = ContainerSpec(ImageOptions("app"), mounts=(*recorded, *others))
     assert list_file_mounts(spec) == recorded
+
+
+async def test_a_task_does_not_start_end_or_lose_its_container_before_the_recovery():
+    """A move begins when the task has ended."""
+    clock, others, journals = SystemClock(), AsyncMock(), AsyncMock()
+    journals.prepare_start.side_effect = journals.recover.side_effect = Unavailable("disk full")
+    runtime = FakeRuntime(FakeEngine(clock.unix_s, images=[IMAGE]))
+    steps = TaskStepExecutor(
+        runtime, others, others, others, clock, Mock(), others, others, journals=journals
+    )
+    entry = an_entry(mounts=(Mount(MountKind.BIND, "/srv/app.db", "/app.db"),))
+    work = AttemptSpec(CLUSTER, "n1", a_task(), entry, ProjectParts("shop"), 1)
+    request = build_container_request(work, ContainerNetwork(), mounts=(), shared={})
+    container_id = (await runtime.create(request)).container_id
+    state = TaskState(work.task.task_id, work.task.slot, container_id=container_id)
+    with pytest.raises(Unavailable, match="disk full"):
+        await steps.start(work, state)
+    await runtime.start(container_id)
+    for _ in ("running", "exited"):
+        with pytest.raises(Unavailable, match="disk full"):
+            await steps.stop(work, state, decide_stop(StopCause.ORDERED))
+    with pytest.raises(Unavailable, match="disk full"):
+        await steps.clean_up_task(work, state)
+    assert (await runtime.inspect(container_id)).state is ContainerState.EXITED
