@@ -22,11 +22,14 @@ from dray.node.runtime.docker.core.compose import (
     parse_container,
     parse_container_setup,
 )
+from dray.node.volumes.inventory.layers import find_layer_databases
 from dray.views import ComposeContainer, ComposeSetup
 
 CONTAINERS_MAX: Final = 500
 _PORTS_MAX: Final = 64
 _EPHEMERAL_PORT_MIN: Final = 32_768  # these differ after each start
+_SEARCH_TIMEOUT_S: Final = 40.0  # for all containers; the leader waits 60 s for the response
+_CONCURRENT_SEARCHES_MAX: Final = 4
 _REGISTRY_TIMEOUT_S: Final = 5.0
 
 
@@ -57,6 +60,8 @@ async def inspect_containers(
         setup = replace(setup, file_digests=file_digests, is_image_lost=own_image is None)
         ports = await read_listening_ports(details)
         containers.append(replace(parse_container(details), listening_ports=ports, setup=setup))
+    searches = asyncio.Semaphore(_CONCURRENT_SEARCHES_MAX)
+    containers = await asyncio.gather(*(_add_databases(node, c, searches) for c in containers))
     return await asyncio.gather(*(_confirm_digest(node, container) for container in containers))
 
 
@@ -80,6 +85,22 @@ def _hash_mounted_files(setup: ComposeSetup) -> StringMap:
                 with open(mount.source, "rb") as file:
                     digests[mount.target] = hashlib.sha256(file.read(CONTENT_BYTES_MAX)).hexdigest()
     return string_map(digests)
+
+
+async def _add_databases(
+    node: Node, container: ComposeContainer, searches: asyncio.Semaphore
+) -> ComposeContainer:
+    """Add the databases outside a container's mounts, or why they are unknown."""
+    assert container.setup is not None
+    try:
+        async with asyncio.timeout(_SEARCH_TIMEOUT_S), searches:
+            found = await find_layer_databases(node.runtime, container.container_id)
+        setup = replace(container.setup, unmounted_databases=tuple(item.path for item in found))
+    except DrayError as error:
+        setup = replace(container.setup, inspection_error=error.message)
+    except TimeoutError:
+        setup = replace(container.setup, inspection_error="its files could not be read in time")
+    return replace(container, setup=setup)
 
 
 async def _confirm_digest(node: Node, container: ComposeContainer) -> ComposeContainer:

@@ -237,10 +237,11 @@ class JournalKeeper:
         for name in record.volumes:
             with contextlib.suppress(NotFound):
                 await self._runtime.find_volume_directory(name)  # mounts the pool after a reboot
-        has_layer = await asyncio.to_thread(os.path.isdir, record.layer)
+        setup = await self._runtime.read_setup(record.container_id)
+        named_layer = setup.layers[0] if setup and setup.layers else ""
         for file in record.files:
-            if has_layer:
-                journals = FileJournals(record, file, record.layer, container.finished_unix_s)
+            if layer := await asyncio.to_thread(_choose_layer, record, file, named_layer):
+                journals = FileJournals(record, file, layer, container.finished_unix_s)
                 await self._recover_file(journals, only_stale)
             elif await asyncio.to_thread(_has_pages, file):
                 await self._recover_through_engine(record, file, container, only_stale)
@@ -275,6 +276,15 @@ class JournalKeeper:
 def _find_file(source: str, subpath: str, mount: Mount) -> MountedFile | None:
     path = posixpath.normpath(posixpath.join(os.path.realpath(source), subpath))
     return describe_file(path, posixpath.normpath(mount.target))
+
+
+def _choose_layer(record: JournalRecord, file: MountedFile, named_layer: str) -> str:
+    """Return the directory that has a file's journals; empty: the engine must be asked."""
+    if os.path.isdir(record.layer):
+        return record.layer
+    # The container was not seen running, so only the mount point shows that no link is in the way.
+    has_mount_point = os.path.isdir(named_layer) and files.read_status(file.target, named_layer)
+    return named_layer if has_mount_point else ""
 
 
 def _has_pages(file: MountedFile) -> bool:
