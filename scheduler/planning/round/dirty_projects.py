@@ -129,6 +129,8 @@ class DirtyProjects:
         routine = hold.take_routine_nodes(nodes, snapshot, observed)
         for node_id in nodes:
             projects = self._task_index.projects_on(node_id)
+            if (node := observed.nodes.get(node_id)) and node.anonymous_data:
+                projects = {*projects, *(slot.project for slot, _ in node.anonymous_data)}
             if node_id in routine:
                 confirmed |= projects
             else:

@@ -16,9 +16,18 @@ from typing import Final
 
 from dray.cluster.node_messages import NodeVolume
 from dray.data.databases import is_disposable
-from dray.model import ServiceKey, ServiceModeKind, ServiceSpec, SlotKey, VolumeLoss
+from dray.model import (
+    NodeCondition,
+    ServiceKey,
+    ServiceModeKind,
+    ServiceSpec,
+    SlotKey,
+    VolumeLoss,
+    has_data,
+)
 from dray.names import NodeId
 from dray.scheduler.planning import reasons
+from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.actions import DeleteVerdict, StoreVerdict, VerdictChange
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
     declare_volume,
@@ -141,6 +150,7 @@ def _list_new_pins(
     snapshot = context.snapshot
     for slot in context.anonymous_data_slots.get(key, ()):
         home = _find_home(context, slot)
+        home = home and (_find_returned_node(context, slot, home) or home)
         node = context.node_observation(home) if home else None
         if home is None or node is None or _is_with_compose(snapshot, key.project):
             continue
@@ -169,6 +179,40 @@ def _find_home(context: PlanningContext, slot: SlotKey) -> NodeId | None:
     keys = task_volume_keys(context, key, snapshot.services[key].spec, slot.slot)
     is_split = any(pin.node_id != home for pin in local_volume_pins(context, keys))
     return home if context.is_registered(home) and not is_split else None
+
+
+def _find_returned_node(context: PlanningContext, slot: SlotKey, home: NodeId) -> NodeId | None:
+    """Return a node that was lost before it could report a replica's first files, and is back.
+
+    The replica returns to them, unless it has data on its present node by now.
+    """
+    snapshot, node = context.snapshot, context.node_observation(home)
+    present = node.latest_anonymous_volumes.get(slot) if node else None
+    spec = snapshot.services[slot.service_key].spec
+    if node is None or not present or node.condition is not NodeCondition.READY:
+        return None
+    unwritten = [path for path, volume in present.items() if volume.is_dispensable]
+    started_unix_s = max(volume.used_unix_s for volume in present.values())
+    # An older task may have run without those files for months, and an upgrade must not stop it.
+    is_new_task = started_unix_s > node.condition_since_unix_s
+    if not (unwritten and is_new_task and spec.mode.replicas == 1):
+        return None
+    has_written = any(needs_pin(snapshot, slot, path, volume) for path, volume in present.items())
+    has_other_data = has_data(spec.task.container) or task_volume_keys(
+        context, slot.service_key, spec, slot.slot
+    )
+    if has_written or has_other_data:
+        return None
+    returned = [
+        node_id
+        for node_id, other in context.observed.nodes.items()
+        if (left := other.latest_anonymous_volumes.get(slot))
+        and other.condition_since_unix_s > started_unix_s
+        and any(path in left and needs_pin(snapshot, slot, path, left[path]) for path in unwritten)
+        and context.is_schedulable(node_id)
+        and may_be_eligible(spec, snapshot.nodes[node_id])
+    ]
+    return returned[0] if len(returned) == 1 else None
 
 
 def _build_pin(

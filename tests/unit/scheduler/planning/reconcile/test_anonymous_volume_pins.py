@@ -86,9 +86,9 @@ class Cluster:
             projects=stored.projects,
         )
 
-    def plan(self, first):
+    def plan(self, first, second=READY):
         """Store the pins of a plan, and return the required nodes of db1.1's new tasks."""
-        observed = ObservedState({N1: first, N2: replace(READY, info=an_info(2))})
+        observed = ObservedState({N1: first, N2: replace(second, info=an_info(2))})
         plan = reconcile(self.snapshot, observed, 1e6, CountingIds())
         self.notes = " ".join(note.message for note in plan.notes)
         for change in plan.verdicts:
@@ -229,6 +229,23 @@ def test_files_that_were_written_just_before_a_failover_are_a_problem():
     (symptom,) = list_data_symptoms(cluster.snapshot, {N1: WITH_FILES, N2: new})
     assert f"{PATH} on n1" in symptom.problem.message
     assert not list(list_data_symptoms(cluster.snapshot, {N1: EMPTY, N2: report(name="new")}))
+
+
+@pytest.mark.parametrize(
+    ("is_unwritten", "connected_unix_s", "starts"),
+    [(True, 50.0, [N1]), (False, 50.0, []), (True, 150.0, [])],
+)
+def test_a_replica_returns_to_files_that_its_node_had_no_time_to_report(
+    is_unwritten, connected_unix_s, starts
+):
+    """Unless it has written new ones, or the nodes have only reconnected for an upgrade."""
+    cluster = Cluster()
+    cluster.change(assignments=a_snapshot([], {2: [a_task(2, SLOT)]}).assignments)
+    returned = replace(WITH_FILES, condition_since_unix_s=200.0)
+    present = report(name="new", is_dispensable=is_unwritten)
+    present = replace(present, condition_since_unix_s=connected_unix_s)
+    assert cluster.plan(returned, present) == starts
+    assert (KEY in cluster.snapshot.volume_pins) == bool(starts)
 
 
 def test_the_record_of_an_earlier_release_holds_until_a_pin_replaces_it():
