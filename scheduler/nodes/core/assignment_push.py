@@ -170,11 +170,8 @@ def _project_parts(
     # A node would take an undefined network's key as its name, which may be another project's.
     undefined = sorted(networks - {network.key for network in project.spec.networks})
     specs = (*project.spec.networks, *(NetworkSpec(key, f"{name}_{key}") for key in undefined))
-    sources = _volume_sources(records) | {
-        volume.mount.source
-        for record in records
-        for volume in list_anonymous_volumes(snapshot, name, record.spec)
-    }
+    anonymous = (v for r in records for v in list_anonymous_volumes(snapshot, name, r.spec))
+    sources = _volume_sources(records) | {volume.mount.source for volume in anonymous}
     volumes = tuple(
         with_default_copies(snapshot, name, spec)
         for spec in list_project_volumes(snapshot, name)
