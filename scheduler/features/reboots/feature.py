@@ -17,6 +17,7 @@ from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.application.feature import Feature, Handlers, LeadingDaemon, Loops
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.long_operations import LongOperation, check_may_start
 from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.reboots.core import machine
 from dray.scheduler.features.reboots.core.drafts import draft_step
@@ -66,7 +67,7 @@ class RebootService(Handlers):
         paused = tuple(f"{key.project}/{key.service}" for key in sorted(moved))[:OUTAGES_SHOWN_MAX]
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            _refuse_if_busy(snapshot)
+            conditions = check_may_start(snapshot, LongOperation.REBOOT)
             reboot = machine.start_reboot(nodes, outages, facts, request.timeout_s, call)
             names = tuple(node.name for node in machine.order_nodes(nodes))
             shown = tuple(outages[:OUTAGES_SHOWN_MAX])
@@ -74,7 +75,8 @@ class RebootService(Handlers):
                 reboot=reboot, nodes=names, outages=shown, paused_services=paused
             )
             step = machine.replace_reboot(snapshot.reboot, reboot, facts)
-            return replace(draft_step(snapshot, step, call), reply=reply)
+            write = draft_step(snapshot, step, call)
+            return replace(write, compares=(*write.compares, *conditions), reply=reply)
 
         return await self._writer.commit_or_dry_run(request, draft)
 
@@ -87,14 +89,16 @@ class RebootService(Handlers):
             if reboot is None or reboot.phase is RebootPhase.DONE:
                 raise NotFound("no reboot is unfinished", hint="`dray cluster reboot` starts one")
             step = machine.RebootStep(reboot)
+            conditions: tuple[Compare, ...] = ()
             if request.stop and reboot.is_running:
                 step = machine.stop_reboot(reboot, f"{call.user or 'a user'} has stopped it")
             elif not (request.stop or reboot.is_running):
-                _refuse_if_busy(snapshot)
+                conditions = check_may_start(snapshot, LongOperation.REBOOT)
                 generation = snapshot.cluster.generation
                 step = machine.RebootStep(replace(reboot, failure="", generation=generation))
             reply = UpdateRebootResponse(reboot=step.reboot)
-            return replace(draft_step(snapshot, step, call), reply=reply)
+            write = draft_step(snapshot, step, call)
+            return replace(write, compares=(*write.compares, *conditions), reply=reply)
 
         return await self._writer.commit_or_dry_run(request, draft)
 
@@ -209,15 +213,6 @@ class RebootService(Handlers):
                 keys,
             ):
                 await environment.mirror.wait_revision(revision)
-
-
-def _refuse_if_busy(snapshot: Snapshot) -> None:
-    if snapshot.reboot and snapshot.reboot.is_running:
-        raise FailedPrecondition(
-            "the hosts are being rebooted already", hint="`dray cluster reboot --resume` follows it"
-        )
-    if snapshot.upgrade and snapshot.upgrade.is_running:
-        raise FailedPrecondition("dray is being upgraded", hint="see `dray cluster upgrade`")
 
 
 def _list_events(context: PlanningContext, before: Reboot, after: Reboot) -> list[EventDraft]:

@@ -27,6 +27,7 @@ from dray.scheduler.application.feature import (
 )
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.commands.core.long_operations import LongOperation, check_may_start
 from dray.scheduler.features.cluster_backups.feature import build_backup_config
 from dray.scheduler.features.upgrades.bundles import BundleStore
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts
@@ -155,17 +156,15 @@ class UpgradeService(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             revision = snapshot.mod_revisions.get(UPGRADE_KEY, StoreRevision(0))
             check_revision("the upgrade", call.if_revision, revision)
-            if snapshot.reboot and snapshot.reboot.is_running:
-                raise FailedPrecondition(
-                    "the hosts are being rebooted", hint="wait, or run `dray cluster reboot --stop`"
-                )
+            operation = LongOperation.ROLLBACK if request.rollback else LongOperation.UPGRADE
+            conditions = check_may_start(snapshot, operation)
             asked = UpgradeRequest(
                 *(call.request_id, request.version, bundles, request.rollback, request.timeout_s),
                 *(call.user, call.now_unix_s),
             )
             upgrade = start_upgrade(snapshot.upgrade, asked, facts)
             return Draft(
-                (Compare(UPGRADE_KEY, CompareField.MOD_REVISION, revision),),
+                (Compare(UPGRADE_KEY, CompareField.MOD_REVISION, revision), *conditions),
                 () if upgrade == snapshot.upgrade else (Put(UPGRADE_KEY, encode(upgrade)),),
                 replace(snapshot, upgrade=upgrade),
                 StartUpgradeResponse(upgrade=upgrade),

@@ -40,6 +40,7 @@ class RebootFacts:
         serving: By node, the services that have a serving task there.
         unserved: Those of `Reboot.services` that lack a serving task.
         is_rebalanced: The rebalancing that the reboot has started has ended.
+        obstacles: The operations that have begun since the reboot did, and exclude it.
     """
 
     cluster: ClusterFacts
@@ -49,6 +50,7 @@ class RebootFacts:
     serving: Mapping[NodeId, Sequence[str]] = field(default_factory=dict)
     unserved: tuple[str, ...] = ()
     is_rebalanced: bool = False
+    obstacles: tuple[str, ...] = ()
 
     def find_node(self, node_id: NodeId) -> NodeFacts | None:
         """Return a node; None if it has been removed."""
@@ -250,6 +252,7 @@ def _advance_draining(reboot: Reboot, node: NodeFacts, facts: RebootFacts) -> Re
     accepted = set(reboot.accepted_outages)
     new = (r for r in select_outages(facts.drain.risks) if set(_list_outage_keys(r)) - accepted)
     reasons = (
+        *facts.obstacles,
         *facts.drain.waits,
         *(f"its reboot would cause an outage that was not announced: {r.effect}" for r in new),
         facts.find_quorum_problem(node),

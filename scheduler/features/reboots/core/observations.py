@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence, Set
 
 from dray.model import JOB_KINDS, Availability, NodeCondition, ServiceKey, ServiceModeKind
 from dray.names import NodeId
+from dray.scheduler.commands.core.long_operations import LongOperation, list_obstacles
 from dray.scheduler.features.reboots.core.machine import RebootFacts
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -32,6 +33,7 @@ def build_facts(
     order = snapshot.rebalancing.order if snapshot.rebalancing else None
     is_replaced = bool(reboot and order and order.run_id != reboot.reboot_id)
     has_ended = is_ours and not (moves and moves.run and not moves.run.ended_unix_s)
+    obstacles = list_obstacles(snapshot, LongOperation.REBOOT)
     return RebootFacts(
         cluster,
         boot_ids,
@@ -40,6 +42,7 @@ def build_facts(
         _map_serving_services(context),
         tuple(_list_unserved(context, reboot.services if reboot else ())),
         has_ended or is_replaced,
+        tuple(other.message for other in obstacles if other.kind is not LongOperation.REBOOT),
     )
 
 

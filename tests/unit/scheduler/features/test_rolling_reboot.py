@@ -190,3 +190,45 @@ def test_no_manager_is_drained_once_a_removal_has_made_the_quorum_depend_on_it()
     assert (step.availability, "quorum" in step.reboot.failure) == (None, True)
     new = machine.start_reboot(cluster.nodes[1:2], (), facts, 0, WriteContext(an_id(2), 0.0))
     assert machine.advance(new, facts, 0.0).availability == ("b", Availability.DRAIN)
+
+
+@pytest.mark.parametrize("phase", [RebootPhase.CHECKING, RebootPhase.DRAINING])
+@pytest.mark.parametrize(("node", "absent"), [("w", "w"), ("b", "c")])
+def test_a_step_waits_for_its_node_and_for_the_other_managers(phase, node, absent):
+    """Both before the drain and after it."""
+    hosts = Hosts()
+    hosts.reboot = replace(hosts.reboot, phase=phase, pending_node_ids=(node,))
+    hosts.drained.add(node)
+    del hosts.boot_ids[absent]
+    hosts.advance()
+    assert (hosts.reboot.phase, bool(hosts.reboot.waiting)) == (phase, True)
+
+
+def test_a_reboot_does_not_start_with_a_node_that_is_not_ready():
+    """It would stop there, after other nodes were drained."""
+    hosts = Hosts()
+    del hosts.boot_ids["w"]
+    with pytest.raises(FailedPrecondition, match="not ready: w"):
+        machine.start_reboot(hosts.facts.cluster.nodes, (), hosts.facts, 0, None)
+
+
+def test_activating_a_node_during_its_drain_stops_the_reboot():
+    """It gets tasks again."""
+    hosts = Hosts()
+    hosts.reboot = replace(hosts.reboot, phase=RebootPhase.DRAINING)
+    hosts.advance()
+    assert (hosts.ordered, "during its drain" in hosts.reboot.failure) == ([], True)
+
+
+def test_a_manager_is_done_only_when_etcd_is_healthy_and_it_has_had_time_for_its_tasks():
+    """The next manager must find a quorum."""
+    hosts = Hosts()
+    hosts.reboot = replace(hosts.reboot, pending_node_ids=("b",))
+    hosts.advance()
+    hosts.boot()
+    del hosts.boot_ids["c"]
+    hosts.advance()
+    assert hosts.reboot.phase is RebootPhase.REBOOTING
+    hosts.boot_ids["c"] = "first"
+    hosts.advance(waited_s=0.0)
+    assert hosts.reboot.phase is RebootPhase.SETTLING
