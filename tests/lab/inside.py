@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 CLONE_NEWNS, CLONE_NEWCGROUP, CLONE_NEWUTS = 0x00020000, 0x02000000, 0x04000000
 CLONE_NEWIPC, CLONE_NEWPID, CLONE_NEWNET = 0x08000000, 0x20000000, 0x40000000
-MS_BIND, MS_REC, MS_PRIVATE, MNT_DETACH = 4096, 16384, 1 << 18, 2
+MS_BIND, MS_REC, MS_PRIVATE, MS_SHARED, MNT_DETACH = 4096, 16384, 1 << 18, 1 << 20, 2
 PR_SET_PDEATHSIG = 1
 ENGINE_ENDED = "engine-ended"  # in the host's directory, written when its engine has ended
 # Directories of the machine that a host sees through a layer of its own, kept on the host's disk.
@@ -255,6 +255,8 @@ def init(spec: HostSpec) -> NoReturn:
         enter_release(spec["directory"], release)
     mount_disk(spec["directory"], release["root"] if release else "")
     mount_kernel_views(spec)
+    # As systemd does. All mounts are private by now, so none becomes a peer of the machine's.
+    mount("none", "/", flags=MS_REC | MS_SHARED)
     write("/proc/sys/net/ipv4/ip_forward", str(int(spec["ip_forward"])))
     # The lab gives out each hardware address once: looking for a second owner of the IPv6 address
     # that is made from it would only change the state of the host under a test, seconds later.

@@ -111,7 +111,6 @@ def start_compose(image: Image) -> Iterator[Deployer]:
     """Yield Compose on a host that has the project's files."""
     with Lab.up(1, images=(image,)) as lab:
         host = lab.host(1)
-        _share_mounts(host)
         labels = ("com.docker.compose.project", "com.docker.compose.service")
         yield Deployer([find_compose()], ["up", "--detach"], host, [host], labels)
 
@@ -124,7 +123,6 @@ def start_dray(image: Image, hidden: Sequence[Path]) -> Iterator[Deployer]:
         for node in nodes:
             for directory in hidden:
                 node.exec(["mount", "-t", "tmpfs", "none", directory])
-            _share_mounts(node)
         with Registry(lab.directory / "registry", lab=lab) as registry:
             for name in (STAND_IN, PUBLISHED):
                 nodes[0].docker.images.remove(registry.push(nodes[0].docker, STAND_IN, name))
@@ -134,8 +132,3 @@ def start_dray(image: Image, hidden: Sequence[Path]) -> Iterator[Deployer]:
             laptop, labels = lab.host(NODES + 1), ("dray.project", "dray.service")
             environment = {"XDG_CONFIG_HOME": access}
             yield Deployer(DRAY, ["up"], laptop, nodes, labels, registry.address, environment)
-
-
-def _share_mounts(host: Host) -> None:
-    """Do as systemd does; mounts with `rslave` need it."""
-    host.exec(["mount", "--make-rshared", "/"])
