@@ -98,6 +98,7 @@ class Server:
             MemoryKills(clock, KernelLog().read_new_kills),
         )
         try:
+            await runtime.host_paths.protect_disks()  # before any container is stopped
             config = await asyncio.to_thread(disk.read_config)
             if config is None or identity.cluster_id is None:
                 identity, config = await join_cluster(host, identity)

@@ -72,6 +72,7 @@ class ProtectionView:
         if self.change is not None:
             changed = [data for data in self.reply.data if data.is_changed or data.needs_conversion]
             yield from self._list_copy_costs(changed, self.change.values)
+            yield from _describe_host_paths(changed)
             yield from self._list_backup_costs(changed)
 
     def _list_copy_costs(
@@ -135,6 +136,23 @@ class ProtectionView:
         ]
         defaults = [asdict(item) for item in self.reply.defaults]
         return {"defaults": defaults, "data": data, "omitted": self.reply.omitted}
+
+
+def _describe_host_paths(changed: Sequence[DataProtection]) -> Iterator[str]:
+    """Yield what replication means for the directories and files that servers already have."""
+    affected = [data for data in changed if data.host_path and data.copies > 1]
+    names = {data: f"{data.host_path} on {data.node}" for data in affected}
+    if live := [names[data] for data in affected if data.is_host_path_live]:
+        yield (
+            f"Server paths: {', '.join(live)}. Each stays current while its data is on that "
+            "node: dray mounts the volume there, and keeps the old files as PATH.dray-old-DATE. "
+            "After a move or a failover the path is retired, so jobs on that server must follow."
+        )
+    if copied := [names[data] for data in affected if not data.is_host_path_live]:
+        yield (
+            f"Server paths that will not show what containers write: {', '.join(copied)}. "
+            "Read the current data with `dray volume cp`."
+        )
 
 
 def _format_loss(loss_s: float) -> str:

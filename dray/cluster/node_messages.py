@@ -39,7 +39,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, TaskId
-from dray.views.directories import DirectoryCommand
+from dray.views.directories import DirectoryCommand, HostPathReport
 from dray.views.images import ImageFetch, ImageIdentity, ImageLookup, ImageQuery
 from dray.views.nodes import Orphan
 from dray.views.storage import DataQuery, SecondServer, StorageQuery, StorageRemoval
@@ -366,12 +366,15 @@ class VolumeReport:
         volumes: The volumes, at most 10,000.
         gone: Names of Docker volumes that are gone.
         second_servers: All tasks that run beside another server on their database, at most 100.
+        host_paths: All paths of the server that are, or were, the data of volumes; at most one for
+            each volume.
     """
 
     is_complete: bool
     volumes: tuple[NodeVolume, ...] = ()
     gone: tuple[str, ...] = ()
     second_servers: tuple[SecondServer, ...] = ()
+    host_paths: tuple[HostPathReport, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -59,6 +59,7 @@ from .directories import DirectoryClaim as DirectoryClaim
 from .directories import DirectoryCommand as DirectoryCommand
 from .directories import DirectoryFiles as DirectoryFiles
 from .directories import DirectoryReport as DirectoryReport
+from .directories import HostPathReport as HostPathReport
 from .directories import LocateDirectoriesResponse as LocateDirectoriesResponse
 from .directories import MirrorState as MirrorState
 from .directories import SendDirectoryResponse as SendDirectoryResponse

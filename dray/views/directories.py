@@ -16,6 +16,7 @@ __all__ = [
     "DirectoryCommand",
     "DirectoryFiles",
     "DirectoryReport",
+    "HostPathReport",
     "LocateDirectoriesResponse",
     "MirrorState",
     "SendDirectoryResponse",
@@ -40,6 +41,36 @@ class DirectoryAction(enum.Enum):
     """Make `path` the volume's data, without copying it."""
     LOCATE = 7
     """Report whether `path` is, or was, the volume's data."""
+    RETIRE = 8
+    """Mark `path` as retired: the volume's data is on another node. Since wire minor 18."""
+    RESUME = 9
+    """Make a retired `path` live again: the volume's data has returned. Since wire minor 18."""
+    RELEASE = 10
+    """Forget `path`: its volume was deleted. Since wire minor 18."""
+
+
+@dataclass(frozen=True, slots=True)
+class HostPathReport:
+    """A directory or file of a server that became a volume. Since wire minor 18.
+
+    Attributes:
+        project: Name of the project.
+        key: The volume's key in its project.
+        volume: Name of the Docker volume.
+        path: The absolute path.
+        is_removed: The volume was removed from the node, which does not know whether its data has
+            moved.
+        is_retired: The node has marked the path as retired.
+        problem: Completes a sentence that begins with the path; empty: users need not do anything.
+    """
+
+    project: str = ""
+    key: str = ""
+    volume: str = ""
+    path: str = ""
+    is_removed: bool = False
+    is_retired: bool = False
+    problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)

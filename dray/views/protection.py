@@ -72,6 +72,9 @@ class DataProtection:
         paused_services: The running services that stop meanwhile, as PROJECT/SERVICE.
         gaps: Why a default does not apply to it, or cannot work yet.
         is_changed: The requested change alters its protection.
+        host_path: The directory or file on its node that became this volume; empty: none.
+        is_host_path_live: Its node keeps `host_path` current when the data is copied into the
+            storage pool.
     """
 
     project: str = ""
@@ -87,6 +90,8 @@ class DataProtection:
     paused_services: tuple[str, ...] = ()
     gaps: tuple[str, ...] = ()
     is_changed: bool = False
+    host_path: str = ""
+    is_host_path_live: bool = False
 
 
 @dataclass(frozen=True, slots=True)

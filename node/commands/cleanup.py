@@ -258,6 +258,7 @@ async def release_pool(runtime: PoolRuntime, cluster_id: ClusterId, *, keep_repl
         FailedPrecondition: A volume cannot be moved out of the pool. It may be repeated.
     """
     pool = runtime.pool
+    await runtime.return_host_paths()
     if not await pool.open():
         return
     engine, snapshots = EngineVolumes(pool, runtime), Snapshots(pool)

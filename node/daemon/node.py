@@ -46,6 +46,7 @@ from dray.node.session.stream import Session, SessionDependencies
 from dray.node.transfer.transport import Transport
 from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.local.directories import LocalDirectories
+from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY
 from dray.node.volumes.pool.store import ReplicaStore
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.utils.timeouts import cancel_and_wait
@@ -116,8 +117,10 @@ class Node:
             settings.data_dir, settings.run_dir, identity.node_id, settings.advertise, clock, log
         )
         self.peer_images = PeerImages(lambda: self.session)
-        self.directories = LocalDirectories(runtime, host.settings.data_dir / "directories", log)
         self.journals = JournalKeeper(runtime, settings.data_dir / "journals", log)
+        self.directories = LocalDirectories(
+            runtime, host.settings.data_dir / DIRECTORIES_DIRECTORY, log
+        )
         self.agent: Agent = make_agent(
             host,
             identity,
@@ -135,7 +138,7 @@ class Node:
         self.host_monitor = make_host_monitor(
             host, lambda: agent.container_ids, lambda: agent.tasks.states
         )
-        self.volume_transfers = VolumeTransfers(runtime, log)
+        self.volume_transfers = VolumeTransfers(runtime, log, self.directories.host_paths.replacing)
         self.replicas: ReplicaStore = ReplicaStore(
             host.pool,
             runtime,

@@ -44,13 +44,17 @@ def find_container_id(cgroups: str, own_cgroups: str) -> str:
 
 def list_mounted_volumes(mountinfo: str) -> set[str]:
     """Return the pool volumes in a /proc/PID/mountinfo, except views of the host's own mounts."""
-    names = set()
-    for line in mountinfo.split("\n"):
-        if "/volumes/" in line and len(fields := line.split(" ")) > 4:
-            for name in _VOLUME_ROOT.findall(fields[3]):
-                if not fields[4].endswith(f"/volumes/{name}/_data"):
-                    names.add(name)
-    return names
+    mounts = [fields for line in mountinfo.split("\n") if len(fields := line.split(" ")) > 4]
+    # A monitoring agent has the host's root, and so sees the volumes at servers' directories.
+    proc_points = {fields[4] for fields in mounts if fields[-3] == "proc"}
+    host_roots = tuple(f"{fields[4]}/" for fields in mounts if f"{fields[4]}/proc" in proc_points)
+    return {
+        name
+        for _, _, _, root, point, *_ in mounts
+        if "/volumes/" in root and not point.startswith(host_roots)
+        for name in _VOLUME_ROOT.findall(root)
+        if not point.endswith(f"/volumes/{name}/_data")
+    }
 
 
 def _read_proc_file(pid: str, name: str) -> str:

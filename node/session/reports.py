@@ -57,7 +57,7 @@ from dray.node.system.faults import FaultRegistry
 from dray.node.system.signals import wait_at_most
 from dray.node.volumes.inventory.files import has_lasting_database
 from dray.node.volumes.inventory.inspector import DataInspector
-from dray.node.volumes.pool.runtime import list_unreadable_volumes
+from dray.node.volumes.pool.runtime import list_host_paths, list_unreadable_volumes
 from dray.views import Orphan, SecondServer
 
 # After a message; changes within this time are the next one.
@@ -268,7 +268,9 @@ class StatusReporter:
                     )
                     for v in listed
                 )
-                if (report := VolumeReport(True, tuple(marked), second_servers=servers)) != sent:
+                paths = list_host_paths(self._runtime)
+                report = VolumeReport(True, tuple(marked), second_servers=servers, host_paths=paths)
+                if report != sent:
                     await send(report)
                     sent = report
             interval_s = UNREADABLE_REPORT_INTERVAL_S if unreadable else VOLUME_REPORT_INTERVAL_S

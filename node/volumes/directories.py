@@ -9,11 +9,12 @@ import secrets
 from dray.errors import FailedPrecondition, NotFound
 
 
-def resolve_volume_directory(volume: str, mountpoint: str) -> str:
+def resolve_volume_directory(volume: str, mountpoint: str, *, allows_disks: bool = False) -> str:
     """Return the real directory of a volume, after undoing a swap that a crash interrupted.
 
     Args:
         mountpoint: `Runtime.find_volume_directory` of it.
+        allows_disks: Other file systems may be mounted in it, as it is not copied or replaced.
 
     Raises:
         FailedPrecondition: Its files cannot be read and replaced directly.
@@ -30,7 +31,7 @@ def resolve_volume_directory(volume: str, mountpoint: str) -> str:
                 old_path, new_staging_path(directory) if os.path.isdir(directory) else directory
             )
         os.close(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
-        mounts = _read_mount_points()
+        mounts = [] if allows_disks else _read_mount_points()
     except OSError as error:
         raise FailedPrecondition(
             f"the node daemon cannot open {directory}, the data of {volume}: {error.strerror}",
@@ -39,7 +40,8 @@ def resolve_volume_directory(volume: str, mountpoint: str) -> str:
     # Removing the old data would reach into the mounted file system.
     if mount := next((path for path in mounts if path.startswith(f"{directory}/")), None):
         raise FailedPrecondition(
-            f"another file system is mounted in volume {volume}, at {mount!r}", hint="unmount it"
+            f"another file system is mounted in volume {volume}, at {mount!r}",
+            hint="unmount it, or mount it elsewhere and give the service a bind mount of it",
         )
     return directory
 

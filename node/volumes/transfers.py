@@ -62,7 +62,16 @@ _Stage = Callable[[_VolumeLocation, str], Awaitable[None]]
 class VolumeTransfers:
     """The transfers of a node. A volume has any number of readers, or one writer."""
 
-    def __init__(self, runtime: Runtime, log: Logger) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        log: Logger,
+        while_swapping: Callable[
+            [str], contextlib.AbstractAsyncContextManager[object]
+        ] = contextlib.nullcontext,
+    ) -> None:
+        """Store the dependencies; `while_swapping` surrounds the exchange of a volume's files."""
+        self._while_swapping = while_swapping
         self._runtime = runtime
         self._log = log
         # Volume, and whether it is being replaced.
@@ -238,7 +247,7 @@ class VolumeTransfers:
             await stage(location, staging)
             await self.check_unused(name)
             is_staged = True
-            async with _run_worker("swap", location, staging):
+            async with self._while_swapping(name), _run_worker("swap", location, staging):
                 pass
         except BaseException as error:
             if isinstance(error, DrayError) and not is_staged:

@@ -13645,6 +13645,8 @@ class DataProtection(_message.Message):
     PAUSED_SERVICES_FIELD_NUMBER: _builtins.int
     GAPS_FIELD_NUMBER: _builtins.int
     IS_CHANGED_FIELD_NUMBER: _builtins.int
+    HOST_PATH_FIELD_NUMBER: _builtins.int
+    IS_HOST_PATH_LIVE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Its project."""
     volume: _builtins.str
@@ -13667,6 +13669,10 @@ class DataProtection(_message.Message):
     """It has yet to be copied into its node's storage pool, or out of it."""
     is_changed: _builtins.bool
     """The requested change alters its protection."""
+    host_path: _builtins.str
+    """The directory or file on its node that became this volume; empty: none."""
+    is_host_path_live: _builtins.bool
+    """Its node keeps `host_path` current when the data is copied into the storage pool."""
     @_builtins.property
     def paused_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The running services that stop meanwhile, as PROJECT/SERVICE."""
@@ -13691,10 +13697,12 @@ class DataProtection(_message.Message):
         paused_services: _abc.Iterable[_builtins.str] | None = ...,
         gaps: _abc.Iterable[_builtins.str] | None = ...,
         is_changed: _builtins.bool = ...,
+        host_path: _builtins.str = ...,
+        is_host_path_live: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_keep", b"backup_keep", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "gaps", b"gaps", "is_changed", b"is_changed", "name", b"name", "needs_conversion", b"needs_conversion", "node", b"node", "paused_services", b"paused_services", "project", b"project", "volume", b"volume", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_keep", b"backup_keep", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "gaps", b"gaps", "host_path", b"host_path", "is_changed", b"is_changed", "is_host_path_live", b"is_host_path_live", "name", b"name", "needs_conversion", b"needs_conversion", "node", b"node", "paused_services", b"paused_services", "project", b"project", "volume", b"volume", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -43,6 +43,12 @@ class _DirectoryActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Direc
     """Make `path` the volume's data, without copying it."""
     DIRECTORY_ACTION_LOCATE: _DirectoryAction.ValueType  # 7
     """Report whether `path` is, or was, the volume's data."""
+    DIRECTORY_ACTION_RETIRE: _DirectoryAction.ValueType  # 8
+    """Mark `path` as retired: the volume's data is on another node. Since wire minor 18."""
+    DIRECTORY_ACTION_RESUME: _DirectoryAction.ValueType  # 9
+    """Make a retired `path` live again: the volume's data has returned. Since wire minor 18."""
+    DIRECTORY_ACTION_RELEASE: _DirectoryAction.ValueType  # 10
+    """Forget `path`: its volume was deleted. Since wire minor 18."""
 
 class DirectoryAction(_DirectoryAction, metaclass=_DirectoryActionEnumTypeWrapper):
     """python module: dray.views.directories
@@ -67,7 +73,59 @@ DIRECTORY_ACTION_ADOPT: DirectoryAction.ValueType  # 6
 """Make `path` the volume's data, without copying it."""
 DIRECTORY_ACTION_LOCATE: DirectoryAction.ValueType  # 7
 """Report whether `path` is, or was, the volume's data."""
+DIRECTORY_ACTION_RETIRE: DirectoryAction.ValueType  # 8
+"""Mark `path` as retired: the volume's data is on another node. Since wire minor 18."""
+DIRECTORY_ACTION_RESUME: DirectoryAction.ValueType  # 9
+"""Make a retired `path` live again: the volume's data has returned. Since wire minor 18."""
+DIRECTORY_ACTION_RELEASE: DirectoryAction.ValueType  # 10
+"""Forget `path`: its volume was deleted. Since wire minor 18."""
 Global___DirectoryAction: _TypeAlias = DirectoryAction  # noqa: Y015
+
+@_typing.final
+class HostPathReport(_message.Message):
+    """A directory or file of a server that became a volume. Since wire minor 18."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    IS_REMOVED_FIELD_NUMBER: _builtins.int
+    IS_RETIRED_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    key: _builtins.str
+    """The volume's key in its project."""
+    volume: _builtins.str
+    """Name of the Docker volume."""
+    path: _builtins.str
+    """The absolute path."""
+    is_removed: _builtins.bool
+    """The volume was removed from the node, which does not know whether its data has moved."""
+    is_retired: _builtins.bool
+    """The node has marked the path as retired."""
+    problem: _builtins.str
+    """Completes a sentence that begins with the path; empty: users need not do anything."""
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        key: _builtins.str = ...,
+        volume: _builtins.str = ...,
+        path: _builtins.str = ...,
+        is_removed: _builtins.bool = ...,
+        is_retired: _builtins.bool = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_removed", b"is_removed", "is_retired", b"is_retired", "key", b"key", "path", b"path", "problem", b"problem", "project", b"project", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HostPathReport: _TypeAlias = HostPathReport  # noqa: Y015
 
 @_typing.final
 class DirectoryCommand(_message.Message):

@@ -1047,6 +1047,7 @@ class VolumeReport(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     GONE_FIELD_NUMBER: _builtins.int
     SECOND_SERVERS_FIELD_NUMBER: _builtins.int
+    HOST_PATHS_FIELD_NUMBER: _builtins.int
     is_complete: _builtins.bool
     """The list is complete; else it holds volumes that were made since the last report."""
     @_builtins.property
@@ -1061,6 +1062,10 @@ class VolumeReport(_message.Message):
     def second_servers(self) -> _containers.RepeatedCompositeFieldContainer[Global___SecondServer]:
         """All tasks that run beside another server on their database, at most 100."""
 
+    @_builtins.property
+    def host_paths(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.HostPathReport]:
+        """All paths of the server that are, or were, the data of volumes; at most one for each volume."""
+
     def __init__(
         self,
         *,
@@ -1068,10 +1073,11 @@ class VolumeReport(_message.Message):
         volumes: _abc.Iterable[Global___NodeVolume] | None = ...,
         gone: _abc.Iterable[_builtins.str] | None = ...,
         second_servers: _abc.Iterable[Global___SecondServer] | None = ...,
+        host_paths: _abc.Iterable[_directories_pb2.HostPathReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["gone", b"gone", "is_complete", b"is_complete", "second_servers", b"second_servers", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gone", b"gone", "host_paths", b"host_paths", "is_complete", b"is_complete", "second_servers", b"second_servers", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9,9 +9,11 @@ from dray.daemon.failures import log_failure
 from dray.errors import DrayError, InvalidRequest
 from dray.node.daemon.node import Feature, Node
 from dray.node.session.relays import Relay
+from dray.node.system.signals import wait_at_most
 from dray.views import DirectoryAction, DirectoryCommand, DirectoryReport
 
 SWEEP_INTERVAL_S: Final = 3_600.0
+HOST_PATH_INTERVAL_S: Final = 5.0
 
 
 def declare_directories(node: Node) -> Feature:
@@ -20,18 +22,23 @@ def declare_directories(node: Node) -> Feature:
     return Feature(
         loops={
             "directory-sweep": sweeper.run,
-            "directory-departures": partial(_note_departures, node),
+            "host-paths": partial(_maintain_host_paths, node),
         },
         relays={"directory": partial(_serve, sweeper)},
     )
 
 
-async def _note_departures(node: Node) -> None:
-    number = 0
+async def _maintain_host_paths(node: Node) -> None:
+    host_paths, changed = node.directories.host_paths, node.agent.volumes_changed
+    reported: object = ()
     while True:
-        number = await node.agent.volumes_changed.wait(number)
-        with log_failure(node.log, "adopted directories not checked", DrayError):
-            await node.directories.note_departures()
+        number = changed.version
+        with log_failure(node.log, "directories of the server not checked", DrayError):
+            await host_paths.sync_all()
+        if (reports := host_paths.list_reports()) != reported:
+            reported = reports
+            changed.notify()
+        await wait_at_most(changed.wait(number), HOST_PATH_INTERVAL_S)
 
 
 class _Sweeper:
@@ -78,8 +85,18 @@ async def _work_on_volume(node: Node, command: DirectoryCommand) -> DirectoryRep
     directories, project, volume = node.directories, command.project, command.volume
     if volume is None or volume.local is None:
         raise InvalidRequest("the command names no local directory")
+    host_paths = directories.host_paths
     if command.action is DirectoryAction.LOCATE:
-        return await directories.locate(project, volume, command.path)
+        return await host_paths.locate(project, volume, command.path)
+    changes = {
+        DirectoryAction.RETIRE: host_paths.retire,
+        DirectoryAction.RESUME: host_paths.resume,
+        DirectoryAction.RELEASE: host_paths.release,
+    }
+    if command.action in changes:
+        await changes[command.action](volume.name)
+        node.agent.volumes_changed.notify()
+        return DirectoryReport()
     with node.volume_transfers.lock(volume.name):
         if command.action is DirectoryAction.ADOPT:
             report = await directories.adopt(project, volume, command.path, node.cluster_id)

@@ -148,6 +148,14 @@ def build_volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) 
     return VolumeRequest(spec.name, spec.driver or "local", spec.driver_opts, string_map(labels))
 
 
+def build_in_place_request(name: str, labels: StringMap, path: str) -> VolumeRequest:
+    """Return the request that creates a volume whose data is a directory of the host."""
+    # Without `rslave`, unmounting the volume would unmount the disks below the directory too.
+    options = string_map({"type": "none", "o": "rbind,rslave", "device": path})
+    labels = string_map({**dict(labels), LABEL_VOLUME_IN_PLACE: path})
+    return VolumeRequest(name, "local", options, labels)
+
+
 def build_adoption_labels(cluster_id: str, project: str, key: str) -> StringMap:
     """Return the labels that are added to a volume which a project takes over."""
     owner = {LABEL_VOLUME_CLUSTER: cluster_id, LABEL_VOLUME_PROJECT: project}
@@ -169,7 +177,7 @@ def is_adopted(volume: Volume) -> bool:
 def find_in_place_directory(volume: Volume) -> str:
     """Return the host's directory that a local directory's volume uses as it is; empty: none.
 
-    dray never deletes or renames that directory.
+    dray never deletes the files of that directory.
     """
     path = dict(volume.labels).get(LABEL_VOLUME_IN_PLACE, "")
     return path if dict(volume.options).get("device") == path else ""

@@ -130,17 +130,18 @@ async def _inspect_volume(client: EngineClient, name: str) -> EngineJson:
 
 
 @contextlib.asynccontextmanager
-async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
-    """Give a container that mounts a volume and never runs; see `Runtime.open_volume`."""
+async def open_volume(client: EngineClient, name: str, path: str = "") -> AsyncIterator[str]:
+    """Give a container that never runs, and mounts a volume or else its `path` on the host."""
     await _inspect_volume(client, name)
     await ensure_helper_image(client)
-    mount = {"Type": "volume", "Source": name, "Target": HELPER_VOLUME_PATH}
+    volume: JsonObject = {"Type": "volume", "Source": name, "VolumeOptions": {"NoCopy": True}}
+    mount: JsonObject = {"Type": "bind", "Source": path} if path else volume
     body: JsonObject = {
         "Image": HELPER_IMAGE,
         "Cmd": ["never-runs"],
         "Labels": HELPER_LABELS,
         "HostConfig": {
-            "Mounts": [{**mount, "VolumeOptions": {"NoCopy": True}}],
+            "Mounts": [{**mount, "Target": HELPER_VOLUME_PATH}],
             "NetworkMode": "none",
             # A link may lead out of the volume: what is written there would vanish unnoticed.
             "ReadonlyRootfs": True,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import os
 import posixpath
 import shutil
@@ -25,12 +24,11 @@ from dray.model import (
     ProjectParts,
     VolumeOptions,
     VolumeSpec,
-    string_map,
 )
 from dray.names import ClusterId
 from dray.node.runtime.core.volumes import (
-    LABEL_VOLUME_IN_PLACE,
     LABEL_VOLUME_PROJECT,
+    build_in_place_request,
     build_volume_request,
     find_in_place_directory,
 )
@@ -42,13 +40,12 @@ from dray.node.volumes.local.merge import VolumeDirectory
 from dray.node.volumes.local.store import Upload, VersionStore, flush_files
 from dray.node.volumes.local.users import find_container_user
 from dray.node.volumes.pool.blocking import run_to_end
+from dray.node.volumes.pool.runtime import get_host_paths
 from dray.views import DirectoryReport
 
 PIECE_BYTES: Final = 1_048_576
 _SUBPATH_ENGINE_MIN: Final = 26  # the first Docker that mounts a part of a volume
 _ARRIVAL_TIMEOUT_S: Final = 10.0  # then the task reports that it waits
-_IN_PLACE_SUFFIX: Final = ".in-place"
-_LEFT_SUFFIX: Final = ".left"
 _T = TypeVar("_T")
 
 
@@ -61,6 +58,7 @@ class LocalDirectories:
         self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
         self._received = ChangeSignal()
         self._update_failures: dict[str, str] = {}  # at the last start, by the name of a volume
+        self.host_paths = get_host_paths(runtime, root, log)
 
     async def prepare_mounts(
         self, mounts: Sequence[Mount], parts: ProjectParts, *, is_tenant: bool
@@ -151,7 +149,8 @@ class LocalDirectories:
         self, project: str, volume: VolumeSpec, container_id: str, user: str
     ) -> None:
         existing = await self._runtime.find_volume(volume.name)
-        if existing is None or find_in_place_directory(existing):
+        is_servers = any(r.volume == volume.name for r in await self.host_paths.list_records())
+        if existing is None or is_servers or find_in_place_directory(existing):
             return
         directory = await self._open(project, volume.name)
         if await self._call(project, directory.awaits_owner) and (
@@ -162,16 +161,18 @@ class LocalDirectories:
     async def _mount_part(
         self, mount: Mount, volume: VolumeSpec, directory: VolumeDirectory, is_tenant: bool
     ) -> Mount:
+        with_disks = await self.host_paths.find_path_with_disks(volume.name)
         if mount.volume is None or not (subpath := mount.volume.subpath):
-            return mount
+            return _bind(with_disks, mount) if with_disks else mount
         is_file = volume.local is not None and volume.local.is_file
         path = await self._call(
             volume.name, lambda: directory.resolve_subpath(subpath, is_file=is_file)
         )
         major = (await self._runtime.info()).version.partition(".")[0]
         has_subpaths = major.isdecimal() and int(major) >= _SUBPATH_ENGINE_MIN
+        needs_bind = bool(with_disks) or not has_subpaths or mount.bind is not None
         # Only the engine rules out a link that appears between this check and the start.
-        return mount if is_tenant or (has_subpaths and mount.bind is None) else _bind(path, mount)
+        return _bind(path, mount) if needs_bind and not is_tenant else mount
 
     async def update(
         self, project: str, volume: VolumeSpec, *, is_dry_run: bool, overwrite: Sequence[str] = ()
@@ -220,7 +221,7 @@ class LocalDirectories:
         """Create a volume whose data is a directory of this node, or a link to a file of it."""
         assert volume.local is not None
         if await self._runtime.volume_exists(volume.name):
-            report = await self.locate(project, volume, path)
+            report = await self.host_paths.locate(project, volume, path)
             if not report.is_in_place:
                 raise FailedPrecondition(
                     f"{path} cannot become {project}/{volume.key}: the node has that volume",
@@ -233,11 +234,7 @@ class LocalDirectories:
             raise FailedPrecondition(f"{path} is {'a' if is_file else 'no'} file on the node")
         if not volume.local.is_file:
             await self._call(project, lambda: os.makedirs(path, 0o755, exist_ok=True))
-            request = replace(
-                request,
-                driver_opts=string_map({"type": "none", "o": "rbind", "device": path}),
-                labels=string_map({**dict(request.labels), LABEL_VOLUME_IN_PLACE: path}),
-            )
+            request = build_in_place_request(volume.name, request.labels, path)
         if (refused := await self._runtime.ensure_volume(request)) is not None:
             raise FailedPrecondition(refused.message)
         try:
@@ -245,48 +242,12 @@ class LocalDirectories:
                 directory = await self._runtime.find_volume_directory(volume.name)
                 target = posixpath.join(directory, posixpath.basename(volume.key))
                 await self._call(project, _link_or_copy, path, target)
-            await self._call(project, self._mark_adopted, project, volume, path)
+            await self.host_paths.add(project, volume, path)
         except BaseException:  # an empty volume would pass for the data
             await run_to_end(self._runtime.remove_volume(volume.name))
             raise
         self._log.info("directory adopted", project=project, volume=volume.name, path=path)
         return DirectoryReport(is_in_place=True)
-
-    async def locate(self, project: str, volume: VolumeSpec, path: str) -> DirectoryReport:
-        """Report whether a path is, or was, the data of a volume."""
-        existing = await self._runtime.find_volume(volume.name)
-        if existing is not None and find_in_place_directory(existing) == path:
-            return DirectoryReport(is_in_place=True)
-        if existing is not None and volume.local is not None and volume.local.is_file:
-            directory = await self._runtime.find_volume_directory(volume.name)
-            linked = posixpath.join(directory, posixpath.basename(volume.key))
-            if await self._call(project, _is_same_file, path, linked):
-                return DirectoryReport(is_in_place=True)
-        await self.note_departures()
-        marker = self._locate_marker(project, volume, path).with_suffix(_LEFT_SUFFIX)
-        left_unix_s = await self._call(project, lambda: marker.exists() and marker.stat().st_mtime)
-        return DirectoryReport(left_unix_s=float(left_unix_s))
-
-    async def note_departures(self) -> None:
-        """Record when volumes have left the directories that were their data.
-
-        What changes in such a directory afterwards is a user's edit.
-        """
-
-        def list_markers() -> list[tuple[Path, str]]:
-            return [
-                (path, path.read_text())
-                for path in self._root.glob(f"*/adopted/*{_IN_PLACE_SUFFIX}")
-            ]
-
-        def mark_left(marker: Path) -> None:
-            with contextlib.suppress(FileNotFoundError):  # another call was faster
-                marker.rename(marker.with_suffix(_LEFT_SUFFIX)).touch()
-
-        for marker, name in await self._call("", list_markers):
-            volume = await self._runtime.find_volume(name)
-            if volume is None or not find_in_place_directory(volume):
-                await self._call("", mark_left, marker)
 
     async def sweep(self, now_unix_s: float) -> None:
         """Remove the versions that neither the leader nor a container has used for long."""
@@ -299,15 +260,6 @@ class LocalDirectories:
             mounted = {path for container in containers for path in container.read_only_paths}
             await self._call(project, store.sweep, now_unix_s, mounted)
 
-    def _locate_marker(self, project: str, volume: VolumeSpec, path: str) -> Path:
-        name = hashlib.sha256(f"{volume.name} {path}".encode()).hexdigest()
-        return VersionStore(self._root, project).locate("adopted", name)
-
-    def _mark_adopted(self, project: str, volume: VolumeSpec, path: str) -> None:
-        VersionStore(self._root, project).create("adopted")
-        marker = self._locate_marker(project, volume, path)
-        marker.with_suffix(_IN_PLACE_SUFFIX).write_text(volume.name)
-
     async def _check_owner(self, project: str, name: str) -> None:
         volumes = await self._runtime.list_volumes((LABEL_VOLUME_PROJECT, project))
         if not any(volume.name == name for volume in volumes):
@@ -315,7 +267,10 @@ class LocalDirectories:
 
     async def _open(self, project: str, name: str) -> VolumeDirectory:
         mountpoint = await self._runtime.find_volume_directory(name)
-        path = await asyncio.to_thread(resolve_volume_directory, name, mountpoint)
+        with_disks = await self.host_paths.find_path_with_disks(name)
+        path = await asyncio.to_thread(
+            resolve_volume_directory, name, with_disks or mountpoint, allows_disks=True
+        )
         store = VersionStore(self._root, project)
         return VolumeDirectory(store, path, parse_userns_offset(mountpoint), name)
 
@@ -371,7 +326,3 @@ def _link_or_copy(source: str, target: str) -> None:
         status = os.stat(source)
         os.chown(target, status.st_uid, status.st_gid)
         flush_files([Path(target)])
-
-
-def _is_same_file(one: str, other: str) -> bool:
-    return os.path.exists(one) and os.path.exists(other) and os.path.samefile(one, other)

@@ -12,18 +12,22 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.cluster.directories import is_directory_key
-from dray.errors import DeadlineExceeded, DrayError, Unavailable
-from dray.node.runtime.core.volumes import find_in_place_directory
+from dray.daemon.log import Logger
+from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, Unavailable
+from dray.node.runtime.core.volumes import build_in_place_request, find_in_place_directory
 from dray.node.runtime.docker.adapter import DockerRuntime
-from dray.node.runtime.interface import RefusalKind, Refused, Runtime, Volume
+from dray.node.runtime.docker.storage import open_volume
+from dray.node.runtime.interface import RefusalKind, Refused, Runtime, StartResult, Volume
 from dray.node.volumes.pool import btrfs
-from dray.node.volumes.pool.blocking import call, measure_directory
+from dray.node.volumes.pool.blocking import call, measure_directory, run_to_end
 from dray.node.volumes.pool.changes import lock_volumes
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
+from dray.node.volumes.pool.host_paths import HostPaths
+from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import list_changes
 from dray.node.volumes.pool.replacement import Replacements
-from dray.views import StorageAnswer
+from dray.views import HostPathReport, StorageAnswer
 
 READABILITY_TIMEOUT_S: Final = 3.0
 SIZES_TIMEOUT_S: Final = 10.0  # for all pooled and in-place volumes; the rest have no size then
@@ -34,14 +38,23 @@ class PoolRuntime(DockerRuntime):
 
     Attributes:
         pool: The node's pool.
+        host_paths: The server's directories and files that became volumes.
     """
 
     def __init__(self, socket_path: Path, pool: Pool, **options: Any) -> None:
         """Take the options of `DockerRuntime`."""
         super().__init__(socket_path, **options)
         self.pool = pool
+        root = pool.directory.with_name(DIRECTORIES_DIRECTORY)
+        self.host_paths = HostPaths(self, root, pool.log, lambda: list_changes(pool))
         self._engine_volumes = EngineVolumes(pool, self)
         self._readability_lock = threading.Lock()  # a disk that hangs takes only one thread
+
+    async def start(self, container_id: str) -> StartResult | Refused:
+        """Start a created container; its end will not unmount the host's disks."""
+        result = await super().start(container_id)
+        await self.host_paths.protect_disks()
+        return result
 
     async def list_unreadable(self, volumes: Iterable[Volume]) -> frozenset[str]:
         """Return the pooled volumes among these without their directory; a slow pool has none."""
@@ -86,7 +99,8 @@ class PoolRuntime(DockerRuntime):
     async def open_volume(self, name: str) -> AsyncIterator[str]:
         """Give the id of a container that has a volume, after mounting the pool if it is in it."""
         await self.is_pooled(name)
-        async with super().open_volume(name) as container_id:
+        path = await self.host_paths.find_path_with_disks(name)
+        async with open_volume(self._client, name, path) as container_id:
             yield container_id
 
     async def list_storage(self, *, with_sizes: bool) -> StorageAnswer:
@@ -119,7 +133,46 @@ class PoolRuntime(DockerRuntime):
         return directories
 
     async def remove_volume(self, name: str) -> Refused | None:
-        """Remove a volume with its data and snapshots; refused while a container mounts it."""
+        """Remove a volume with its data and snapshots; refused while a container mounts it.
+
+        A directory that the server had before keeps the data.
+        """
+        records = await self.host_paths.list_records()
+        if any(record.volume == name and record.should_be_live for record in records):
+            # A caller's timeout must not restart a long copy for ever.
+            return await run_to_end(self._hand_back_and_remove(name))
+        return await self._remove_with_data(name)
+
+    async def return_host_paths(self) -> None:
+        """Move the data back to the server's paths at which it is mounted; the daemon has stopped.
+
+        Raises:
+            DrayError: Some cannot be moved. No data is lost, and it may be repeated.
+        """
+        for record in await self.host_paths.list_records():
+            volume = await self.find_volume(record.volume)
+            if not await self.host_paths.hand_back(record.volume) or record.is_file or not volume:
+                continue
+            labels = tuple(label for label in volume.labels if label[0] != LABEL_POOL)
+            request = build_in_place_request(volume.name, labels, record.path)
+            refused = await self._remove_with_data(volume.name) or await self.ensure_volume(request)
+            if refused is not None:
+                raise FailedPrecondition(f"cannot return {record.path}: {refused.message}")
+
+    async def _hand_back_and_remove(self, name: str) -> Refused | None:
+        for volume in (await self.list_storage(with_sizes=False)).volumes:
+            if volume.name == name and volume.users:
+                text = f"volume {name} is in use by {', '.join(volume.users)}"
+                return Refused(RefusalKind.OTHER, text, retryable=True)
+        try:
+            async with self.host_paths.removing(name):
+                return await self._remove_with_data(name)
+        except (Unavailable, DeadlineExceeded):  # the engine
+            raise
+        except DrayError as error:
+            return Refused(RefusalKind.OTHER, str(error), retryable=error.retryable)
+
+    async def _remove_with_data(self, name: str) -> Refused | None:
         try:
             if await self.is_pooled(name) or name in await call(list_changes, self.pool):
                 async with lock_volumes(self.pool, self, [name]):
@@ -138,6 +191,16 @@ async def list_unreadable_volumes(runtime: Runtime, volumes: Iterable[Volume]) -
     if isinstance(runtime, PoolRuntime):
         return await runtime.list_unreadable(volumes)
     return frozenset()
+
+
+def get_host_paths(runtime: Runtime, root: Path, log: Logger) -> HostPaths:
+    """Return a runtime's host paths; for one without a pool, those recorded below `root`."""
+    return runtime.host_paths if isinstance(runtime, PoolRuntime) else HostPaths(runtime, root, log)
+
+
+def list_host_paths(runtime: Runtime) -> tuple[HostPathReport, ...]:
+    """Return the state of the server's paths that became volumes."""
+    return runtime.host_paths.list_reports() if isinstance(runtime, PoolRuntime) else ()
 
 
 async def find_pool(runtime: Runtime, name: str) -> Pool | None:

@@ -17,6 +17,7 @@ from dray.cluster.replication import (
     ReplicaReport,
     ReplicaVolume,
 )
+from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import (
     DeadlineExceeded,
@@ -40,6 +41,7 @@ from dray.node.volumes.pool.conversion import Conversions
 from dray.node.volumes.pool.engine_volumes import EngineVolumes
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.replacement import Replacements
+from dray.node.volumes.pool.runtime import get_host_paths
 from dray.node.volumes.pool.snapshots import (
     SUBVOLUME,
     LastSnapshots,
@@ -91,6 +93,7 @@ class ReplicaStore:
         self._snapshots = Snapshots(pool)
         self._replacements = Replacements(pool, runtime)
         self._conversions = Conversions(pool, runtime)
+        self._host_paths = get_host_paths(runtime, pool.directory, log)
         self.last_snapshots = LastSnapshots(clock)
 
     async def run(self) -> None:
@@ -295,6 +298,11 @@ class ReplicaStore:
         for name in names:
             with self._transfers.lock(name, is_exclusive=True):
                 pass
+            if path := await self._host_paths.find_path_with_disks(name):
+                raise FailedPrecondition(
+                    f"another file system is mounted below {path}, and cannot be copied with it",
+                    hint="unmount it, or mount it outside of that directory",
+                )
         for stored in (await self._runtime.list_storage(with_sizes=False)).volumes:
             # Tasks are listed as PROJECT/SERVICE.SLOT; the leader stops them.
             foreign = [user for user in stored.users if "/" not in user]
@@ -412,6 +420,9 @@ class ReplicaStore:
                 await self._engine.check_not_mounted(name, str(self._pool.get_data_directory(name)))
                 pending.append(volume)
             for volume in pending:
+                # The leader repeats this; a path that cannot be marked must not keep a stale copy.
+                with log_failure(self._log, "directory not retired", DrayError):
+                    await self._host_paths.retire(volume.spec.name)
                 kept_key = await self._replacements.retire(
                     volume.spec.name,
                     _build_labels(volume, cluster_id),
@@ -426,11 +437,14 @@ class ReplicaStore:
         """Keep tasks, transfers and other changes away from volumes; see `lock_volumes`."""
         names = [volume.spec.name for volume in volumes]
         try:
-            async with lock_volumes(self._pool, self._runtime, names) as kept_keys:
-                with contextlib.ExitStack() as stack:
-                    for name in names:
-                        stack.enter_context(self._transfers.lock(name, is_exclusive=True))
-                    yield kept_keys
+            async with (
+                lock_volumes(self._pool, self._runtime, names) as kept_keys,
+                contextlib.AsyncExitStack() as stack,
+            ):
+                for name in names:
+                    stack.enter_context(self._transfers.lock(name, is_exclusive=True))
+                    await stack.enter_async_context(self._host_paths.replacing(name))
+                yield kept_keys
         finally:
             self._on_volumes_changed()
 

@@ -38,6 +38,7 @@ from dray.scheduler.features.directories.distribution import (
     copy_version,
     list_ready_nodes,
 )
+from dray.scheduler.features.directories.retirement import Retirement
 from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.features.volumes.handlers.inventory import NODES_MAX, InventoryHandlers
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node, pinned_node_name
@@ -277,7 +278,10 @@ def _check_volume(project: str, volume: VolumeSpec) -> None:
 
 
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
-    return {"distribution of directories": Distribution(daemon.app.environment).run}
+    return {
+        "distribution of directories": Distribution(daemon.app.environment).run,
+        "retirement of directories": Retirement(daemon.app.environment).run,
+    }
 
 
 DIRECTORIES: Final = Feature(handlers=(DirectoryHandlers,), leader_loops=_list_leader_loops)

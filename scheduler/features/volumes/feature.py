@@ -9,6 +9,7 @@ from typing import Final
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.volumes.copy_search import CopySearch
 from dray.scheduler.features.volumes.core import problems
+from dray.scheduler.features.volumes.core.host_paths import list_host_path_symptoms
 from dray.scheduler.features.volumes.core.inventory.findings import list_data_symptoms
 from dray.scheduler.features.volumes.core.inventory.layer_findings import (
     list_layer_symptoms,
@@ -42,6 +43,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
         "data": partial(list_data_symptoms, state.snapshot, nodes),
         "databases in containers": partial(list_layer_symptoms, state.snapshot, nodes),
         "unused databases": partial(list_unused_copy_symptoms, state.snapshot),
+        "host paths": partial(list_host_path_symptoms, state.snapshot, nodes),
         "operations": partial(problems.list_operation_symptoms, state.snapshot),
         "backups": partial(problems.list_backup_symptoms, state.snapshot, state.now_unix_s),
     }

@@ -81,7 +81,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_
 from dray.scheduler.planning.wall_clock import UNSET_CLOCK
 from dray.scheduler.state.core.traffic import TrafficAggregator
 from dray.utils.sharded_map import ShardedMap
-from dray.views import Orphan, SecondServer
+from dray.views import HostPathReport, Orphan, SecondServer
 
 WARMUP_ALL_CONNECTED_S: Final = (
     0.5  # earliest verdict of a new leader, if all nodes are accounted for
@@ -136,6 +136,7 @@ class _NodeState:
     volumes: dict[str, NodeVolume] = field(default_factory=dict)
     has_all_volumes: bool = False
     second_servers: tuple[SecondServer, ...] = ()
+    host_paths: tuple[HostPathReport, ...] = ()
     kept_volumes: KeptVolumeReport | None = None
     layers: tuple[TaskLayer, ...] = ()
     routes: Mapping[ServiceKey, LoadedRoutes] | None = None
@@ -213,6 +214,7 @@ class _NodeState:
                 latest_anonymous_volumes=_find_latest_anonymous(self.volumes.values()),
                 unused_volumes=frozenset(n for n, v in self.volumes.items() if v.is_unused),
                 second_servers=self.second_servers,
+                host_paths=self.host_paths,
                 is_host_up=self.host.is_up if self.host else None,
                 host_silent_since_unix_s=self.host_silent_since_unix_s,
             )
@@ -755,7 +757,8 @@ class Observations:
         return has_changed
 
     def _apply_volumes(self, node: _NodeState, message: VolumeReport) -> bool:
-        before = (dict(node.volumes), node.has_all_volumes, node.second_servers)
+        before = (dict(node.volumes), node.has_all_volumes, node.second_servers, node.host_paths)
+        node.host_paths = message.host_paths
         node.second_servers = message.second_servers
         node.has_all_volumes |= message.is_complete
         if message.is_complete:
@@ -763,7 +766,7 @@ class Observations:
         for name in message.gone:
             node.volumes.pop(name, None)
         node.volumes |= {volume.name: volume for volume in message.volumes}
-        return (node.volumes, node.has_all_volumes, node.second_servers) != before
+        return (node.volumes, node.has_all_volumes, node.second_servers, node.host_paths) != before
 
     def _forget_reporter(self, reporter: NodeId) -> None:
         for target in [target for target, by in self._findings_by_target.items() if reporter in by]:

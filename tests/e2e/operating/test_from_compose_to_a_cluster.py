@@ -207,6 +207,7 @@ def test_a_compose_server_becomes_a_cluster_that_survives_it(lab_factory, tmp_pa
         customers.wait_until_served(0.0)
         assert not customers.list_lost(second)
         assert shop.read("docker-compose.yml") == COMPOSE
+        assert "/shop/data" in server.exec(["findmnt", "-lnt", "btrfs", "-o", "TARGET"]).stdout
 
         cut_unix_s = time.time()
         server.power_off()

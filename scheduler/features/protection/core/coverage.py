@@ -9,6 +9,7 @@ from dray.data.backups import normalize_volume
 from dray.machine.core.capabilities import Use
 from dray.model import BackupPolicy, VolumeSpec
 from dray.scheduler.features.volumes.core.health import explain_lost_quorum
+from dray.scheduler.features.volumes.core.host_paths import is_path_kept_live
 from dray.scheduler.features.volumes.core.intents import explain_premature_conversion
 from dray.scheduler.planning.reconcile.data import protection
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
@@ -76,6 +77,8 @@ def _describe(
         pinned_node_name(snapshot, pin) if pin else "",
         copies=volume.copies if volume else 1,
         gaps=tuple(f"{kind}: {reason}" for kind, reason in gaps.items() if reason),
+        host_path=pin.host_path if pin and not pin.is_removed else "",
+        is_host_path_live=pin is not None and is_path_kept_live(view.observed.nodes, pin),
     )
     if policy is not None and not policy.is_opt_out:
         result = replace(

@@ -26,7 +26,7 @@ from dray.model import (
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
 from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
-from dray.views import SecondServer
+from dray.views import HostPathReport, SecondServer
 
 _CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 
@@ -62,6 +62,7 @@ class NodeObservation:
         anonymous_databases: Those of them in which it has seen the files of a database.
         latest_anonymous_volumes: The anonymous volume that each slot has used last, by path.
         unused_volumes: The anonymous ones of `volumes` that their slots now run without.
+        host_paths: The server's directories and files that are, or were, the data of volumes.
         second_servers: Its tasks that run beside another server on their database.
         is_host_up: While its daemon is gone: whether its kernel responds to a peer, so that its
             containers may run. None: no peer has probed it.
@@ -107,6 +108,7 @@ class NodeObservation:
     anonymous_databases: frozenset[tuple[SlotKey, str]] = frozenset()
     second_servers: tuple[SecondServer, ...] = ()
     layers: Mapping[TaskId, TaskLayer] = field(default_factory=dict)
+    host_paths: tuple[HostPathReport, ...] = ()
     unreadable_volumes: frozenset[str] = frozenset()
     adopted_volumes: Mapping[str, bool] = field(default_factory=dict)
     database_volumes: frozenset[str] = frozenset()

@@ -186,3 +186,16 @@ def test_the_container_id_is_parsed_from_a_cgroup_path_excluding_the_nodes_own(p
     assert find_container_id(f"0::{inner}\n", "0::/\n") == "b" * 64
     assert find_container_id(f"0::{outer}{inner}\n", f"0::{outer}\n") == "b" * 64
     assert find_container_id(f"0::{outer}\n", f"0::{outer}\n") == ""
+
+
+@pytest.mark.parametrize(("top", "names"), [("/host", {"own"}), ("/other", {"own", "seen"})])
+def test_a_view_of_the_hosts_root_is_no_use_of_the_volumes_in_it(top: str, names: set) -> None:
+    """A mount of the host's /proc alone is no such view."""
+    mountinfo = f"""1 0 0:1 / / rw - overlay overlay rw
+2 1 0:2 / /proc rw - proc proc rw
+3 1 8:1 / {top} ro - ext4 /dev/a rw
+4 3 0:3 / /host/proc rw master:2 - proc proc rw
+5 3 0:9 /volumes/seen/data /host/srv/shop/data rw - btrfs /dev/x rw
+6 1 0:9 /volumes/own/data /data rw - btrfs /dev/x rw
+"""
+    assert list_mounted_volumes(mountinfo) == names

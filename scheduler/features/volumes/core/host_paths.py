@@ -1,0 +1,93 @@
+"""Decides which directories of servers are retired or live, and reports their problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from dray.model import LocalDirectory, NodeCondition, VolumeSpec
+from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.copies import NodeObservations
+from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.views import DirectoryAction, DirectoryCommand, HostPathReport, Problem
+
+HOST_PATHS_WIRE_MINOR: Final = 18  # the first with which nodes report their paths
+
+
+def list_commands(
+    snapshot: Snapshot, nodes: NodeObservations
+) -> Iterator[tuple[NodeId, DirectoryCommand]]:
+    """Yield what ready nodes must do so that their paths agree with the pins."""
+    for node_id, report, pin in _list_reports(snapshot, nodes):
+        action = _choose_action(nodes, node_id, report, pin)
+        if action is not None and nodes[node_id].condition is NodeCondition.READY:
+            volume = VolumeSpec(report.key, report.volume, local=LocalDirectory())
+            yield node_id, DirectoryCommand(action, report.project, "", volume, report.path)
+    # An earlier release stored the path only in the pin. The node learns it from the question.
+    for pin in snapshot.volume_pins.values():
+        if pin.host_path and _is_unknown_to_node(nodes, pin):
+            project = snapshot.projects.get(pin.project)
+            for volume in project.spec.volumes if project else ():
+                if volume.name == pin.volume and volume.local is not None:
+                    action, path = DirectoryAction.LOCATE, pin.host_path
+                    yield pin.node_id, DirectoryCommand(action, pin.project, "", volume, path)
+
+
+def is_path_kept_live(nodes: NodeObservations, pin: VolumePin) -> bool:
+    """Return whether a volume's node keeps the data visible at the server's path."""
+    node = nodes.get(pin.node_id)
+    return node is not None and any(report.volume == pin.volume for report in node.host_paths)
+
+
+def list_host_path_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[Symptom]:
+    """Yield the paths that do not show their volume's current data, or have another problem."""
+    for node_id, report, pin in _list_reports(snapshot, nodes):
+        if pin is None or (node := snapshot.nodes.get(node_id)) is None:
+            continue
+        text = report.problem
+        if pin.node_id != node_id and not report.is_retired:
+            text = "is out of date, because its data is now on another node"
+            text += f". It {report.problem}" if report.problem else ""
+        if text:
+            subject, message = f"{pin.project}/{report.key}", f"{report.path} on {node.name} {text}"
+            step = f"dray volume ls -p {pin.project}"
+            problem = Problem("volume", subject, pin.project, "", "", message, step)
+            state = "is retired" if report.is_retired else "differs from the volume"
+            headline = f"volume {subject}: its path on {node.name} {state}"
+            problem = replace(problem, headline=headline, cause=message)
+            yield Symptom(f"host path on {node.name}", 0.0, problem)
+
+
+def _list_reports(
+    snapshot: Snapshot, nodes: NodeObservations
+) -> Iterator[tuple[NodeId, HostPathReport, VolumePin | None]]:
+    """Yield each reported path, with the pin of its volume unless that was deleted."""
+    for node_id, node in nodes.items():
+        for report in node.host_paths:
+            pin = snapshot.volume_pins.get(VolumeKey(report.project, report.volume))
+            yield node_id, report, None if pin is None or pin.is_removed else pin
+
+
+def _choose_action(
+    nodes: NodeObservations, node_id: NodeId, report: HostPathReport, pin: VolumePin | None
+) -> DirectoryAction | None:
+    if pin is None:
+        has_copies = any(report.volume in node.volumes for node in nodes.values())
+        return None if has_copies else DirectoryAction.RELEASE
+    if pin.node_id != node_id:
+        return None if report.is_retired else DirectoryAction.RETIRE
+    if report.is_removed:  # a pin without the path is that of a new volume with the same name
+        return None if pin.host_path else DirectoryAction.RELEASE
+    has_returned = report.is_retired and report.volume in nodes[node_id].volumes
+    return DirectoryAction.RESUME if has_returned else None
+
+
+def _is_unknown_to_node(nodes: NodeObservations, pin: VolumePin) -> bool:
+    node = nodes.get(pin.node_id)
+    if node is None or node.info is None or node.condition is not NodeCondition.READY:
+        return False
+    can_report = node.info.wire_minor >= HOST_PATHS_WIRE_MINOR and pin.volume in node.volumes
+    return can_report and not pin.is_removed and not is_path_kept_live(nodes, pin)

@@ -1,0 +1,231 @@
+"""A server's directory shows its volume's current data or is visibly retired, with real mounts."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from dray.clock import SystemClock
+from dray.daemon.log import get_logger
+from dray.errors import FailedPrecondition
+from dray.model import LocalDirectory, VolumeSpec
+from dray.node.runtime.interface import VolumeRequest
+from dray.node.volumes.pool.host_files import RETIRED_NOTE, UNMOUNTED_NOTE
+from dray.node.volumes.pool.host_paths import HostPaths
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
+
+NAME = "shop_data-0123abcd"
+run = asyncio.run
+
+
+def mount(*arguments) -> None:
+    """Run `mount`, which creates the mount point."""
+    subprocess.run(["mount", "--mkdir", *arguments], check=True)
+
+
+def read(directory: Path) -> dict[str, str]:
+    """Return all files below a directory."""
+    files = (path for path in directory.rglob("*") if path.is_file())
+    return {str(path.relative_to(directory)): path.read_text() for path in files}
+
+
+class Server:
+    """A node whose directory `path` is a volume; `convert` copies that to `pooled`."""
+
+    def __init__(self, root: Path) -> None:
+        self.root, self.path, self.pooled = root, root / "srv/data", root / f"volumes/{NAME}/data"
+        self.path.mkdir(parents=True)
+        (self.path / "file").write_text("old")
+        self.engine = FakeEngine(SystemClock().unix_s)
+        self.runtime = FakeRuntime(self.engine)
+        self.volume = VolumeSpec("./data", NAME, local=LocalDirectory())
+        run(self.runtime.ensure_volume(VolumeRequest(NAME)))
+        self.engine.volume_directories[NAME] = str(self.path)
+        self.paths = HostPaths(self.runtime, root / "records", get_logger("test"))
+
+    def restart(self) -> None:
+        """Start another daemon."""
+        self.paths = HostPaths(self.runtime, self.root / "records", get_logger("test"))
+        run(self.paths.protect_disks())
+        run(self.paths.sync_all())
+
+    def copy(self, text: str = "new") -> None:
+        """Give the volume another directory."""
+        shutil.rmtree(self.pooled, ignore_errors=True)
+        self.pooled.mkdir(parents=True)
+        (self.pooled / "file").write_text(text)
+        self.engine.volume_directories[NAME] = str(self.pooled)
+
+    async def replace(self, text: str = "new") -> None:
+        """Do what a conversion, a restore or a revert does."""
+        async with self.paths.replacing(NAME):
+            await asyncio.to_thread(self.copy, text)
+
+    async def remove(self) -> None:
+        """Remove the volume with its data."""
+        async with self.paths.removing(NAME):
+            await self.runtime.remove_volume(NAME)
+            await asyncio.to_thread(shutil.rmtree, self.pooled)
+
+    def convert(self, key: str = "./data") -> None:
+        """Adopt the directory, and move its data elsewhere."""
+        self.volume = VolumeSpec(key, NAME, local=LocalDirectory())
+        run(self.paths.add("shop", self.volume, str(self.path)))
+        run(self.replace())
+
+    def write_legacy_marker(self, suffix: str) -> Path:
+        """Store what earlier releases did."""
+        name = hashlib.sha256(f"{NAME} {self.path}".encode()).hexdigest()
+        marker = self.root / f"records/shop/adopted/{name}{suffix}"
+        marker.parent.mkdir(parents=True)
+        marker.write_text(NAME)
+        return marker
+
+    def is_live(self) -> bool:
+        """Return what `dray up` is told."""
+        report = run(self.paths.locate("shop", self.volume, str(self.path)))
+        assert report.is_in_place != bool(report.left_unix_s)
+        return report.is_in_place
+
+    def find_problem(self) -> str:
+        """Return what the leader is told."""
+        run(self.paths.sync_all())
+        return self.paths.list_reports()[0].problem
+
+    def read_old(self) -> list[dict[str, str]]:
+        """Return the files that were set aside."""
+        return [read(path) for path in self.path.parent.glob("data.dray-old-*")]
+
+
+@pytest.fixture
+def server(tmp_path: Path):
+    """Give a server on a file system with shared mounts."""
+    root = tmp_path / "host"
+    mount("-t", "tmpfs", "--make-shared", "host", root)
+    yield Server(root)
+    subprocess.run(["umount", "--lazy", root], check=True)
+
+
+def test_the_path_follows_the_data_through_a_restore_and_a_reboot(server):
+    """A file that is written before the daemon starts is kept, and reported."""
+    server.convert()
+    (server.path / "job").write_text("dump")
+    assert read(server.pooled) == {"file": "new", "job": "dump"}
+    assert (server.read_old(), server.find_problem()) == ([{"file": "old"}], "")
+    run(server.replace("restored"))
+    assert read(server.path) == {"file": "restored"}
+    subprocess.run(["umount", server.path], check=True)
+    assert list(read(server.path)) == [UNMOUNTED_NOTE]
+    with (server.path / "early").open("w"):
+        server.restart()
+    assert (read(server.path), server.is_live()) == ({"file": "restored"}, True)
+    assert {"early": ""} in server.read_old()
+    assert "data.dray-old-" in server.find_problem()
+
+
+def test_a_retired_path_stays_so_until_the_data_returns(server):
+    """The node still has its stale copy meanwhile."""
+    server.convert()
+    run(server.paths.retire(NAME))
+    server.restart()
+    assert (list(read(server.path)), server.is_live()) == ([RETIRED_NOTE], False)
+    assert RETIRED_NOTE in server.find_problem()
+    (server.path / RETIRED_NOTE).unlink()
+    assert (server.find_problem(), server.is_live()) == ("", False)
+    run(server.paths.resume(NAME))
+    assert (read(server.path), server.is_live()) == ({"file": "new"}, True)
+
+
+def test_a_retired_project_directory_keeps_its_latest_files_and_later_edits(server):
+    """Users go on deploying from it."""
+    server.convert("./")
+    run(server.paths.retire(NAME))
+    assert (read(server.path)["file"], server.is_live()) == ("new", False)
+    left_unix_s = run(server.paths.list_records())[0].left_unix_s
+    while (server.path / "file").stat().st_ctime <= left_unix_s:  # the kernel's clock is coarse
+        (server.path / "file").write_text("edited")
+    run(server.paths.resume(NAME))
+    assert (read(server.path)["file"], bool(server.find_problem())) == ("edited", True)
+    server.path.rename(server.root / "mine")
+    assert (server.find_problem(), read(server.path)) == ("", {"file": "new"})
+
+
+@pytest.mark.parametrize("is_own_disk", [False, True])
+def test_removing_the_volume_leaves_its_data_at_the_path(server, is_own_disk):
+    """A new volume of that name does not take the path over."""
+    if is_own_disk:
+        mount("-t", "tmpfs", "disk", server.path)
+        (server.path / "file").write_text("old")
+    server.convert()
+    run(server.remove())
+    run(server.runtime.ensure_volume(VolumeRequest(NAME)))
+    run(server.replace("unrelated"))
+    assert (read(server.path)["file"], os.path.ismount(server.path)) == ("new", is_own_disk)
+    assert sorted(read(server.path.parent).values()) == ["new", "old"]
+
+
+def test_a_disk_below_a_mounted_volume_is_neither_hidden_nor_unmounted(server):
+    """At boot, the disk is mounted before the volume."""
+    mount("-t", "tmpfs", "disk", server.path / "a/media")
+    (server.path / "a/media/photo").write_text("photo")
+    server.convert()
+    for change in (server.replace, server.remove):
+        with pytest.raises(FailedPrecondition):
+            run(change())
+    assert read(server.path) == {"file": "new", "a/media/photo": "photo"}
+    assert run(server.paths.find_path_with_disks(NAME)) == str(server.path)
+    assert "a/media" in server.find_problem()
+
+
+def test_the_engines_mount_of_an_older_volume_no_longer_takes_disks_along(server):
+    """Its container was started before the upgrade."""
+    engine_mount = server.root / f"docker/volumes/{NAME}/_data"
+    mount("-t", "tmpfs", "disk", server.path / "media")
+    mount("--rbind", server.path, engine_mount)
+    server.write_legacy_marker(".in-place")
+    server.restart()
+    subprocess.run(["umount", "--lazy", engine_mount], check=True)
+    assert os.path.ismount(server.path / "media")
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_a_directory_that_an_earlier_release_froze_becomes_live_unless_edited(server, is_edited):
+    """An edited one is marked instead."""
+    server.copy()
+    marker = server.write_legacy_marker(".left")
+    if is_edited:
+        os.utime(marker, (1, 1))
+    assert server.is_live() != is_edited
+    assert read(server.path)["file"] == ("old" if is_edited else "new")
+    assert bool(server.find_problem()) == (RETIRED_NOTE in read(server.path)) == is_edited
+
+
+def test_a_hard_linked_file_follows_its_volume(server):
+    """A conversion or a restore ends the link."""
+    server.copy("")
+    (file := server.root / "srv/file").hardlink_to(server.pooled / "file")
+    volume = VolumeSpec("./file", NAME, local=LocalDirectory(is_file=True))
+    run(server.paths.add("shop", volume, str(file)))
+    run(server.replace())
+    assert file.samefile(server.pooled / "file")
+    run(server.remove())
+    assert (file.read_text(), file.stat().st_nlink) == ("new", 1)
+
+
+def test_a_path_that_has_become_a_link_is_not_followed(server):
+    """Its target is another directory, which must keep its files."""
+    server.convert()
+    subprocess.run(["umount", server.path], check=True)
+    other = server.path.rename(server.root / "other")
+    (other / "mine").write_text("mine")
+    server.path.symlink_to(other)
+    assert server.find_problem()
+    assert server.read_old() == [{"file": "old"}]
+    assert "mine" in read(other)

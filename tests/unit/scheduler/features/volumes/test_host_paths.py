@@ -1,0 +1,73 @@
+"""A server's directory is retired exactly while its data is on another node."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cli.views.data_protection import ProtectionView
+from dray.scheduler.features.protection.core.coverage import describe_change
+from dray.scheduler.features.volumes.core.host_paths import list_commands, list_host_path_symptoms
+from dray.views import GetProtectionResponse, HostPathReport, ProtectionChange
+from tests.unit.scheduler.features.volumes.builders import (
+    DATA,
+    N1,
+    N2,
+    cluster,
+    service,
+    with_node,
+    with_store,
+)
+
+REPORT = HostPathReport("shop", "./data", "shop_data", "/srv/data")
+
+
+def observe(report, pin, has_volume=True):
+    """Return the store and the nodes, with these changes of n1's report and of the pin."""
+    volumes = frozenset(["shop_data"] if has_volume else [])
+    view = with_node(cluster(), N1, host_paths=(replace(REPORT, **report),), volumes=volumes)
+    pins = {} if pin is None else {DATA: replace(view.snapshot.volume_pins[DATA], **pin)}
+    return with_store(view, volume_pins=pins).snapshot, {N1: view.observed.nodes[N1]}
+
+
+@pytest.mark.parametrize(
+    ("report", "pin", "has_volume", "actions"),
+    [
+        ({}, {}, True, []),
+        ({}, None, True, []),  # adopted, and not pinned yet
+        ({}, {"node_id": N2}, True, ["RETIRE"]),
+        ({"is_removed": True}, {"node_id": N2}, False, ["RETIRE"]),
+        ({"is_retired": True}, {"node_id": N2}, True, []),
+        ({"is_retired": True}, {}, True, ["RESUME"]),
+        ({"is_retired": True}, {}, False, []),
+        ({"is_removed": True}, {"host_path": "/srv/data"}, False, []),
+        ({"is_removed": True}, {}, True, ["RELEASE"]),
+        ({"is_removed": True}, None, False, ["RELEASE"]),
+    ],
+)
+def test_the_pin_decides_what_becomes_of_a_path(report, pin, has_volume, actions):
+    """The node cannot tell a move from a deletion, or a stale copy from the current one."""
+    commands = list_commands(*observe(report, pin, has_volume))
+    assert [command.action.name for _, command in commands] == actions
+
+
+def test_a_path_is_a_problem_from_the_failover_until_its_note_is_removed():
+    """Its node may be down, and so cannot report that itself."""
+    assert not list(list_host_path_symptoms(*observe({}, {})))
+    for report in ({}, {"is_retired": True, "problem": "is retired"}):
+        [symptom] = list_host_path_symptoms(*observe(report, {"node_id": N2}))
+        assert "/srv/data on n1" in symptom.problem.message
+    assert not list(list_host_path_symptoms(*observe({"is_retired": True}, {"node_id": N2})))
+
+
+@pytest.mark.parametrize("reports", [(REPORT,), ()])
+def test_protect_names_the_path_beforehand(reports):
+    """It promises a current path only if the node has reported that it keeps it."""
+    view = with_node(cluster(service()), N1, host_paths=reports)
+    pin = replace(view.snapshot.volume_pins[DATA], host_path=REPORT.path, replication=None)
+    view = with_store(view, volume_pins={DATA: pin})
+    data = describe_change(view, view.snapshot, ())[0]
+    assert data.is_host_path_live == bool(reports)
+    shown = ProtectionView(GetProtectionResponse(data=(data,)), (), {}, ProtectionChange())
+    assert any("/srv/data on n1" in note for note in shown.list_notes())
