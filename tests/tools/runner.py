@@ -17,6 +17,7 @@ import fcntl
 import functools
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -61,6 +62,7 @@ LAB_VARIABLES: Final = "DRAY_LAB_BUNDLE,DRAY_LAB_CACHE,DRAY_LAB_ENGINE,DRAY_LAB_
 PYTHON_VARIABLES: Final = ("PYTHONPYCACHEPREFIX", "PYTHONPATH")
 LAB_MEMORY_BYTES: Final = 8 * 1024**3  # an upper limit; hosts report it as the size of their disk
 ENDING_GRACE_S: Final = 3.0
+PROGRESS_INTERVAL_S: Final = 60.0
 # Locked itself: every user may, no file is left over, and systems in chroots share it with us.
 MACHINE_LOCK: Final = Path("/sys/fs/cgroup")
 MACHINE_LOCK_WAIT_S: Final = 3600.0
@@ -277,6 +279,15 @@ class Run:
             self.environment["PYTHONPYCACHEPREFIX"] = str(FAST_BYTECODE_CACHE.resolve())
         self.environment.pop("PYTHONDONTWRITEBYTECODE", None)
         self.running: set[subprocess.Popen[bytes]] = set()
+        self._logs_by_part: dict[str, Path] = {}  # of the parts that are running
+
+    def describe_progress(self) -> str:
+        """Return the running parts, each with the share of its tests that pytest has printed."""
+        parts = []
+        for name, log in sorted(self._logs_by_part.copy().items()):
+            shares = re.findall(rb"\[ *(\d+)%\]", log.read_bytes()) if log.exists() else []
+            parts.append(f"{name} {int(shares[-1])} %" if shares else name)
+        return ", ".join(parts)
 
     def layer(self, layer: Layer, *, in_background: bool = False) -> Outcome:
         """Run one layer to its end; in the background it has a lower CPU priority."""
@@ -285,7 +296,10 @@ class Run:
         report, log = base.with_suffix(".json"), base.with_suffix(".log")
         command = self._command(layer, report, in_background)
         start_s = time.monotonic()
+        name = f"{layer.name}/{layer.part}".rstrip("/")
+        self._logs_by_part[name] = log
         status = self._wait(layer, command, log, outcome)
+        del self._logs_by_part[name]
         outcome.seconds = time.monotonic() - start_s
         outcome.output = log.read_text(errors="replace") if log.exists() else ""
         if layer.is_pytest:
@@ -433,7 +447,11 @@ def run_layers(run: Run, layers: list[Layer]) -> Iterator[Outcome]:
                 has_daemons = layer.is_pytest and layer.needs_root and not layer.is_in_process
                 pool = daemon_pool if has_daemons or layer.has_labs else other_pool
                 futures[layer.name].append(pool.submit(run_in_turn, layer))
+            everything = [future for parts in futures.values() for future in parts]
             for parts in futures.values():
+                while wait(parts, PROGRESS_INTERVAL_S if has_labs else None).not_done:
+                    ended = f"{sum(future.done() for future in everything)} of {len(everything)}"
+                    print(f"({ended} parts ended; running: {run.describe_progress()})", flush=True)
                 yield _merge([future.result() for future in parts])
         except BaseException:
             run.stop()  # or the pool would wait for what still runs
