@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from dray.cluster.directories import PLACEHOLDER_FILE_NAMES
 from dray.data.catalogue import STORE_BY_FILE, Store, identify_file_name, is_disposable_path
 
 READ_TIMEOUT_S: Final = 1.5
@@ -87,7 +88,8 @@ def read_contents(path: str, timeout_s: float = _WALK_TIMEOUT_S) -> Contents:
             if store and _is_main_store(store, parents, database, directory):
                 database, directory = store, "/".join(parents) or "."
             if stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
-                has_files, size_bytes = True, size_bytes + status.st_size
+                has_files |= name not in PLACEHOLDER_FILE_NAMES
+                size_bytes += status.st_size
                 modified_unix_s = max(modified_unix_s, status.st_mtime)
             if count >= ENTRIES_MAX or (has_files and time.monotonic() > deadline_s):
                 is_partial = True

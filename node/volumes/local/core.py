@@ -13,12 +13,17 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Final, NamedTuple
 
-from dray.cluster.directories import EMPTY_DIGEST, Entry, EntryFlag, EntryKind, Manifest
+from dray.cluster.directories import (
+    EMPTY_DIGEST,
+    PLACEHOLDER_FILE_NAMES,
+    Entry,
+    EntryFlag,
+    EntryKind,
+    Manifest,
+)
 
 # What a umask gives to a checkout's files: a change to one of these is no decision of a user.
 _CHECKOUT_MODES: Final = frozenset({0o644, 0o664, 0o755, 0o775})
-# An otherwise empty directory of a checkout has such files.
-_KEEPER_NAMES: Final = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
 
 
 class Right(enum.IntEnum):
@@ -148,7 +153,7 @@ class _Merge:
         earlier, left_out = self._last | self._own | self._partial, set(self._new.left_out)
         # An empty or missing directory is a fresh checkout, or an unmounted disk.
         has_files = any(
-            _is_content(entry) and entry.path.rpartition("/")[2] not in _KEEPER_NAMES
+            _is_content(entry) and entry.path.rpartition("/")[2] not in PLACEHOLDER_FILE_NAMES
             for entry in self._new.entries
         )
         for path, old in sorted(earlier.items(), reverse=True):
