@@ -18,6 +18,7 @@ from dray.client.streams import StreamCalls
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import from_proto, to_proto
 from dray.errors import DrayError, ErrorCode
+from dray.model import ServerDirectory
 
 if TYPE_CHECKING:
     from dray.model import VolumeSpec
@@ -232,12 +233,18 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         return await self._call(request, views.InspectDataResponse)
 
     async def locate_directories(
-        self, project: str, claims: Sequence[views.DirectoryClaim] = (), *, dry_run: bool = False
+        self,
+        project: str,
+        claims: Sequence[views.DirectoryClaim] = (),
+        *,
+        dry_run: bool = False,
+        server_directories: Sequence[ServerDirectory] = (),
     ) -> views.LocateDirectoriesResponse:
         """List the volumes of local directories, and give new ones the data that nodes have."""
         request = cluster_pb2.LocateDirectoriesRequest(
             project=project,
             claims=[to_proto(claim, directories_pb2.DirectoryClaim) for claim in claims],
+            server_directories=[to_proto(d, spec_pb2.ServerDirectory) for d in server_directories],
             dry_run=dry_run,
         )
         return await self._call(request, views.LocateDirectoriesResponse, extra_s=_DIRECTORY_S)

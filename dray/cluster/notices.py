@@ -89,6 +89,16 @@ class NoticeKind(enum.Enum):
     DATA_NOT_SENT = _Style(
         Importance.DANGER, "not sent, because it looks like data (--send-data sends it): {names}"
     )
+    SERVER_DIRECTORY = _Style(
+        Importance.DANGER,
+        "read from {cause}, and mirrored to other nodes, so edit them there: {names}",
+        "note",
+    )
+    SERVER_DIRECTORY_KEPT = _Style(Importance.UNMET)  # noqa: PIE796 - compared by identity
+    MISSING_FILE = _Style(
+        Importance.ADVICE, "missing, so created as directories despite their names: {names}"
+    )
+    MOUNT_PLACE = _Style(Importance.DETAIL, label="note")
     RETIRED_PATH = _Style(Importance.UNMET)  # noqa: PIE796 - styles are compared by identity
     NOT_COPIED = _Style(
         Importance.UNMET,

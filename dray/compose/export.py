@@ -115,6 +115,9 @@ def _restore_local_paths(project: ProjectSpec) -> ProjectSpec:
     is_file = {volume.key: volume.local.is_file for volume in project.volumes if volume.local}
 
     def restore(mount: Mount) -> Mount:
+        if (directory := mount.server_directory) is not None:
+            bind = mount.bind or BindOptions()
+            return Mount(MountKind.BIND, directory.key, mount.target, True, bind=bind)
         if mount.kind is MountKind.TMPFS and mount.files_digest:
             return Mount(MountKind.BIND, "", mount.target, True)  # `dray up` asks for its source
         if mount.kind is not MountKind.VOLUME or mount.source not in is_file:
@@ -311,7 +314,7 @@ def _export_image(image: ImageOptions) -> _Config:
 
 
 def _export_mount(mount: Mount) -> _Config:
-    exported = _export_fields(mount, "image_subpath", "files_digest")
+    exported = _export_fields(mount, "image_subpath", "files_digest", "server_directory")
     if mount.image_subpath:
         exported["image"] = {"subpath": mount.image_subpath}
     if mount.bind and mount.kind is MountKind.BIND:  # the long syntax has another default

@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
+from dray.cluster.directories import make_directory_key
 from dray.cluster.notices import Notice, NoticeKind
-from dray.compose.mounts.directory_plan import plan_directories
+from dray.compose.mounts.directory_plan import list_server_directories, plan_directories
 from dray.compose.mounts.generated_files import mount_generated_files
 from dray.compose.mounts.imported_files import find_imported_mounts, replace_bind_mounts
 from dray.compose.mounts.local_mounts import (
@@ -25,9 +26,10 @@ from dray.compose.mounts.local_mounts import (
     MountSourceKind,
     replace_mounts_with_copies,
 )
-from dray.compose.mounts.mount_plan import ClusterFacts, plan_mounts
+from dray.compose.mounts.mount_plan import ClusterFacts, iter_bind_mounts, plan_mounts
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.deploy.directories.owners import settle_copy_owners
+from dray.deploy.mount_notes import list_mount_notes
 from dray.errors import DrayError, ErrorCode, Unimplemented
 from dray.files import DiskFiles
 from dray.machine.local_addresses import parse_local_addresses
@@ -174,10 +176,12 @@ async def resolve_local_mounts(
         is_recreated: All tasks are replaced anyway.
         kept_sources: They do not become volumes of the project.
     """
-    project = loaded.project
+    project = written = loaded.project
     files = LocalMountSources(directory, read_mount_source, loaded.local_sources, os.path.islink)
     mounts = (mount for service in project.services for mount in service.task.container.mounts)
     if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
+        if options.all_notices:
+            notices.add(list_mount_notes(written, written, files, {}, services))
         return loaded, None
     if imported := await asyncio.to_thread(find_imported_mounts, project, files, deployed):
         paths = {mount.source for (name, _), mount in imported.items() if name in services}
@@ -187,17 +191,24 @@ async def resolve_local_mounts(
         loaded = dataclasses.replace(loaded, project=replace_bind_mounts(project, imported))
     cluster = await fetch_cluster_facts(client, deployed)
     cluster = await _add_directory_facts(client, project.name, cluster, options, output)
+    cluster = await asyncio.to_thread(
+        _add_requested_switches, cluster, written, files, options, is_recreated=is_recreated
+    )
     from dray.deploy.directories.checkout import CheckoutDirectories
+    from dray.deploy.directories.server_directories import check_server_directories
 
-    while True:
+    while True:  # until the nodes report nothing that changes the plan
         project = await asyncio.to_thread(
             mount_generated_files, loaded.project, loaded.config, files, cluster, kept_sources
         )
         plan = await asyncio.to_thread(plan_directories, project, files, cluster, kept_sources)
         directories = CheckoutDirectories(plan, files, cluster, options, output)
-        if not (node_paths := await directories.locate(client, services) - cluster.node_paths):
+        node_paths = await directories.locate(client, services) | cluster.node_paths
+        found, notes = await check_server_directories(client, plan, files, cluster, services)
+        if (found := dataclasses.replace(found, node_paths=node_paths)) == cluster:
             break
-        cluster = dataclasses.replace(cluster, node_paths=cluster.node_paths | node_paths)
+        cluster = found
+    notices.add(notes)
     loaded = await asyncio.to_thread(
         _apply_mount_plan,
         notices,
@@ -207,11 +218,38 @@ async def resolve_local_mounts(
         services,
         is_recreated=is_recreated,
     )
+    if options.all_notices and not loaded.refusals:
+        places = list_mount_notes(written, loaded.project, files, directories.locations, services)
+        notices.add(await asyncio.to_thread(lambda: list(places)))
     if loaded.refusals or not plan.paths:
         return loaded, None
     project = await directories.prepare(client, loaded.project, services)
     notices.add(directories.notices)
     return dataclasses.replace(loaded, project=project), directories
+
+
+def _add_requested_switches(
+    cluster: ClusterFacts,
+    project: ProjectSpec,
+    files: LocalMountSources,
+    options: DeployOptions,
+    *,
+    is_recreated: bool,
+) -> ClusterFacts:
+    """Add the read-only directories that the flags turn into copies, or into this server's own."""
+    paths = {
+        make_directory_key(bind.path, files.project_directory): bind.path
+        for bind in iter_bind_mounts(project)
+        if bind.mount.read_only
+    }
+    live = {directory.key for directory in list_server_directories(cluster.deployed_project)}
+    moved = paths.keys() - live if is_recreated and cluster.server_node else ()
+    named = (os.path.join(files.project_directory, path) for path in options.overwrite)
+    return dataclasses.replace(
+        cluster,
+        copied_paths=frozenset(map(os.path.normpath, named)).intersection(paths.values()),
+        moved_paths=frozenset(paths[key] for key in moved),
+    )
 
 
 async def _add_directory_facts(
@@ -224,6 +262,7 @@ async def _add_directory_facts(
     is_takeover = options.existing_directory is not None
     deployed = cluster.deployed_project.volumes if cluster.deployed_project else ()
     is_needed = is_takeover or any(volume.local for volume in deployed)
+    is_needed |= bool(list_server_directories(cluster.deployed_project))
     addresses = cluster.local_node_identifiers[2:]
     if cluster.is_only_this_host and all(map(is_loopback, addresses)) and not is_needed:
         return cluster  # `dray dev`, which no node can join
@@ -237,8 +276,12 @@ async def _add_directory_facts(
         names = join_truncated(response.older_nodes, _NODES_SHOWN_MAX)
         output.warn(f"note: local directories are sent only after you upgrade {names}")
         return cluster
+    node = next(iter(cluster.local_node_identifiers), "")
+    existing = options.existing_directory
     return dataclasses.replace(
         cluster,
+        server_node=(existing.node if existing else node) if response.has_mirrors else "",
+        server_path=existing.path if existing else "",
         is_only_this_host=cluster.is_only_this_host and not is_takeover,
         has_directories=True,
         stored_volumes=frozenset(response.volumes),

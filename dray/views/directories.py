@@ -165,6 +165,8 @@ class DirectoryReport:
             days.
         ownerless_digest: Of `LIST_MISSING`: a digest of the version that does not depend on its
             checkout's owner.
+        host_path: The path on `node` that is the volume's data; empty: none. The scheduler fills it
+            in.
     """
 
     node: str = ""
@@ -185,6 +187,7 @@ class DirectoryReport:
     differing: DirectoryFiles | None = None
     recovery_path: str = ""
     ownerless_digest: str = ""
+    host_path: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,6 +205,7 @@ class DirectoryClaim:
             have used counts.
         may_use_caller_node: A new volume uses the path on `caller_node`, unless the project's data
             is on another node or that node takes no tasks.
+        other_data: With `may_use_caller_node`: the other volumes and host paths of its services.
     """
 
     volume: VolumeSpec
@@ -212,6 +216,7 @@ class DirectoryClaim:
     prefers_caller_node: bool = False
     has_local_content: bool = False
     may_use_caller_node: bool = False
+    other_data: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -107,6 +107,7 @@ from dray.node.volumes.capture import PauseRegistry
 from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.keeping import VolumeKeeping
 from dray.node.volumes.local.directories import LocalDirectories
+from dray.node.volumes.local.mirrors import Mirrors
 from dray.utils.backoff import Backoff
 from dray.views import LogQuery
 
@@ -170,6 +171,7 @@ class AgentDependencies:
     memory_kills: MemoryKills | None = None
     directories: LocalDirectories | None = None
     journals: JournalKeeper | None = None
+    mirrors: Mirrors | None = None
     port_probe: PortProbe | None = None
 
 
@@ -218,6 +220,7 @@ class Agent:
             parts.memory_kills,
             parts.directories,
             parts.journals,
+            parts.mirrors,
         )
         self.singletons = SingletonLeaseManager(
             self.tasks, parts.singleton_guard, self.get_attempt_spec, parts.clock, parts.log

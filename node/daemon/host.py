@@ -39,6 +39,7 @@ from dray.node.settings import NodeSettings
 from dray.node.system.faults import FaultRegistry
 from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.local.directories import LocalDirectories
+from dray.node.volumes.local.mirrors import Mirrors
 from dray.node.volumes.pool.pool import Pool
 
 
@@ -96,6 +97,7 @@ def make_agent(
     prepare_volumes: VolumePreparer | None = None,
     directories: LocalDirectories | None = None,
     journals: JournalKeeper | None = None,
+    mirrors: Mirrors | None = None,
 ) -> Agent:
     """Build the agent; one that only joins does without the optional parts."""
     settings = host.settings
@@ -116,6 +118,7 @@ def make_agent(
         prepare_volumes=prepare_volumes,
         directories=directories,
         journals=journals,
+        mirrors=mirrors,
         has_stalled=host.faults.has_stalled,
         memory_kills=host.memory_kills,
         port_probe=SocketProbe(),

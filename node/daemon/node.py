@@ -46,6 +46,7 @@ from dray.node.session.stream import Session, SessionDependencies
 from dray.node.transfer.transport import Transport
 from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.local.directories import LocalDirectories
+from dray.node.volumes.local.mirrors import Mirrors
 from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY
 from dray.node.volumes.pool.store import ReplicaStore
 from dray.node.volumes.transfers import VolumeTransfers
@@ -121,6 +122,7 @@ class Node:
         self.directories = LocalDirectories(
             runtime, host.settings.data_dir / DIRECTORIES_DIRECTORY, log
         )
+        self.mirrors = Mirrors(runtime, settings.data_dir / "mirrors", settings.name, log)
         self.agent: Agent = make_agent(
             host,
             identity,
@@ -133,6 +135,7 @@ class Node:
             lambda *volumes: self.replicas.prepare_for_task(*volumes),
             self.directories,
             self.journals,
+            self.mirrors,
         )
         agent = self.agent
         self.host_monitor = make_host_monitor(

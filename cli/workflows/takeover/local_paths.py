@@ -1,8 +1,8 @@
 """Lets the local paths of a project mean what its containers mount, whatever a checkout has.
 
 They become what `dray up` makes of them, so that the next one replaces no container: a writable
-path is a volume, here in place, and a small read-only one is copied from the node. The others stay
-bind mounts of that node.
+path is a volume, here in place, a read-only directory stays the live one, and a small read-only
+file is copied from the node. The others stay bind mounts of that node.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from dray.compose.mounts.mount_plan import (
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.deploy.directories.checkout import CheckoutDirectories
 from dray.deploy.directories.scan import Status
+from dray.deploy.directories.server_directories import describe_server_directory
 from dray.deploy.local_files import fetch_cluster_facts
 from dray.deploy.options import DeployOptions, ExistingDirectory
 from dray.model import ProjectSpec
@@ -73,12 +74,15 @@ async def resolve_local_paths(
     mapping = _NodePaths(loaded, checkout or running.directory, running.directory, node_files)
     this_node = (await fetch_cluster_facts(client, None)).local_node_identifiers
     cluster = ClusterFacts(None, this_node, has_directories=True, is_takeover=True)
+    if (await client.locate_directories(loaded.project.name)).has_mirrors:
+        cluster = replace(cluster, server_node=running.node, server_path=mapping.there)
     plan, project = await asyncio.to_thread(mapping.plan, cluster, output)
     options = DeployOptions(existing_directory=ExistingDirectory(running.node, mapping.there))
     source = None if checkout else _SingleFiles(node_files)
     directories = CheckoutDirectories(plan, mapping.files, cluster, options, output, source)
     project = await directories.prepare(client, project, running.services)
-    for line in format_notices(directories.notices):
+    live = map(describe_server_directory, plan.server_directories.values())
+    for line in format_notices((*directories.notices, *live)):
         output.warn(line)
     volumes = {volume.key: volume for volume in project.volumes}
     claims = (

@@ -274,6 +274,7 @@ class DirectoryReport(_message.Message):
     UNKNOWN_DIGESTS_FIELD_NUMBER: _builtins.int
     IS_IN_PLACE_FIELD_NUMBER: _builtins.int
     LEFT_UNIX_S_FIELD_NUMBER: _builtins.int
+    HOST_PATH_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     MIRROR_FIELD_NUMBER: _builtins.int
     ADDED_FIELD_NUMBER: _builtins.int
@@ -295,6 +296,10 @@ class DirectoryReport(_message.Message):
     """The path is the volume's data."""
     left_unix_s: _builtins.float
     """When the volume's data was last known to be at the path; 0: never, or it still is."""
+    host_path: _builtins.str
+    """The path on `node` that is the volume's data; empty: none. The scheduler fills it in.
+    python: last
+    """
     problem: _builtins.str
     """Why the node could not be asked; the scheduler fills it in."""
     recovery_path: _builtins.str
@@ -349,6 +354,7 @@ class DirectoryReport(_message.Message):
         unknown_digests: _abc.Iterable[_builtins.str] | None = ...,
         is_in_place: _builtins.bool = ...,
         left_unix_s: _builtins.float = ...,
+        host_path: _builtins.str = ...,
         problem: _builtins.str = ...,
         mirror: Global___MirrorState | None = ...,
         added: Global___DirectoryFiles | None = ...,
@@ -361,7 +367,7 @@ class DirectoryReport(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "differing", b"differing", "mirror", b"mirror", "removed", b"removed", "replaced", b"replaced"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "changed_count", b"changed_count", "conflicts", b"conflicts", "differing", b"differing", "is_in_place", b"is_in_place", "kept", b"kept", "lacks_manifest", b"lacks_manifest", "left_unix_s", b"left_unix_s", "mirror", b"mirror", "missing", b"missing", "node", b"node", "ownerless_digest", b"ownerless_digest", "problem", b"problem", "recovery_path", b"recovery_path", "removed", b"removed", "replaced", b"replaced", "unknown_digests", b"unknown_digests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "changed_count", b"changed_count", "conflicts", b"conflicts", "differing", b"differing", "host_path", b"host_path", "is_in_place", b"is_in_place", "kept", b"kept", "lacks_manifest", b"lacks_manifest", "left_unix_s", b"left_unix_s", "mirror", b"mirror", "missing", b"missing", "node", b"node", "ownerless_digest", b"ownerless_digest", "problem", b"problem", "recovery_path", b"recovery_path", "removed", b"removed", "replaced", b"replaced", "unknown_digests", b"unknown_digests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -383,6 +389,7 @@ class DirectoryClaim(_message.Message):
     PREFERS_CALLER_NODE_FIELD_NUMBER: _builtins.int
     HAS_LOCAL_CONTENT_FIELD_NUMBER: _builtins.int
     MAY_USE_CALLER_NODE_FIELD_NUMBER: _builtins.int
+    OTHER_DATA_FIELD_NUMBER: _builtins.int
     path: _builtins.str
     """The absolute path."""
     is_required: _builtins.bool
@@ -405,6 +412,10 @@ class DirectoryClaim(_message.Message):
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes that its services may run on, by name or id; empty: all."""
 
+    @_builtins.property
+    def other_data(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With `may_use_caller_node`: the other volumes and host paths of its services."""
+
     def __init__(
         self,
         *,
@@ -416,10 +427,11 @@ class DirectoryClaim(_message.Message):
         prefers_caller_node: _builtins.bool = ...,
         has_local_content: _builtins.bool = ...,
         may_use_caller_node: _builtins.bool = ...,
+        other_data: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller_node", b"caller_node", "has_local_content", b"has_local_content", "is_required", b"is_required", "may_use_caller_node", b"may_use_caller_node", "nodes", b"nodes", "path", b"path", "prefers_caller_node", b"prefers_caller_node", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller_node", b"caller_node", "has_local_content", b"has_local_content", "is_required", b"is_required", "may_use_caller_node", b"may_use_caller_node", "nodes", b"nodes", "other_data", b"other_data", "path", b"path", "prefers_caller_node", b"prefers_caller_node", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

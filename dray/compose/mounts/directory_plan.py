@@ -1,8 +1,9 @@
 """Turns bind mounts of local paths into volumes of the project, or into read-only trees.
 
 A path that a container may write to becomes a volume, and the mounts inside it become parts of that
-volume. A read-only path that is too large for configs becomes a tree, which any node can have.
-Volumes inside either are mounted over it. All other mounts are left to `mount_plan`.
+volume. A read-only directory of a server stays the live one, and other nodes mirror it. Any other
+read-only path that is too large for configs becomes a tree, which any node can have. Volumes inside
+a volume or a tree are mounted over it. All other mounts are left to `mount_plan`.
 
 Pure, except for the reads of `LocalMountSources`.
 """
@@ -15,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.directories import make_directory_key, make_directory_volume_name
+from dray.cluster.mirrors import mount_server_directory
 from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose.mounts.mount_plan import (
     ClusterFacts,
@@ -22,6 +24,7 @@ from dray.compose.mounts.mount_plan import (
     find_deployed_source_path,
     get_config_and_secret_targets,
     has_config_file_name,
+    is_mounted_directly,
     iter_bind_mounts,
     list_parent_directories,
     looks_like_config_file,
@@ -39,6 +42,7 @@ from dray.model import (
     Mount,
     MountKind,
     ProjectSpec,
+    ServerDirectory,
     ServiceSpec,
     TmpfsOptions,
     VolumeLoss,
@@ -78,6 +82,7 @@ class DirectoryPlan:
 
     project: ProjectSpec
     paths: tuple[ShippedPath, ...] = ()
+    server_directories: Mapping[str, ServerDirectory] = field(default_factory=dict)  # by local path
 
 
 def plan_directories(
@@ -113,6 +118,8 @@ class _DirectoryPlanner:
         self._is_replicated = any(volume.copies > 1 for volume in project.volumes)
         self._roots: dict[str, ShippedPath] = {}
         self._trees: dict[str, ShippedPath] = {}
+        self._deployed_directories = {d.key: d for d in list_server_directories(deployed)}
+        self._server_directories: dict[str, ServerDirectory] = {}
         local = [
             bind for bind in iter_bind_mounts(project) if files.is_local_bind_mount(bind.mount)
         ]
@@ -154,7 +161,11 @@ class _DirectoryPlanner:
             self._project,
             services=tuple(_replace_mounts(spec, replaced) for spec in self._project.services),
         )
-        return DirectoryPlan(self._add_volumes(project, roots), (*roots, *self._trees.values()))
+        return DirectoryPlan(
+            self._add_volumes(project, roots),
+            (*roots, *self._trees.values()),
+            self._server_directories,
+        )
 
     def _find_known_roots(self) -> None:
         """Find the volumes that exist: whatever is mounted around them now, their data stays."""
@@ -167,8 +178,9 @@ class _DirectoryPlanner:
             for path in (*list_parent_directories(bind.path), bind.path):
                 keys = [self._make_key(path)]
                 # The way from a checkout to `~/data` depends on where the checkout is.
-                if path == bind.path and old is not None and _is_same_outside_path(old, keys[0]):
-                    keys.insert(0, old.source)
+                old_key = old.source if old and old.kind is MountKind.VOLUME else ""
+                if path == bind.path and _is_same_outside_path(old_key, keys[0]):
+                    keys.insert(0, old_key)
                 for key, is_file in ((key, is_file) for key in keys for is_file in (False, True)):
                     name = make_directory_volume_name(self._project.name, key, is_file=is_file)
                     if name in self._known_names and self._may_be(path, is_file=is_file):
@@ -194,14 +206,57 @@ class _DirectoryPlanner:
             return False
         if not bind.mount.read_only:
             return True
+        if self._find_deployed_directory(bind) or bind.path in self._cluster.copied_paths:
+            return False
         # On its server, such a directory is filled by others: use it where it is.
         is_here = self._cluster.is_takeover or runs_on_this_host(self._cluster, bind.service)
         is_large = source.files is None and source.kind is not MountSourceKind.FILE
         return is_here and is_large and not (self._was_shipped(bind) or _is_global(bind))
 
     def _is_missing_file(self, bind: ServiceBindMount) -> bool:
-        is_missing = self._files.read_source(bind.path).kind is MountSourceKind.MISSING
-        return is_missing and has_config_file_name(bind.mount)
+        """Return whether an empty directory would take the place of files that a service reads."""
+        if self._files.read_source(bind.path).kind is not MountSourceKind.MISSING:
+            return False
+        if not bind.mount.read_only:
+            return (bind.service.name, bind.mount.target) in self._deployed_copies
+        return self._was_shipped(bind) or has_config_file_name(bind.mount)
+
+    def _find_deployed_directory(self, bind: ServiceBindMount) -> ServerDirectory | None:
+        """Return the server's directory that a local path stands for in the deployed project."""
+        key = self._make_key(bind.path)
+        old = self._deployed_mounts.get((bind.service.name, bind.mount.target))
+        if old and old.server_directory and _is_same_outside_path(old.server_directory.key, key):
+            return old.server_directory
+        return self._deployed_directories.get(key)
+
+    def _choose_server_directory(self, bind: ServiceBindMount) -> ServerDirectory | None:
+        """Return the server's directory that a read-only mount shows; None: it gets a copy."""
+        cluster, source = self._cluster, self._files.read_source(bind.path)
+        if bind.path in cluster.copied_paths or source.kind is MountSourceKind.FILE:
+            return None
+        if bind.path not in cluster.moved_paths:
+            old = self._deployed_mounts.get((bind.service.name, bind.mount.target))
+            is_live = old is not None and old.server_directory is not None
+            is_still_empty = bool(old and old.kind is MountKind.TMPFS) and not source.has_content
+            if not is_live and (self._was_shipped(bind) or is_still_empty):
+                return None  # its containers stay
+            if deployed := self._find_deployed_directory(bind):
+                return deployed
+        if not cluster.server_node or not self._can_be_mirrored(bind):
+            return None
+        key = self._make_key(bind.path)
+        path = posixpath.join(cluster.server_path or self._files.project_directory, key)
+        return ServerDirectory(cluster.server_node, posixpath.normpath(path), key)
+
+    def _can_be_mirrored(self, bind: ServiceBindMount) -> bool:
+        read = self._files.read_source
+        kinds = (MountSourceKind.DIRECTORY, MountSourceKind.EMPTY_DIRECTORY)
+        if read(bind.path).kind not in kinds or is_mounted_directly(self._cluster, bind):
+            return False
+        if any(policy.volume == bind.mount.source for policy in self._project.backups):
+            return False
+        points = (posixpath.join(bind.path, name) for name, _ in self._list_mount_points(bind))
+        return all(read(path).kind is not MountSourceKind.MISSING for path in points)
 
     def _was_shipped(self, bind: ServiceBindMount) -> bool:
         """Return whether the deployed service has a read-only copy of some files at the target."""
@@ -238,10 +293,12 @@ class _DirectoryPlanner:
             first = _mount_volume(shipped, bind, mount.target, part)
         elif not mount.read_only or self._written_on_nodes.overlaps(bind.path):
             return [mount]
+        elif not nested and (directory := self._choose_server_directory(bind)):
+            self._server_directories[bind.path] = directory
+            return [mount_server_directory(directory, mount)]
         elif source.kind is MountSourceKind.MISSING and not nested:
-            if self._is_missing_file(bind) or self._was_shipped(bind):
-                return [mount]  # it is refused
-            return [Mount(MountKind.TMPFS, "", mount.target, True, tmpfs=_EMPTY_DIRECTORY)]
+            empty = Mount(MountKind.TMPFS, "", mount.target, True, tmpfs=_EMPTY_DIRECTORY)
+            return [mount if self._is_missing_file(bind) else empty]  # `mount_plan` refuses it
         elif nested or self._needs_tree(bind):
             is_file = source.kind is MountSourceKind.FILE
             shipped = self._trees.setdefault(bind.path, ShippedPath(bind.path, "", is_file))
@@ -353,9 +410,22 @@ def _is_global(bind: ServiceBindMount) -> bool:
     return bind.service.mode.kind in GLOBAL_KINDS
 
 
-def _is_same_outside_path(old: Mount, key: str) -> bool:
-    is_outside = old.kind is MountKind.VOLUME and old.source[:3] == key[:3] == "../"
-    tails = sorted(("/" + path.replace("../", "") for path in (old.source, key)), key=len)
+def list_server_directories(
+    project: ProjectSpec | None, services: Collection[str] | None = None
+) -> list[ServerDirectory]:
+    """Return the servers' directories that some services mount; None: all services."""
+    return [
+        mount.server_directory
+        for service in (project.services if project else ())
+        if services is None or service.name in services
+        for mount in service.task.container.mounts
+        if mount.server_directory is not None
+    ]
+
+
+def _is_same_outside_path(old_key: str, key: str) -> bool:
+    is_outside = old_key[:3] == key[:3] == "../"
+    tails = sorted(("/" + path.replace("../", "") for path in (old_key, key)), key=len)
     return is_outside and tails[0] != "/" and tails[1].endswith(tails[0])
 
 

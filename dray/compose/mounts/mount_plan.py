@@ -49,6 +49,11 @@ class ClusterFacts:
         is_tenant: The caller may use no path of a node.
         is_takeover: The project starts on the directories of a Compose project on a node.
         node_paths: Local paths at which a node has the project's data; they count as deployed.
+        server_node: The node on which the project's directory is; empty: none, or the cluster
+            cannot mirror directories.
+        server_path: The project's directory there; empty: the local one.
+        copied_paths: Read-only directories that are copied, although a server has them.
+        moved_paths: Read-only directories of `server_node` that replace what is deployed.
     """
 
     deployed_project: ProjectSpec | None = None
@@ -60,6 +65,10 @@ class ClusterFacts:
     is_tenant: bool = False
     is_takeover: bool = False
     node_paths: frozenset[str] = frozenset()
+    server_node: str = ""
+    server_path: str = ""
+    copied_paths: frozenset[str] = frozenset()
+    moved_paths: frozenset[str] = frozenset()
 
 
 @dataclass(slots=True)
@@ -193,9 +202,7 @@ class _MountPlanner:
             bind.mount.read_only or looks_like_config_file(self._sources, bind.path)
         ):
             return False
-        if self._cluster_facts.is_only_this_host and not (
-            bind.mount.read_only and _runs_on_new_nodes(bind.service)
-        ):
+        if is_mounted_directly(self._cluster_facts, bind):
             return False
         is_file = source.kind is MountSourceKind.FILE
         if is_file and (bind.service.name, bind.mount.target) in self.deployed_copies:
@@ -229,9 +236,8 @@ class _MountPlanner:
             )
         writer = self._find_overlapping_writable_bind(bind)
         if writer is None or (writer.service is bind.service and writer.path == bind.path):
-            if source.kind is MountSourceKind.MISSING and (
-                mount.read_only or has_config_file_name(mount)
-            ):
+            was_copied = (bind.service.name, mount.target) in self.deployed_copies
+            if source.kind is MountSourceKind.MISSING and (mount.read_only or was_copied):
                 cause = "does not exist; on a node it would be an empty directory"
                 return cause, self._build_refusal_hint(bind, "create it or correct the path")
         elif writer.path != bind.path and not self._always_share_node(bind.service, writer.service):
@@ -389,6 +395,12 @@ def has_config_file_name(mount: Mount) -> bool:
     """Return whether both ends of a mount are named like a configuration file or a script."""
     ends = (mount.source, mount.target)
     return all(_CONFIG_FILE_NAME_PATTERN.fullmatch(posixpath.basename(path)) for path in ends)
+
+
+def is_mounted_directly(cluster: ClusterFacts, bind: ServiceBindMount) -> bool:
+    """Return whether no other node than this host will need the files of a mount."""
+    is_needed_elsewhere = bind.mount.read_only and _runs_on_new_nodes(bind.service)
+    return cluster.is_only_this_host and not is_needed_elsewhere
 
 
 def _runs_on_new_nodes(service: ServiceSpec) -> bool:

@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 import os
 import posixpath
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -17,6 +17,7 @@ from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose.mounts.mount_plan import (
     ClusterFacts,
     get_pinned_nodes,
+    has_config_file_name,
     looks_like_config_file,
     runs_on_this_host,
 )
@@ -31,7 +32,15 @@ from dray.deploy.directories.shipping import Shipping
 from dray.deploy.directories.versions import assign_overwritten_paths, attach_versions
 from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import FailedPrecondition
-from dray.model import GLOBAL_KINDS, ProjectSpec, VolumeSpec
+from dray.model import (
+    GLOBAL_KINDS,
+    Mount,
+    MountKind,
+    ProjectSpec,
+    ServiceSpec,
+    VolumeSpec,
+    is_everywhere,
+)
 from dray.units import format_size
 from dray.views import DirectoryClaim, DirectoryReport
 
@@ -79,9 +88,6 @@ class CheckoutDirectories:
             paths = self._selected
             claims = await asyncio.to_thread(lambda: [self._claim(path) for path in paths])
             self._claims = [claim for claim in claims if claim is not None]
-            if any(claim.prefers_caller_node and not claim.nodes for claim in self._claims):
-                # This host has the project's data, so its other directories are no checkout's.
-                self._claims = list(map(self._prefer_this_host, self._claims))
             if self._claims:
                 found = await client.locate_directories(self._project, self._claims, dry_run=True)
                 keys = (claim.volume.key for claim in self._claims)
@@ -107,7 +113,7 @@ class CheckoutDirectories:
             attach_versions, self._plan, project, deployed, services, self._read, self._label
         )
         directory = self._files.project_directory
-        shipments = assign_overwritten_paths(shipments, self._options.overwrite, directory)
+        shipments = assign_overwritten_paths(shipments, self._list_overwritten(), directory)
         self._shipping = Shipping(self._project, shipments, self._source, self._output.warn)
         if not self._options.force_recreate:
             project = await self._shipping.keep_equal_trees(client, project)
@@ -148,11 +154,17 @@ class CheckoutDirectories:
         if not self._options.dry_run:
             await self._shipping.update(client, applied.volumes)
 
-    def _prefer_this_host(self, claim: DirectoryClaim) -> DirectoryClaim:
-        path = next(path for path in self._plan.paths if path.key == claim.volume.key)
-        is_constrained = any(service.placement.constraints for service in path.services.values())
-        is_wanted = claim.has_local_content and not is_constrained
-        return replace(claim, prefers_caller_node=True) if is_wanted else claim
+    @property
+    def locations(self) -> Mapping[str, DirectoryReport]:
+        """Where the volumes are that `locate` has found, by key."""
+        return self._locations
+
+    def _list_overwritten(self) -> list[str]:
+        """Return the paths of `--overwrite`, without those that only ask for a read-only copy."""
+        volumes = tuple(f"{path.path}/" for path in self._plan.paths if path.key)
+        copies = {path for path in self._cluster.copied_paths if not f"{path}/".startswith(volumes)}
+        named = (posixpath.join(self._files.project_directory, p) for p in self._options.overwrite)
+        return [path for path in map(posixpath.normpath, named) if path not in copies]
 
     def _list_adoptions(self) -> list[DirectoryClaim]:
         """Return the claims that were granted; their nodes are final, as scans depend on them."""
@@ -183,6 +195,10 @@ class CheckoutDirectories:
         prefers_here = any(runs_on_this_host(cluster, service) for service in services)
         if here and has_content and not (pinned or prefers_here):
             prefers_here = volume.name not in cluster.stored_volumes and self._has_data(path)
+        # Other projects of this server may mean a path outside the project, even a missing one.
+        is_missing = self._files.read_source(path.path).kind is MountSourceKind.MISSING
+        is_servers = bool(here) and not path.is_file and (not is_missing or path.key[:3] == "../")
+        may_use_here = is_servers and all(map(_runs_anywhere, services))
         return DirectoryClaim(
             volume,
             path.path,
@@ -190,7 +206,18 @@ class CheckoutDirectories:
             caller_node=cluster.local_node_identifiers[1] if here else "",
             prefers_caller_node=prefers_here,
             has_local_content=has_content,
+            may_use_caller_node=may_use_here,
+            other_data=tuple(sorted(set(self._list_other_data(path)))) if may_use_here else (),
         )
+
+    def _list_other_data(self, path: ShippedPath) -> Iterator[str]:
+        """Yield the named volumes and the host paths that the services of a path also need."""
+        for service in path.services.values():
+            for mount in service.task.container.mounts:
+                if mount.kind is MountKind.VOLUME and mount.source in self._volumes:
+                    yield self._volumes[mount.source].name
+                elif mount.kind is MountKind.BIND and not is_everywhere(mount.source):
+                    yield mount.source
 
     def _has_data(self, path: ShippedPath) -> bool:
         try:
@@ -250,6 +277,11 @@ class CheckoutDirectories:
         new = sorted(
             p.key for p in self._selected or () if not self._is_known(self._volumes[p.key])
         )
+        for path in (path for path in self._selected or () if path.key in new):
+            is_missing = self._files.read_source(path.path).kind is MountSourceKind.MISSING
+            mounts = (Mount(MountKind.BIND, path.path, target) for _, target in path.mounts)
+            if is_missing and any(map(has_config_file_name, mounts)):
+                self.notices.append(Notice(NoticeKind.MISSING_FILE, path.key))
         for claim in self._list_adoptions():
             if claim.volume.key in new:
                 new.remove(claim.volume.key)
@@ -257,3 +289,10 @@ class CheckoutDirectories:
             verb = "starts as" if claim.volume.local and claim.volume.local.is_file else "is"
             self._output.warn(f"note: volume {label} {verb} {claim.path} on {claim.nodes[0]}")
         self.notices += [Notice(NoticeKind.DIRECTORY_VOLUME, key) for key in new]
+
+
+def _runs_anywhere(service: ServiceSpec) -> bool:
+    """Return whether a service's file has no rule that may exclude a node."""
+    placement = service.placement
+    has_rules = placement.constraints or placement.replicas_per_node_max or service.dray.affinities
+    return not has_rules and service.dray.member_set is None

@@ -92,6 +92,7 @@ from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.keeping import VolumeKeeping
 from dray.node.volumes.local.directories import LocalDirectories
+from dray.node.volumes.local.mirrors import Mirrors
 from dray.templates.swarm import expand_file_content
 from dray.utils.polling import poll
 from dray.utils.secret_text import hide_in_quotes, hide_known_text, hide_known_values
@@ -236,6 +237,7 @@ class TaskStepExecutor:
         memory_kills: MemoryKills | None = None,
         directories: LocalDirectories | None = None,
         journals: JournalKeeper | None = None,
+        mirrors: Mirrors | None = None,
     ) -> None:
         """Make the steps.
 
@@ -254,7 +256,7 @@ class TaskStepExecutor:
             journals: Recovers those of mounted database files; None: they stay in the containers.
         """
         self.journals = journals
-        self._directories = directories
+        self._directories, self._mirrors = directories, mirrors
         self.attach_gate = AttachGate(clock)
         self._data_inspector = DataInspector(runtime, clock)
         self._on_volumes_used = on_volumes_used
@@ -494,6 +496,9 @@ class TaskStepExecutor:
     async def _prepare_directories(
         self, work: AttemptSpec, plan: VolumePlan
     ) -> VolumePlan | Refused:
+        if self._mirrors is not None:
+            bound = await self._mirrors.prepare_mounts(plan.mounts, work.task.task_id)
+            plan = replace(plan, mounts=bound)
         if self._directories is None:
             return plan
         confinement = work.spec_entry.confinement

@@ -10,6 +10,7 @@ from dray.errors import DrayError, InvalidRequest
 from dray.node.daemon.node import Feature, Node
 from dray.node.session.relays import Relay
 from dray.node.system.signals import wait_at_most
+from dray.node.volumes.local.directories import LocalDirectories
 from dray.views import DirectoryAction, DirectoryCommand, DirectoryReport
 
 SWEEP_INTERVAL_S: Final = 3_600.0
@@ -59,24 +60,29 @@ class _Sweeper:
             if self.asked_unix_s or unattended_unix_s > started_unix_s:
                 with log_failure(node.log, "unused directories not removed", DrayError):
                     await node.directories.sweep(max(self.asked_unix_s, unattended_unix_s))
+                    await node.mirrors.sweep(max(self.asked_unix_s, unattended_unix_s))
 
 
 async def _serve(sweeper: _Sweeper, node: Node, relay: Relay, command: DirectoryCommand) -> None:
     sweeper.asked_unix_s = node.clock.unix_s()
-    directories, project, digest = node.directories, command.project, command.digest
+    directories = node.directories if command.mirror is None else node.mirrors.versions
+    project, digest = command.project, command.digest
     if command.action is DirectoryAction.SEND:
-        await relay.run_until_closed(_send(node, relay, command))
+        await relay.run_until_closed(_send(directories, relay, command))
         return
     if command.action is DirectoryAction.RECEIVE:
         await directories.receive(project, digest, relay.receive_archive())
     if command.action in (DirectoryAction.RECEIVE, DirectoryAction.LIST_MISSING):
         await relay.send(await directories.list_missing(project, digest))
+    elif command.mirror is not None:
+        state = await node.mirrors.execute(command, command.mirror)
+        await relay.send(DirectoryReport(mirror=state))
     else:
         await relay.send(await _work_on_volume(node, command))
 
 
-async def _send(node: Node, relay: Relay, command: DirectoryCommand) -> None:
-    async for piece in node.directories.read(command.project, command.digest, command.wanted):
+async def _send(directories: LocalDirectories, relay: Relay, command: DirectoryCommand) -> None:
+    async for piece in directories.read(command.project, command.digest, command.wanted):
         await relay.send_in_chunks(piece)
         relay.copied_bytes += len(piece)
 

@@ -37,6 +37,7 @@ from dray.scheduler.commands.core.rules.addresses import (
     has_vip,
     static_address_claims,
 )
+from dray.scheduler.commands.core.rules.places import check_places_stay_shared
 from dray.scheduler.commands.core.rules.quotas import check_quota, check_tenant_shares
 from dray.scheduler.commands.core.rules.writers import check_database_servers
 from dray.scheduler.state.core.changes import list_changed_contents
@@ -255,6 +256,7 @@ class _ProjectWrite:
         after = self._resulting_snapshot(written)
         self._check_tenant_policy(after, changes)
         check_database_servers(self._snapshot, after, self._project)
+        check_places_stay_shared(self._snapshot, after, self._project)
         user = self._snapshot.users.get(self._write_context.user)
         self._increases_quota_usage = check_quota(self._snapshot, after, self._project, user)
         put = Put(project_key(self._project), encode(written))

@@ -4,11 +4,20 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from dray.model import MountKind, ServiceRecord, VolumeSpec
-from dray.names import NodeId
+from dray.model import (
+    Availability,
+    MountKind,
+    NodeRecord,
+    ServerDirectory,
+    ServiceRecord,
+    VolumeSpec,
+)
+from dray.names import NodeId, TaskId
+from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -16,6 +25,7 @@ from dray.templates.swarm import could_expand_to
 from dray.views import DataInventory, DirectoryClaim
 
 HOLDERS_MIN: Final = 3  # nodes that keep a version, besides those that use it
+MirrorUsers = dict[NodeId, tuple[TaskId, ...]]
 
 
 class Version(NamedTuple):
@@ -63,8 +73,44 @@ def list_users(snapshot: Snapshot) -> dict[Version, set[NodeId]]:
 
 def _list_trees(record: ServiceRecord) -> Iterator[Version]:
     for mount in record.spec.task.container.mounts:
-        if mount.files_digest and mount.kind is MountKind.TMPFS:
+        if mount.files_digest and mount.kind is MountKind.TMPFS and not mount.server_directory:
             yield Version(record.project, mount.files_digest)
+
+
+def list_mirror_users(snapshot: Snapshot) -> dict[ServerDirectory, MirrorUsers]:
+    """Return the servers' directories that need mirrors, with the tasks that mount them."""
+    by_revision = {
+        (record.project, record.spec.name, record.revision): directories
+        for record in (*snapshot.services.values(), *snapshot.revisions.values())
+        if (directories := _list_mirrored(snapshot, record))
+    }
+    if not by_revision:
+        return {}
+    users: dict[ServerDirectory, MirrorUsers] = {
+        directory: {}
+        for record in snapshot.services.values()
+        for directory in _list_mirrored(snapshot, record)
+    }
+    for node_id, assignment in snapshot.assignments.items():
+        for task in assignment.tasks:
+            revision = (task.slot.project, task.slot.service, task.service_revision)
+            for directory in by_revision.get(revision, ()):
+                tasks = users.setdefault(directory, {})
+                tasks[node_id] = (*tasks.get(node_id, ()), task.task_id)
+    return users
+
+
+def _list_mirrored(snapshot: Snapshot, record: ServiceRecord) -> set[ServerDirectory]:
+    """Return the servers' directories of a service that may run on another node too."""
+    return {
+        ServerDirectory(directory.node, directory.path)  # projects have different keys for it
+        for mount in record.spec.task.container.mounts
+        if (directory := mount.server_directory) is not None
+        if any(
+            node.name != directory.node and may_be_eligible(record.spec, replace(node, taints=()))
+            for node in snapshot.nodes.values()
+        )
+    }
 
 
 def list_copies(
@@ -108,3 +154,22 @@ def find_existing_data(
     wanted = {name.lower() for name in claim.nodes}  # an address among them matches no node
     allowed = {r.name for r in snapshot.nodes.values() if wanted & {r.name.lower(), r.node_id}}
     return next((node for node in nodes if not allowed or node in allowed), "")
+
+
+def suits_new_volume(
+    snapshot: Snapshot, project: str, node: NodeRecord, inventories: Sequence[DataInventory]
+) -> bool:
+    """Return whether a node takes tasks, and no other one is known to have data of a project."""
+    pins = (pin for pin in snapshot.volume_pins.values() if pin.project == project)
+    is_pinned_elsewhere = any(pin.node_id != node.node_id and not pin.is_removed for pin in pins)
+    own = (inventory for inventory in inventories if inventory.node == node.name)
+    present = {entry.name for inventory in own for entry in inventory.entries if entry.has_content}
+    has_data_elsewhere = any(
+        entry.database or entry.writers or entry.name not in present
+        for inventory in inventories
+        if inventory.node != node.name
+        for entry in inventory.entries
+        if entry.has_content
+    )
+    takes_tasks = node.availability is Availability.ACTIVE and not node.taints
+    return takes_tasks and not (is_pinned_elsewhere or has_data_elsewhere)

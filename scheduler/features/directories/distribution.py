@@ -13,7 +13,7 @@ from dray.model import NodeCondition
 from dray.names import NodeId
 from dray.scheduler.features.directories.core import HOLDERS_MIN, Version, list_users, rank_holders
 from dray.scheduler.state.environment import SchedulerEnvironment
-from dray.views import DirectoryAction, DirectoryCommand, DirectoryReport
+from dray.views import DirectoryAction, DirectoryCommand, DirectoryReport, MirrorState
 
 POLL_INTERVAL_S: Final = 0.5
 RETRY_INTERVAL_S: Final = 15.0
@@ -23,7 +23,9 @@ _CONCURRENT_COPIES_MAX: Final = 8
 _SOURCES_MAX: Final = 50  # nodes that are tried for one copy
 
 
-def list_ready_nodes(environment: SchedulerEnvironment) -> list[NodeId]:
+def list_ready_nodes(
+    environment: SchedulerEnvironment, *, with_mirrors: bool = False
+) -> list[NodeId]:
     """Return the nodes that can take a command now."""
     state = environment.leadership.leader_state()
     return [
@@ -31,7 +33,7 @@ def list_ready_nodes(environment: SchedulerEnvironment) -> list[NodeId]:
         for node_id, node in (state.observed.nodes.items() if state else ())
         if node.condition in (NodeCondition.READY, NodeCondition.ISOLATED)
         and node.info is not None
-        and node.info.knows_directories
+        and (node.info.knows_mirrors if with_mirrors else node.info.knows_directories)
     ]
 
 
@@ -47,7 +49,13 @@ async def ask_node(
 
 
 async def copy_version(
-    environment: SchedulerEnvironment, version: Version, target: NodeId, *, is_whole: bool = True
+    environment: SchedulerEnvironment,
+    version: Version,
+    target: NodeId,
+    *,
+    is_whole: bool = True,
+    is_mirror: bool = False,
+    first_source: NodeId | None = None,
 ) -> None:
     """Give a node what it lacks of a version, or only the manifest.
 
@@ -55,9 +63,13 @@ async def copy_version(
         NotFound: No node that responds has it.
         DrayError: The target has failed.
     """
-    query = DirectoryCommand(DirectoryAction.LIST_MISSING, *version)
-    receive = OpenRelay(directory=DirectoryCommand(DirectoryAction.RECEIVE, *version))
+    mirror = MirrorState() if is_mirror else None
+    query = DirectoryCommand(DirectoryAction.LIST_MISSING, *version, mirror=mirror)
+    receive = OpenRelay(
+        directory=DirectoryCommand(DirectoryAction.RECEIVE, *version, mirror=mirror)
+    )
     sources = rank_holders(version.project, set(list_ready_nodes(environment)) - {target})
+    sources.sort(key=lambda node_id: node_id != first_source)
     sources, problem = sources[:_SOURCES_MAX], "no node that responds has them"
     had_manifest = None
     while True:
@@ -74,7 +86,9 @@ async def copy_version(
         if not sources:
             raise NotFound(f"the files cannot be copied: {problem}", hint="run `dray up` again")
         send = OpenRelay(
-            directory=DirectoryCommand(DirectoryAction.SEND, *version, wanted=report.missing)
+            directory=DirectoryCommand(
+                DirectoryAction.SEND, *version, wanted=report.missing, mirror=mirror
+            )
         )
         try:
             await environment.transfers.copy(

@@ -12,25 +12,37 @@ from dray.api.v1 import cluster_pb2
 from dray.cluster.directories import is_digest, make_directory_volume_name
 from dray.cluster.node_messages import OpenRelay
 from dray.convert import from_proto, to_proto
+from dray.daemon.failures import log_failure
 from dray.errors import (
+    DrayError,
     FailedPrecondition,
     InvalidRequest,
     NotFound,
     PermissionDenied,
     Unavailable,
 )
-from dray.model import StoreRevision, VolumeSpec
+from dray.model import (
+    Availability,
+    EventKind,
+    EventLevel,
+    ServerDirectory,
+    StoreRevision,
+    VolumeSpec,
+)
 from dray.names import NodeId, check_project_name
 from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.application.relayed import RelayHandlers
 from dray.scheduler.application.rpc import Routing, Rpc
+from dray.scheduler.commands.core.rules.places import check_may_join_place
+from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.directories.core import (
     Version,
     find_existing_data,
     list_copies,
     rank_holders,
+    suits_new_volume,
 )
 from dray.scheduler.features.directories.distribution import (
     Distribution,
@@ -38,6 +50,7 @@ from dray.scheduler.features.directories.distribution import (
     copy_version,
     list_ready_nodes,
 )
+from dray.scheduler.features.directories.mirroring import Mirroring, inspect_server_directory
 from dray.scheduler.features.directories.retirement import Retirement
 from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.features.volumes.handlers.inventory import NODES_MAX, InventoryHandlers
@@ -45,6 +58,7 @@ from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node, pi
 from dray.scheduler.state.core.lookup import find_node, find_project
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import project_key, volume_key
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Txn
@@ -76,7 +90,7 @@ class DirectoryHandlers(RelayHandlers):
     async def locate_directories(self, request: Any) -> HandlerResult:
         """List a project's volumes, and give new ones the data that nodes have."""
         project, is_tenant = check_project_name(request.project), bool(self._find_tenant(request))
-        if len(request.claims) > CLAIMS_MAX:
+        if max(len(request.claims), len(request.server_directories)) > CLAIMS_MAX:
             raise InvalidRequest(f"the limit is {CLAIMS_MAX} local directories")
         claims = [from_proto(claim, DirectoryClaim, name="claims") for claim in request.claims]
         for claim in claims:
@@ -90,6 +104,14 @@ class DirectoryHandlers(RelayHandlers):
             await self._locate(project, claim, inventories, is_dry_run=request.dry_run)
             for claim in claims
         ]
+        server_directories = [
+            DirectoryReport(problem="a tenant cannot read the directories of nodes")
+            if is_tenant
+            else await inspect_server_directory(
+                self._environment, from_proto(item, ServerDirectory)
+            )
+            for item in request.server_directories
+        ]
         state = self._states.current()
         observed = state.leader_state.observed.nodes if state.leader_state else {}
         pins = state.snapshot.volume_pins.values()
@@ -100,6 +122,8 @@ class DirectoryHandlers(RelayHandlers):
             locations=tuple(locations),
             is_tenant=is_tenant,
             older_nodes=tuple(sorted(info.name for info in older)),
+            server_directories=tuple(server_directories),
+            has_mirrors=all(node.info.knows_mirrors for node in observed.values() if node.info),
         )
         return HandlerResult(response, state)
 
@@ -108,14 +132,27 @@ class DirectoryHandlers(RelayHandlers):
     ) -> Sequence[DataInventory]:
         """Return what nodes have at the paths of the claims whose node is open."""
         snapshot = self._states.current().snapshot
-        paths = tuple(
-            claim.path
+        wanted = dict.fromkeys(
+            name
             for claim in claims
             if VolumeKey(project, claim.volume.name) not in snapshot.volume_pins
             and not (claim.is_required or claim.prefers_caller_node)
+            for name in (claim.path, *claim.other_data)
+            if "{{" not in name
         )
+        paths = tuple(wanted)[:CLAIMS_MAX]
         names = sorted(snapshot.node_names)[:NODES_MAX] if paths else []
-        return await self._app.get(InventoryHandlers).ask_nodes(names, DataQuery(paths, project))
+        found = await self._app.get(InventoryHandlers).ask_nodes(names, DataQuery(paths, project))
+        ready = filter(None, map(snapshot.nodes.get, list_ready_nodes(self._environment)))
+        active = {node.name for node in ready if node.availability is Availability.ACTIVE}
+        for inventory in found:
+            if inventory.problem and inventory.node in active:  # a new volume would hide its data
+                raise FailedPrecondition(
+                    f"it is unknown whether {inventory.node} has data of {project}: "
+                    f"{inventory.problem}",
+                    hint=f"try again; if it has none, first `dray node pause {inventory.node}`",
+                )
+        return found
 
     async def _locate(
         self,
@@ -141,16 +178,24 @@ class DirectoryHandlers(RelayHandlers):
                     f"{claim.path} cannot become {label}: that volume has other data on {node}",
                     hint=f"if that is not needed, run `dray volume rm {label}`",
                 )
-            return replace(report, node=node)
+            return replace(report, node=node, host_path=pin.host_path)
+        if asked:
+            check_may_join_place(snapshot, project, find_node(snapshot, asked).node_id, claim.path)
         if not (asked and (claim.is_required or claim.prefers_caller_node)):
             found = "" if pin else find_existing_data(snapshot, project, claim, inventories)
-            return DirectoryReport(node=found)
+            caller = find_node(snapshot, asked) if asked and claim.may_use_caller_node else None
+            if (
+                caller is None
+                or found not in ("", caller.name)
+                or not suits_new_volume(snapshot, project, caller, inventories)
+            ):
+                return DirectoryReport(node=found)
         record = find_node(snapshot, asked)
         if not is_dry_run:
             adopt = replace(command, action=DirectoryAction.ADOPT)
             await ask_node(self._environment, record.node_id, adopt)
             await self._pin(key, record.node_id, claim.path)
-        return DirectoryReport(node=record.name, is_in_place=True)
+        return DirectoryReport(node=record.name, is_in_place=True, host_path=claim.path)
 
     async def _pin(self, key: VolumeKey, node_id: NodeId, host_path: str) -> None:
         """Store the pin of an adopted directory, and wait until this scheduler's mirror has it."""
@@ -278,9 +323,19 @@ def _check_volume(project: str, volume: VolumeSpec) -> None:
 
 
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
+    environment = daemon.app.environment
+
+    async def warn(message: str) -> None:
+        draft = EventDraft(EventKind.CLUSTER, EventLevel.WARNING, "directories", message, message)
+        snapshot, now_unix_s = environment.mirror.snapshot, environment.clock.unix_s()
+        with log_failure(environment.log, "event not recorded", DrayError):
+            fence = daemon.term.fence
+            await commit_with_events(environment.store, snapshot, fence, now_unix_s, (), (draft,))
+
     return {
-        "distribution of directories": Distribution(daemon.app.environment).run,
-        "retirement of directories": Retirement(daemon.app.environment).run,
+        "distribution of directories": Distribution(environment).run,
+        "mirroring of directories": Mirroring(environment, warn).run,
+        "retirement of directories": Retirement(environment).run,
     }
 
 

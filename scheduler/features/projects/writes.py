@@ -35,6 +35,7 @@ from dray.scheduler.commands.core.rules.directories import (
     check_run_mounts_directories,
     list_unused_directory_warnings,
 )
+from dray.scheduler.commands.core.rules.places import list_unshared_warnings
 from dray.scheduler.commands.core.rules.secret_history import choose_secret_values
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
@@ -125,6 +126,9 @@ class ProjectWriteHandlers(Handlers):
                 *list_empty_volume_warnings(before, snapshot, spec.name, set(request.orphans)),
                 *list_unused_directory_warnings(
                     snapshot, spec.name, services_of(snapshot, spec.name).values()
+                ),
+                *list_unshared_warnings(
+                    before, snapshot, spec.name, parse_user_name(request.header.caller)
                 ),
                 *list_missing_target_warnings(snapshot, spec),
                 *list_ipv6_warnings(snapshot.cluster, spec, deployed),

@@ -354,6 +354,8 @@ class VolumePin:
         unused_copy_node_ids: Other nodes that have a database of this name which no project uses.
         host_path: The host's directory that became this volume in place; empty: none.
         anonymous_key: Of an anonymous volume that its replica needs: SERVICE.SLOT.TASK@PATH.
+        left_host_path: The `host_path` that it had before its data went to another node.
+        left_node_id: The node of `left_host_path`.
     """
 
     project: str
@@ -374,6 +376,8 @@ class VolumePin:
     unused_copy_node_ids: tuple[NodeId, ...] = ()
     host_path: str = ""
     anonymous_key: str = ""
+    left_host_path: str = ""
+    left_node_id: NodeId | None = None
 
     @property
     def running_operation(self) -> VolumeOperation | None:

@@ -15,6 +15,7 @@ from dray.node.features.directories.feature import declare_directories
 from dray.node.runtime.core.volumes import build_volume_request, plan_volumes
 from dray.node.system.signals import ChangeSignal
 from dray.node.volumes.local.directories import LocalDirectories
+from dray.node.volumes.local.mirrors import Mirrors
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.scheduler.features.directories.core import Version, list_users
 from dray.scheduler.features.directories.distribution import copy_version
@@ -72,6 +73,7 @@ class Rig:
                 engine=engine,
                 runtime=runtime,
                 directories=LocalDirectories(runtime, root / f"n{number}", self.log),
+                mirrors=Mirrors(runtime, root / f"mirrors{number}", f"n{number}", self.log),
                 volume_transfers=VolumeTransfers(runtime, self.log),
                 agent=SimpleNamespace(volumes_changed=ChangeSignal()),
                 clock=SystemClock(),

@@ -54,6 +54,12 @@ def find_tenant(snapshot: Snapshot, name: str) -> User | None:
     return user if user is not None and user.role is Role.TENANT else None
 
 
+def check_tenant_volume(snapshot: Snapshot, user: str, project: str, volume: str) -> None:
+    """Refuse a tenant's access to a volume that it could not create, such as a host directory."""
+    if (tenant := find_tenant(snapshot, user)) is not None:
+        TenantPolicy(snapshot, tenant, project).check_volume(volume)
+
+
 class TenantPolicy:
     """The checks of one tenant in one project. Each raises `PermissionDenied`."""
 
@@ -85,8 +91,10 @@ class TenantPolicy:
                 needs = find_needs(volume, name, f"volumes.{volume.key}")
                 self._needs_by_volume_name.setdefault(volume.name, []).extend(needs)
         for pin in snapshot.volume_pins.values():
-            if pin.host_path and not pin.is_removed and may_change(tenant, pin.project):
-                need = Need("volumes", f"host_path={pin.host_path}")
+            # Data that has left its directory is mounted there again when it returns.
+            path = pin.host_path or pin.left_host_path
+            if path and not pin.is_removed and may_change(tenant, pin.project):
+                need = Need("volumes", f"host_path={path}")
                 self._needs_by_volume_name.setdefault(pin.volume, []).append(need)
 
     def check_service(self, spec: ServiceSpec, action: str) -> None:

@@ -90,7 +90,9 @@ def judge_mounts(container: ContainerSpec, _project: str) -> Iterator[str]:
     for mount in container.mounts:
         if mount.server_directory is not None:
             yield from _judge_bind_mount(
-                Mount(MountKind.BIND, mount.server_directory.path, mount.target, read_only=True)
+                Mount(
+                    MountKind.BIND, mount.server_directory.path, mount.target, True, bind=mount.bind
+                )
             )
         if "{{" in mount.source:  # the node would expand it after this check
             yield Forbidden("a template in the source of a mount")

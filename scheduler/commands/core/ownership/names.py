@@ -11,6 +11,7 @@ from dray.errors import AlreadyExists, PermissionDenied
 from dray.model import ContentKind, ContentRef, ProjectSpec
 from dray.names import is_project_name
 from dray.scheduler.access.core.permissions import matches_project_patterns
+from dray.scheduler.access.core.policy.enforcement import check_tenant_volume
 from dray.scheduler.commands.core.ownership.claims import (
     Claim,
     ClaimIndex,
@@ -37,6 +38,7 @@ class NameOwnership:
     def __init__(self, snapshot: Snapshot, project: str, user: str) -> None:
         self._snapshot = snapshot
         self._project = project
+        self._user = user
         self._rights = WriterRights(snapshot, project, user)
 
     @cached_property
@@ -88,8 +90,10 @@ class NameOwnership:
         """Refuse to move or replace another project's volume; its consent covers only mounts.
 
         Raises:
-            PermissionDenied: The user has no rights to the owner.
+            PermissionDenied: The user has no rights to the owner, or is a tenant who may not use
+                the volume.
         """
+        check_tenant_volume(self._snapshot, self._user, self._project, volume)
         for owner in self._index.find_owners(Claim(self._project, ClaimKind.VOLUME, volume)):
             if not self._rights.may_use(owner.project):
                 raise PermissionDenied(

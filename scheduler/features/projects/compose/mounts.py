@@ -81,6 +81,11 @@ def resolve_bundle_mounts(
     binds = [bind for bind in binds if (bind.service.name, bind.mount.target) in left]
     plan = plan_mounts(loaded.project, loaded.config, sources, cluster, is_recreated=is_recreated)
     refusals, warnings = [], list(loaded.warnings)
+    for path, live in directories.server_directories.items():
+        if sources.read_source(path).has_content:
+            text = f"{live.key} is not sent: containers read {live.path} on {live.node}"
+            hint = f"`dray up --overwrite {live.key}` switches to copies of the project's files"
+            warnings.append(Problem(None, "", text, hint))
     for bind in binds:
         source = sources.read_source(bind.mount.source)
         if (bind.service.name, bind.mount.target) in plan.copied_mounts:

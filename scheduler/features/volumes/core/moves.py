@@ -10,6 +10,7 @@ from dray.model import NodeRecord, ServiceKey, ServiceModeKind, SlotKey, VolumeS
 from dray.names import NodeId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.commands.core.ownership.names import NameOwnership
+from dray.scheduler.commands.core.rules.places import check_may_leave_place
 from dray.scheduler.features.volumes.core.inventory.findings import (
     ANONYMOUS_DATABASE_FIX,
     describe_anonymous_database,
@@ -118,6 +119,7 @@ def check_move(
         )
     if gap := describe_anonymous_database(snapshot, observed, key, with_pinned=False):
         raise FailedPrecondition(f"{gap}, which would stay behind", hint=ANONYMOUS_DATABASE_FIX)
+    check_may_leave_place(snapshot, key, "move")
     # Before asking the user to stop them.
     check_placement(snapshot, list_services(snapshot, key), target, observed, action="move")
     if trials and (reason := explain_misfit(snapshot, observed, key, node_id, trials)):

@@ -13,7 +13,9 @@ from typing import Final
 
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.names import NodeId, check_project_name
+from dray.scheduler.access.core.policy.enforcement import check_tenant_volume
 from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.rules.places import check_may_leave_place
 from dray.scheduler.features.volumes.core.moves import pin_draft, volume_in_use_error
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.copies import (
@@ -58,6 +60,7 @@ def recover_volume(
     """
     refuse_if_unreadable(snapshot, project=check_project_name(project))
     old = _find_pin(snapshot, nodes, project, volume)
+    check_tenant_volume(snapshot, call.user, project, old.volume)
     if node:
         pin = _choose_copy(snapshot, nodes, old, find_node(snapshot, node).node_id, call)
     else:
@@ -158,6 +161,7 @@ def _choose_copy(
         )
     key = VolumeKey(pin.project, pin.volume)
     if not is_node_lost(snapshot, nodes, pin.node_id):
+        check_may_leave_place(snapshot, key, "use another copy of")
         for _, task in list_tasks(snapshot, key, pin.node_id):
             raise volume_in_use_error(task.slot.service_key)
     node = nodes.get(node_id)

@@ -21,6 +21,7 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
+from dray.scheduler.commands.core.rules.places import check_may_leave_place
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, require_pin
 from dray.scheduler.features.volumes.core.inventory.unowned import (
     find_external_spec,
@@ -200,6 +201,8 @@ def choose_restore_node(
             )
         check_placement(snapshot, services, node, nodes, action="restore")
         is_home = volume.pin is not None and volume.pin.node_id == node.node_id
+        if volume.pin and not (is_home or is_node_lost(snapshot, nodes, volume.pin.node_id)):
+            check_may_leave_place(snapshot, volume.key, "move")
         if not is_home and (reason := find_misfit(node)):
             raise FailedPrecondition(
                 f"the services of {volume.display_name} could not start there: {reason}",

@@ -14,7 +14,7 @@ from dray.convert.fields import LIST_ITEMS_MAX
 from dray.errors import InvalidRequest, PermissionDenied, Unavailable
 from dray.names import check_project_name
 from dray.scheduler.access.core.permissions import Right, may_change
-from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
+from dray.scheduler.access.core.policy.enforcement import find_tenant
 from dray.scheduler.application.rpc import Emit, Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.ownership.names import NameOwnership
@@ -225,12 +225,11 @@ def find_permitted_volume(snapshot: Snapshot, user: str, project: str, name: str
         raise InvalidRequest("the volume needs a valid name", context={"field": "volume"})
     volume = find_policy_volume(snapshot, check_project_name(project), name)
     is_path = volume.key.volume.startswith("/")
-    if (tenant := find_tenant(snapshot, user)) is not None:
+    if find_tenant(snapshot, user) is not None:
         if is_path:
             raise PermissionDenied("a tenant cannot back up or restore a node's directory")
         if volume.is_external:
             raise PermissionDenied("a tenant cannot back up or restore an external volume")
-        TenantPolicy(snapshot, tenant, project).check_volume(volume.key.volume)
     if not is_path:
         NameOwnership(snapshot, project, user).check_volume_write(volume.key.volume)
     refuse_if_per_replica(snapshot, volume)

@@ -39,13 +39,23 @@ def pin_volume_to_node(
     copies = old.stale_copies if old.is_removed else (*old.stale_copies, replaced)
     stale = [copy for copy in copies if not _is_copy_on_node(snapshot, copy, node_id)]
     return replace(
-        pin,
+        _inherit_place(pin, old),
         generation=old.generation + 1,
         stale_copies=tuple(stale[-STALE_COPIES_MAX:]),
         anonymous_key=old.anonymous_key,
         is_adopted=old.is_adopted and is_made,  # an empty start makes the project's own volume
-        host_path=old.host_path if old.node_id == node_id and not old.is_removed else "",
     )
+
+
+def _inherit_place(pin: VolumePin, old: VolumePin) -> VolumePin:
+    """Return a new pin with the directory that its data has, has left, or returns to."""
+    path = old.host_path or old.left_host_path
+    node_id = old.node_id if old.host_path else old.left_node_id
+    if old.is_removed or not path:
+        return pin
+    if node_id == pin.node_id:
+        return replace(pin, host_path=path)
+    return replace(pin, left_host_path=path, left_node_id=node_id)
 
 
 def current_copy(snapshot: Snapshot, pin: VolumePin) -> VolumeCopy:

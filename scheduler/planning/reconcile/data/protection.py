@@ -29,6 +29,7 @@ from dray.model import (
     is_everywhere,
 )
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
+from dray.scheduler.planning.reconcile.data.places import explain_shared_place
 from dray.scheduler.planning.reconcile.data.users import (
     DataMount,
     list_all_data_mounts,
@@ -79,6 +80,8 @@ def explain_tenant(snapshot: Snapshot, project: str, own_value: object) -> str:
 
 def with_default_copies(snapshot: Snapshot, project: str, volume: VolumeSpec) -> VolumeSpec:
     """Return a volume with the number of copies that it should have."""
+    if volume.copies > 1 and explain_shared_place(snapshot, VolumeKey(project, volume.name)):
+        return replace(volume, copies=1)
     is_damaged = PROTECTION_KEY in snapshot.damaged
     if (snapshot.protection is None and not is_damaged) or has_own_copies(volume):
         return volume
@@ -109,6 +112,8 @@ def explain_no_copies(snapshot: Snapshot, project: str, volume: VolumeSpec) -> s
     pin = snapshot.volume_pins.get(key)
     if pin is not None and pin.replication is not None and pin.replication.is_pooled:
         return ""  # none of the reasons below is worth stopping its services again
+    if reason := explain_shared_place(snapshot, key):
+        return reason
     if reason := explain_tenant(snapshot, project, get_own_defaults(snapshot, project).copies):
         return reason
     if reason := _explain_members(snapshot, services):

@@ -54,6 +54,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     stale_copy_on,
     volume_display_name,
 )
+from dray.scheduler.planning.reconcile.data.places import is_shared_place
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -308,6 +309,8 @@ def _may_abandon_lost_volume(
     if not _accepts_volume_loss(context, service) or _service_refusing_volume_loss(
         context, service, pin, slot
     ):
+        return False
+    if is_shared_place(context.snapshot, pin):
         return False
     failover_unix_s = context.failover_due_unix_s(pin.node_id, service)
     is_removed = not context.is_registered(pin.node_id)
@@ -585,6 +588,7 @@ def _explain_lost_volume(
     snapshot, volume = context.snapshot, _locate_absent_volume(context, pin)
     replication = pin.replication or VolumeReplication()
     accepts_loss = not replication.holders and _accepts_volume_loss(context, service)
+    accepts_loss &= not is_shared_place(snapshot, pin)
     refusing = _service_refusing_volume_loss(context, service, pin, 0) if accepts_loss else None
     status = snapshot.backup_statuses.get(VolumeKey(pin.project, pin.volume))
     namesake = snapshot.node_names.get(volume.node)

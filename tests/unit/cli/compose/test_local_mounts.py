@@ -135,7 +135,7 @@ def test_an_uncopyable_mount_is_refused_with_its_cause(tmp_path: Path) -> None:
         "./loop:/x:ro": "loop cannot be read",
         "./pipe:/x": "pipe is a socket, a pipe or a device",
         "./absent:/x:ro": "absent does not exist",
-        "./app.conf:/etc/app.conf": "app.conf does not exist",
+        "./app.conf:/etc/app.conf:ro": "app.conf does not exist",
     }.items():
         assert refusal(tmp_path, volume).startswith(cause)
 

@@ -43,6 +43,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     volume_display_name,
 )
 from dray.scheduler.planning.reconcile.data.database_servers import is_active
+from dray.scheduler.planning.reconcile.data.places import is_inside, list_volumes_in_place
 from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts, list_tasks
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -381,6 +382,14 @@ class _Decision:
         snapshot, pins = self._snapshot, self._pins_of_others.get(use.key.volume.rstrip("/"), ())
         entries = {n: e for n, e in self._entries.get(use.name, {}).items() if n in allowed}
         copies = {node_id: entry for node_id, entry in entries.items() if entry.has_content}
+        in_place = list_volumes_in_place(snapshot, use.name) if use.name.startswith("/") else []
+        if shared := {pin.node_id for pin in in_place if is_inside(use.name, pin.host_path)} & set(
+            allowed
+        ):
+            # Another project writes there, even if the directory is still empty.
+            return {
+                node_id: entries.get(node_id, DataEntry(use.name)) for node_id in shared
+            } | copies
         current = {pin.node_id for pin in pins} & copies.keys()
         for node_id in copies.keys() - current if current else ():
             if use.is_on_each_node or any(stale_copy_on(snapshot, pin, node_id) for pin in pins):

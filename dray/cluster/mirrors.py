@@ -1,0 +1,39 @@
+"""Names the mirrors of a server's read-only directory, and compares its content with a checkout."""
+
+from __future__ import annotations
+
+import json
+from hashlib import sha256
+
+from dray.cluster.directories import EntryKind, Manifest
+from dray.model import BindOptions, Mount, MountKind, ServerDirectory
+
+
+def name_mirror(directory: ServerDirectory) -> str:
+    """Return the name under which nodes keep a directory's versions, for all projects."""
+    return _digest_place(directory)[:32]
+
+
+def mount_server_directory(directory: ServerDirectory, bind: Mount) -> Mount:
+    """Return the mount that takes the place of a read-only bind mount."""
+    selinux = bind.bind.selinux if bind.bind else ""
+    return Mount(
+        MountKind.TMPFS,
+        "",
+        bind.target,
+        read_only=True,
+        bind=BindOptions(selinux=selinux) if selinux else None,
+        # An older node waits for this version, instead of mounting an empty tmpfs.
+        files_digest=_digest_place(directory),
+        server_directory=directory,
+    )
+
+
+def digest_contents(manifest: Manifest) -> str:
+    """Return a digest of the names and contents of a version's files and links."""
+    files = [(e.path, e.content) for e in manifest.entries if e.kind is not EntryKind.DIRECTORY]
+    return sha256(json.dumps(files).encode()).hexdigest()
+
+
+def _digest_place(directory: ServerDirectory) -> str:
+    return sha256(json.dumps([directory.node, directory.path]).encode()).hexdigest()

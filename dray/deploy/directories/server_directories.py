@@ -1,0 +1,87 @@
+"""Compares a checkout with the read-only directories that a project uses on a server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from dray.cluster.mirrors import digest_contents
+from dray.cluster.notices import Notice, NoticeKind
+from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath, list_server_directories
+from dray.compose.mounts.local_mounts import LocalMountSources
+from dray.compose.mounts.mount_plan import ClusterFacts
+from dray.deploy.directories.scan import DiskSource, ScanOptions, read_version
+from dray.errors import FailedPrecondition
+from dray.model import ServerDirectory
+from dray.views import DirectoryReport
+
+if TYPE_CHECKING:
+    from dray.client import Client
+
+
+async def check_server_directories(
+    client: Client,
+    plan: DirectoryPlan,
+    files: LocalMountSources,
+    cluster: ClusterFacts,
+    services: Collection[str],
+) -> tuple[ClusterFacts, list[Notice]]:
+    """Ask the servers about their directories; other facts than before need a new plan."""
+    selected = list_server_directories(plan.project, services)
+    paths = {item: path for path, item in plan.server_directories.items() if item in selected}
+    if not paths:
+        return cluster, []
+    response = await client.locate_directories(
+        plan.project.name, server_directories=list(paths), dry_run=True
+    )
+    deployed, notices = list_server_directories(cluster.deployed_project), []
+    for (directory, path), report in zip(paths.items(), response.server_directories, strict=True):
+        is_on_this_host = directory.node == cluster.server_node
+        is_same_directory = is_on_this_host and directory.path == path
+        has_other_files = not is_same_directory and files.read_source(path).has_content
+        problem = _explain_unreadable(report)
+        if has_other_files and not problem:
+            problem = await asyncio.to_thread(_compare, files, path, report)
+        if not problem:
+            notices.append(describe_server_directory(directory, is_deployed=directory in deployed))
+        elif directory not in deployed:
+            if report.mirror is None:
+                raise FailedPrecondition(f"{directory.path} on {directory.node} {problem}")
+            # The daemon does not see this path, as when the caller runs in a container.
+            cluster = replace(cluster, copied_paths=cluster.copied_paths | {path})
+        elif is_on_this_host and has_other_files and report.mirror is not None:
+            cluster = replace(cluster, moved_paths=cluster.moved_paths | {path})
+        else:
+            text = (
+                f"{directory.key} is not sent: containers read {directory.path} on "
+                f"{directory.node}, which {problem}. Change it there, or use copies of the "
+                f"checkout from now on with `dray up --overwrite {directory.key}`"
+            )
+            notices.append(Notice(NoticeKind.SERVER_DIRECTORY_KEPT, directory.key, text))
+    return cluster, notices
+
+
+def describe_server_directory(directory: ServerDirectory, *, is_deployed: bool = False) -> Notice:
+    """Return the note that containers read a server's directory."""
+    kind = NoticeKind.SERVER_DIRECTORY
+    return Notice(kind, directory.path, cause=directory.node, is_deployed=is_deployed)
+
+
+def _explain_unreadable(report: DirectoryReport) -> str:
+    if report.mirror is None:
+        return f"cannot be read: {report.problem}"
+    return "no longer exists; mirrors keep its last files" if report.mirror.is_missing else ""
+
+
+def _compare(files: LocalMountSources, path: str, report: DirectoryReport) -> str:
+    """Return how a server's directory differs from a local one; empty: it has the same files."""
+    assert report.mirror is not None
+    options = ScanOptions(files.project_directory, "", sends_data=True)
+    try:
+        manifest = read_version(DiskSource(), ShippedPath(path), options).manifest
+    except FailedPrecondition as error:
+        return f"may differ from this checkout, where it {error.message}"
+    is_same = digest_contents(manifest) == report.mirror.content_digest
+    return "" if is_same else "differs from this checkout"

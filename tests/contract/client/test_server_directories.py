@@ -1,0 +1,192 @@
+"""A directory that a server has stays the live one, for every project that mounts it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from dray.cluster.directories import make_directory_volume_name
+from dray.compose.mounts.mount_plan import ClusterFacts
+from dray.deploy import local_files
+from dray.errors import FailedPrecondition
+from dray.model import NodeCondition, ServerDirectory
+from dray.scheduler.features.directories.core import list_mirror_users
+from dray.scheduler.features.directories.mirroring import MirroredDirectory
+from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import volume_key
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeReplication
+from dray.scheduler.store.interface import Put
+from dray.views import DataEntry, DataInventory
+from tests.contract.client.commands import run_command
+from tests.contract.client.directory_nodes import two_nodes
+from tests.support.builders import node_id, task_id
+
+SHARED = VolumeKey("cms", make_directory_volume_name("cms", "../shared"))
+CERTS = "./certs:/certs:ro"
+MOUNTS_OF_SHARED = ["../shared:/s", "../shared/img:/s", "../shared:/s:ro", "ROOT/server/shared:/s"]
+
+
+@pytest.fixture
+def up(monkeypatch):
+    """Deploy a project with one mount; a directory below `server` is on n1."""
+
+    async def deploy(rig, directory, mount, *flags, status=0):
+        here = ("n1", node_id(1), "192.0.2.1") if directory.startswith("server") else ()
+        monkeypatch.setattr(
+            local_files, "_read_cluster_facts", lambda _, old, **__: ClusterFacts(old, here)
+        )
+        service = {"image": "web", "volumes": [mount.replace("ROOT", str(rig.root))]}
+        await rig.write({f"{directory}/compose.yaml": json.dumps({"services": {"web": service}})})
+        file = str(rig.root / directory / "compose.yaml")
+        result, _, messages = await run_command(rig.made, "up", "-d", "-f", file, *flags)
+        assert result == status, messages
+        return messages
+
+    return deploy
+
+
+async def get_mount(client):
+    """Return the only mount of the project `site`."""
+    [service] = (await client.get_project("site")).spec.services
+    return service.task.container.mounts[0]
+
+
+async def test_a_read_only_directory_is_live_on_its_server_and_mirrored_elsewhere(tmp_path, up):
+    """A new leader finds the latest files while the server is down."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({"server/site/certs/pem": "first", "server/site/certs/old": ""})
+        await up(rig, "server/site", CERTS)
+        mount, environment = await get_mount(client), rig.made.first.environment
+        assert not environment.mirror.snapshot.volume_pins
+        [directory] = list_mirror_users(environment.mirror.snapshot)
+
+        async def start(mirrors, node, task):
+            assert not await mirrors.refresh({node_id(node): (task_id(task),)})
+            [bind] = await rig.nodes[node_id(node)].mirrors.prepare_mounts([mount], task_id(task))
+            assert bind.read_only
+            return bind.source
+
+        mirrors = MirroredDirectory(environment, directory)
+        assert await start(mirrors, 1, 1) == str(tmp_path / "server/site/certs")
+        mirror = await start(mirrors, 2, 2)
+        assert await rig.read(mirror) == {"pem": "first", "old": ""}
+        await rig.write({"server/site/certs/pem": "later"})
+        await asyncio.to_thread(Path.unlink, tmp_path / "server/site/certs/old")
+        assert not await mirrors.refresh({})
+        assert await rig.read(mirror) == {"pem": "later"}
+        await up(rig, "server/site", CERTS)
+        assert await get_mount(client) == mount
+
+        await asyncio.to_thread(shutil.rmtree, directory.path)
+        assert await mirrors.refresh({}) == "it no longer exists"
+        nodes = rig.made.observed.nodes
+        down = replace(nodes[node_id(1)], condition=NodeCondition.DOWN)
+        rig.made.observed = replace(rig.made.observed, nodes={**nodes, node_id(1): down})
+        rig.made.lead()
+        failed_over = await start(MirroredDirectory(environment, directory), 2, 3)
+        assert await rig.read(failed_over) == {"pem": "later"}
+
+
+async def test_another_checkout_replaces_a_servers_directory_only_when_asked(tmp_path, up):
+    """A copy then stays a copy, like those of earlier releases, until it is recreated there."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({"server/site/certs/pem": "1"})
+        await up(rig, "server/site", CERTS)
+        live = await get_mount(client)
+        for files in ({}, {"pc/site/certs/pem": "1"}, {"server/site/certs/pem": "2"}):
+            await rig.write(files)
+            assert ("is not sent" in await up(rig, "pc/site", CERTS)) == ("2" in files.values())
+            assert await get_mount(client) == live
+        await up(rig, "pc/site", CERTS, "--overwrite", str(tmp_path / "pc/site/certs"))
+        await up(rig, "server/site", CERTS)
+        assert (await get_mount(client)).server_directory is None
+        await up(rig, "server/site", CERTS, "--force-recreate")
+        assert await get_mount(client) == live
+        for content, directory in (("2", "server/site"), ("3", "server/next/site")):
+            await rig.write({"server/next/site/certs/pem": content})
+            await up(rig, "server/next/site", CERTS)
+            expected = ServerDirectory("n1", f"{tmp_path}/{directory}/certs", "./certs")
+            assert (await get_mount(client)).server_directory == expected
+
+
+@pytest.mark.parametrize("mount", [*MOUNTS_OF_SHARED, "ROOT/server:/s:ro"])
+async def test_a_shared_directory_is_neither_replicated_nor_moved(tmp_path, up, mount):
+    """Also while the other project is stopped."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({"server/shared/img/a": "1"})
+        await up(rig, "server/cms", "../shared:/s")
+        await up(rig, "server/thumbs", mount)
+        assert {pin.node_name for pin in rig.made.first.mirror.snapshot.volume_pins.values()} == {
+            "n1"
+        }
+        assert (await run_command(rig.made, "stop", "-d", "thumbs/web"))[0] == 0
+        _, out, err = await run_command(rig.made, "cluster", "protect", "--copies", "2", "--yes")
+        assert "is shared with" in out + err
+        assert not (await client.list_replicated_volumes()).volumes
+        with pytest.raises(FailedPrecondition, match=r"is shared with.*thumbs"):
+            await client.move_volume("cms", SHARED.volume, "n2")
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+async def test_no_project_joins_a_directory_that_is_replicated_or_retired(tmp_path, up, has_moved):
+    """It would keep the old files, and a retired directory sends none of them."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({"server/shared/img/a": "1"})
+        await up(rig, "server/cms", "../shared:/s")
+        snapshot = rig.made.first.mirror.snapshot
+        pin = replace(snapshot.volume_pins[SHARED], replication=VolumeReplication(is_pooled=True))
+        if has_moved:
+            pin = pin_volume_to_node(snapshot, SHARED, node_id(2), 5.0, is_made=True)
+        await rig.made.write(Put(volume_key("cms", SHARED.volume), encode(pin)))
+        for mount in MOUNTS_OF_SHARED:
+            assert "cannot be shared" in await up(rig, "server/thumbs", mount, status=1)
+        assert "only while" in await up(rig, "server/backup", "ROOT/server:/s:ro")
+        assert ("retired" in await up(rig, "server/cms", "../shared:/s")) == has_moved
+        assert not (await client.get_project("cms")).spec.volumes[0].local.digest
+
+
+async def test_projects_of_a_laptop_are_warned_that_they_share_no_directory(tmp_path, up):
+    """Paths inside each project are not mistaken for one."""
+    async with two_nodes(tmp_path) as (rig, _):
+        await up(rig, "pc/cms", "../shared:/s")
+        assert "not shared with cms/../shared" in await up(rig, "pc/thumbs", "../shared/img:/s")
+        for name in ("one", "two"):
+            assert "not shared" not in await up(rig, f"pc/{name}", "./shared:/s")
+        assert "not shared with one/./shared" in await up(rig, "pc/three", "../one/shared:/s")
+
+
+async def test_a_servers_directory_does_not_take_a_project_from_its_other_data(tmp_path, up):
+    """Its files are sent instead; nothing is decided while a node cannot tell."""
+    async with two_nodes(tmp_path) as (rig, client):
+        rig.made.first.relays.inventories[node_id(2)] = [DataInventory(problem="it is slow")]
+        assert "unknown whether n2" in await up(rig, "server/site", "./conf:/conf", status=1)
+        entry = DataEntry("site_db", True, "PostgreSQL")
+        rig.made.first.relays.inventories[node_id(2)] = [DataInventory((entry,))]
+        await rig.write({"server/site/conf/a": "1"})
+        await up(rig, "server/site", "./conf:/conf")
+        assert (await client.get_project("site")).spec.volumes[0].local.digest
+
+
+async def test_the_notes_of_a_dry_run_say_where_each_mount_is(tmp_path, up):
+    """A missing writable path is a directory, whatever its name."""
+    async with two_nodes(tmp_path) as (rig, _):
+        await rig.write({"server/site/d/a": "1", "pc/site/d/a": "1"})
+        for host, mount, place in (
+            ("server", "./d:/d", f"in volume site/./d, which is {tmp_path}/server/site/d on n1"),
+            ("server", "./d:/d:ro", f"{tmp_path}/server/site/d on n1, and a mirror"),
+            ("pc", "./d:/d:ro", "a read-only copy"),
+            ("pc", "./none:/d:ro", "an empty directory"),
+            ("pc", "/srv:/d", "at that path"),
+            ("pc", "./acme.sh:/acme.sh", "in volume site/./acme.sh on the node of its services"),
+        ):
+            notes = await up(rig, f"{host}/site", mount, "--dry-run", "--notes")
+            assert f"note: web: {mount.removesuffix(':ro')} is {place}" in notes
+        assert "despite their names: ./acme.sh" in notes
+        assert not rig.made.first.mirror.snapshot.volume_pins

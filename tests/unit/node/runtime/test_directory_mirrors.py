@@ -1,0 +1,44 @@
+"""A mirror follows a server's directory through every change of a path's type."""
+
+from __future__ import annotations
+
+import itertools
+import shutil
+
+import pytest
+
+from dray.node.volumes.local.mirror_files import MirrorFiles
+from dray.node.volumes.local.store import VersionStore
+
+KINDS = ("missing", "file", "directory", "link")
+
+
+@pytest.mark.parametrize("kinds", list(itertools.permutations(KINDS, 2)))
+def test_a_mirror_equals_its_source_and_follows_no_link(tmp_path, kinds):
+    """It keeps its own inode, which containers have mounted, and only the latest version."""
+    source, outside = tmp_path / "source", tmp_path / "outside"
+    outside.mkdir()
+    (outside / "file").write_text("private")
+    stores = [VersionStore(tmp_path / name, "mirror") for name in ("server", "other")]
+    server, mirror = map(MirrorFiles, stores)
+    inodes = set()
+    for sequence, kind in enumerate(kinds, 1):
+        shutil.rmtree(source, ignore_errors=True)
+        source.mkdir()
+        if kind == "file":
+            (source / "a").write_text("text")
+            (source / "a").chmod(0o600)
+        elif kind == "directory":
+            (source / "a").mkdir(0o750)
+            (source / "a/file").write_text("inner")
+        elif kind == "link":
+            (source / "a").symlink_to(outside)
+        state = server.capture(str(source), 0)
+        assert (state.sequence, server.capture(str(source), sequence)) == (sequence, state)
+        for name in ("manifests", "contents"):
+            shutil.copytree(*(store.create(name) for store in stores), dirs_exist_ok=True)
+        mirror.update(state)
+        inodes.add(mirror.path.stat().st_ino)
+        assert server.capture(str(mirror.path), 0) == state == mirror.read_state()
+        assert len(list(stores[1].create("contents").iterdir())) == (kind in ("file", "directory"))
+    assert (len(inodes), (outside / "file").read_text()) == (1, "private")
