@@ -28,6 +28,7 @@ from dray.node.agent.core.task import TaskState
 from dray.node.dns.core.hostnames import read_hostname
 from dray.node.runtime.interface import ContainerNetwork
 from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.commands.core.projects import ApplyRequest
 from dray.scheduler.features.takeovers import loop
 from dray.scheduler.features.takeovers.core import progress, writes
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
@@ -430,3 +431,29 @@ async def test_an_import_whose_services_never_serve_returns_to_compose():
         await rig.start(timeout_s=0.01)
         await rig.begin_term()
         assert "does not serve after" in (await rig.wait(TakeoverPhase.RETURNED)).failure
+
+
+async def test_a_second_import_remembers_the_restart_policies_that_the_first_switched_off():
+    """After `dray down`, a user has started Compose's containers by hand."""
+    async with two_nodes() as rig:
+        await rig.start()
+        first = replace(rig.snapshot.takeovers["shop"], phase=TakeoverPhase.DONE)
+        containers = tuple(replace(c, restart_policy="no") for c in first.containers)
+        second = replace(first, phase=TakeoverPhase.STOPPING, containers=containers)
+        removed = replace(rig.snapshot, projects={}, services={}, takeovers={"shop": first})
+        wanted = ApplyRequest(await asyncio.to_thread(load_project, FILE))
+        draft = writes.begin_takeover(second, removed, wanted, CALL)
+        assert draft.snapshot_after.takeovers["shop"].containers == first.containers
+
+
+async def test_an_outdated_step_does_not_overwrite_an_undo():
+    """Tasks would start while Compose's containers do."""
+    async with two_nodes() as rig:
+        await rig.start()
+        stopping = rig.snapshot.takeovers["shop"]
+        starting = replace(stopping, phase=TakeoverPhase.STARTING)
+        draft = writes.store_takeover(rig.snapshot, starting)
+        assert takeover_key("shop") in [compare.key for compare in draft.compares]
+        await rig.change(phase=TakeoverPhase.RETURNING)
+        await loop.TakeoverLoop(rig.made.first.app, FENCE)._store(stopping, starting)
+        assert rig.snapshot.takeovers["shop"].phase is TakeoverPhase.RETURNING

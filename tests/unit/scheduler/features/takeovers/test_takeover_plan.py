@@ -206,3 +206,9 @@ def test_a_mount_that_becomes_read_only_is_a_difference():
     container = a_container(mounts=(Mount(MountKind.BIND, "/srv/a", "/a"),))
     plan = plan_web('volumes: ["/srv/a:/a:ro"]', container)
     assert plan.differences == ["web: /a becomes read-only"]
+
+
+def test_a_running_job_is_an_obstacle():
+    """It would be interrupted, and not run again."""
+    [obstacle] = plan_web("deploy: {mode: replicated-job}", a_container()).obstacles
+    assert "is a job" in obstacle
