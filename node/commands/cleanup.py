@@ -39,6 +39,7 @@ from dray.node.runtime.core.volumes import (
 from dray.node.runtime.interface import Runtime
 from dray.node.settings import NodeSettings
 from dray.node.system.files import lock_directory
+from dray.node.volumes.journals.keeper import JOURNALS_DIRECTORY, JournalKeeper
 from dray.node.volumes.pool import records
 from dray.node.volumes.pool.blocking import call
 from dray.node.volumes.pool.changes import lock_volumes
@@ -214,7 +215,10 @@ async def stop_and_remove_containers(
         failure = group.exceptions[0]
     if failure is not None:
         raise failure  # Python 3.11.2 wraps an error raised inside `except*` in a new group
+    journals = JournalKeeper(runtime, disk.path / JOURNALS_DIRECTORY, get_logger("journals"))
+    await asyncio.to_thread(journals.load)
     for container in containers:
+        await journals.recover(container.container_id)
         await runtime.remove(container.container_id)
     await runtime.release_kept_volumes(cluster_id)
     return len(containers)

@@ -44,7 +44,7 @@ from dray.node.session.relays import Relay, RelayServer
 from dray.node.session.reports import ReportLoop, SendToLeader, StatusReporter
 from dray.node.session.stream import Session, SessionDependencies
 from dray.node.transfer.transport import Transport
-from dray.node.volumes.journals.keeper import JournalKeeper
+from dray.node.volumes.journals.keeper import JOURNALS_DIRECTORY, JournalKeeper
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.local.mirrors import Mirrors
 from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY
@@ -118,7 +118,7 @@ class Node:
             settings.data_dir, settings.run_dir, identity.node_id, settings.advertise, clock, log
         )
         self.peer_images = PeerImages(lambda: self.session)
-        self.journals = JournalKeeper(runtime, settings.data_dir / "journals", log)
+        self.journals = JournalKeeper(runtime, settings.data_dir / JOURNALS_DIRECTORY, log)
         self.directories = LocalDirectories(
             runtime, host.settings.data_dir / DIRECTORIES_DIRECTORY, log
         )

@@ -14,7 +14,7 @@ from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_
 from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.core.compose import summarize_projects
 from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT
-from dray.node.runtime.docker.images import find_image
+from dray.node.runtime.docker.pull import find_image
 from dray.views import ComposeProject
 
 PROJECTS_MAX: Final = 100

@@ -39,6 +39,7 @@ from dray.node.volumes.journals.records import (
 )
 from dray.node.volumes.pool.blocking import run_to_end
 
+JOURNALS_DIRECTORY: Final = "journals"  # in the node's data directory
 RETRY_INTERVAL_S: Final = 60.0
 _KERNEL_PATHS: Final = ("/dev/", "/proc/", "/sys/")
 _T = TypeVar("_T")
