@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -34,7 +35,7 @@ from dray.scheduler.features.takeovers.core import progress, writes
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile import CreateTask, reconcile
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import takeover_key, volume_key
+from dray.scheduler.store.core.keys import REBOOT_KEY, takeover_key, volume_key
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation
@@ -386,7 +387,7 @@ async def test_an_undo_is_refused_where_compose_would_not_get_the_current_data()
 
 
 async def test_an_import_does_not_begin_beside_other_data_or_earlier_releases():
-    """Nor while the last one runs."""
+    """Nor during the last one, or during a reboot."""
     async with two_nodes() as rig:
         observed = rig.made.observed
         node = observed.nodes[node_id(2)]
@@ -401,6 +402,9 @@ async def test_an_import_does_not_begin_beside_other_data_or_earlier_releases():
         removed = replace(rig.snapshot, projects={}, takeovers={})
         with pytest.raises(FailedPrecondition, match="has left shop_data on n2"):
             writes.check_importable(removed, "shop", a_node(1))
+        rebooting = replace(removed, reboot=SimpleNamespace(is_running=True))
+        with pytest.raises(FailedPrecondition, match="being rebooted"):
+            writes.check_importable(rebooting, "shop", a_node(2))
         managers = {an_id(n): SchedulerRecord(an_id(n), "", f"0.{n}") for n in (1, 2)}
         with pytest.raises(FailedPrecondition, match="different releases"):
             writes.check_importable(replace(removed, schedulers=managers), "shop", a_node(2))
@@ -444,6 +448,7 @@ async def test_a_second_import_remembers_the_restart_policies_that_the_first_swi
         wanted = ApplyRequest(await asyncio.to_thread(load_project, FILE))
         draft = writes.begin_takeover(second, removed, wanted, CALL)
         assert draft.snapshot_after.takeovers["shop"].containers == first.containers
+        assert REBOOT_KEY in [compare.key for compare in draft.compares]
 
 
 async def test_an_outdated_step_does_not_overwrite_an_undo():

@@ -10,6 +10,7 @@ from dray.model import NodeRecord, StoreRevision
 from dray.names import check_project_name
 from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.long_operations import LongOperation, check_may_start
 from dray.scheduler.features.takeovers.core.progress import find_closing_reason
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import takeover_key
@@ -20,8 +21,8 @@ from dray.views import EndTakeoverResponse, Takeover, TakeoverPhase
 RECORD_BYTES_MAX: Final = 300_000  # it shares a transaction with the project's record
 
 
-def check_importable(snapshot: Snapshot, project: str, node: NodeRecord) -> None:
-    """Raise unless a project may begin a takeover on a node."""
+def check_importable(snapshot: Snapshot, project: str, node: NodeRecord) -> tuple[Compare, ...]:
+    """Raise unless a project may begin a takeover on a node; return the write's conditions."""
     takeover = snapshot.takeovers.get(project)
     if takeover is not None and (takeover.is_running or takeover.phase is TakeoverPhase.CLOSING):
         raise FailedPrecondition(
@@ -45,6 +46,7 @@ def check_importable(snapshot: Snapshot, project: str, node: NodeRecord) -> None
                 f"services would not use the data on {node.name}",
                 hint=f"`dray volume ls -p {project}` lists it; `dray volume rm` deletes it",
             )
+    return check_may_start(snapshot, LongOperation.IMPORT)
 
 
 def begin_takeover(
@@ -53,7 +55,7 @@ def begin_takeover(
     """Draft the first apply of a project together with its takeover, which holds its tasks."""
     if takeover.node_id not in snapshot.nodes:
         raise NotFound(f"node {takeover.node} has been removed")
-    check_importable(snapshot, takeover.project, snapshot.nodes[takeover.node_id])
+    conditions = check_importable(snapshot, takeover.project, snapshot.nodes[takeover.node_id])
     if (earlier := snapshot.takeovers.get(takeover.project)) and earlier.keeps_containers:
         # They were started by hand, and still lack their restart policies.
         policies = {c.container_id: c.restart_policy for c in earlier.containers}
@@ -70,6 +72,7 @@ def begin_takeover(
             hint="remove those that have exited, or scale the project down",
         )
     draft = projects.apply_project(snapshot, wanted, replace(call, extra_put=lambda _: put))
+    draft = replace(draft, compares=(*draft.compares, *conditions))
     return _with_takeover(snapshot, draft, takeover)
 
 
