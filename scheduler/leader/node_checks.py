@@ -229,8 +229,8 @@ def list_start_lookups(record: ServiceRecord, *, is_fresh: bool = False) -> list
 
 
 def _get_queue(need: NodeNeed) -> tuple[str, bool | NodeId]:
-    if isinstance(need, LayerNeed):  # a slow node delays neither other nodes nor updates
-        return need.service.project, need.node_id
+    if isinstance(need, LayerNeed):  # of all projects, or a drain would take all relays of its node
+        return "", need.node_id
     return need.service.project, isinstance(need, ResponseNeed)
 
 
