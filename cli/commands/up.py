@@ -98,7 +98,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="PATH",
-        help="let a local file or directory replace files in the cluster that dray did not write",
+        help="let a local file or directory replace files in the cluster that dray did not write; "
+        "a server's read-only directory becomes a copy",
     )
     parser.add_argument(
         "-w",

@@ -234,8 +234,7 @@ class Agent:
         self._runners: dict[TaskId, TaskRunner] = {}
         self._task_group: asyncio.TaskGroup | None = None
         self._ignored_container_ids: set[str] = set()  # containers of no task, each logged once
-        # Containers whose process has exited, which the engine may not know yet, and whether each
-        # may restart immediately.
+        # Whether each exited container may restart at once; the engine may not know of its exit.
         self._may_restart_by_exited_id: dict[str, bool] = {}
         node = describe_node(settings.node_id, settings.node_name, machine())
         self._publisher = EndpointPublisher(parts.discovery, parts.network, settings.address, node)

@@ -119,9 +119,7 @@ class Node:
         )
         self.peer_images = PeerImages(lambda: self.session)
         self.journals = JournalKeeper(runtime, settings.data_dir / JOURNALS_DIRECTORY, log)
-        self.directories = LocalDirectories(
-            runtime, host.settings.data_dir / DIRECTORIES_DIRECTORY, log
-        )
+        self.directories = LocalDirectories(runtime, settings.data_dir / DIRECTORIES_DIRECTORY, log)
         self.mirrors = Mirrors(runtime, settings.data_dir / "mirrors", settings.name, log)
         self.agent: Agent = make_agent(
             host,

@@ -237,7 +237,15 @@ class VolumeTransfers:
     async def _replace_files(
         self, name: str, location: _VolumeLocation, stage: _Stage, *, is_new_volume: bool = False
     ) -> None:
-        await self.check_unused(name)
+        volume = None if name.startswith("/") else await self._runtime.find_volume(name)
+        host_path = find_in_place_directory(volume) if volume else ""
+
+        async def check_unused() -> None:
+            await self.check_unused(name)
+            if host_path:  # the containers of other projects would keep the replaced directory
+                await self.check_unused(host_path)
+
+        await check_unused()
         await self._remove_staging_directories(location)
         staging, is_staged = (
             new_staging_path(location.directory, is_new_volume=is_new_volume),
@@ -245,7 +253,7 @@ class VolumeTransfers:
         )
         try:
             await stage(location, staging)
-            await self.check_unused(name)
+            await check_unused()
             is_staged = True
             async with self._while_swapping(name), _run_worker("swap", location, staging):
                 pass
@@ -256,8 +264,7 @@ class VolumeTransfers:
                 await self._remove_staging_directories(location)
             raise
         await self._keep_old_data_if_mounted(name, staging)
-        volume = None if name.startswith("/") else await self._runtime.find_volume(name)
-        if volume is not None and find_in_place_directory(volume):  # it was the user's own
+        if host_path:  # it was the user's own
             await asyncio.to_thread(os.rename, staging, _name_replaced_data(staging))
         await self._remove_staging_directories(location)
 

@@ -15,6 +15,7 @@ from dray.model import (
     VolumeLoss,
     VolumeSpec,
 )
+from dray.scheduler.planning.reasons import VolumeLost
 from dray.scheduler.planning.reconcile import CreateTask, ObservedState, reconcile
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -75,3 +76,18 @@ def test_a_task_is_pinned_to_its_external_volumes_node_if_only_one_has_it(
     assert isinstance(create, CreateTask)
     assert create.pinned_to == (home and node_id(home))
     assert (create.pins, plan.verdicts) == ((), ())
+
+
+@pytest.mark.parametrize(("path", "is_shared"), [("/srv/data/img", True), ("/srv/data2", False)])
+def test_a_shared_directory_does_not_start_empty_by_itself(path: str, is_shared: bool) -> None:
+    """The other project would keep the old files."""
+    accepting = ServiceExtensions(volume_loss=VolumeLoss.ACCEPT)
+    record = a_record(replace(with_mount(MountKind.VOLUME), dray=accepting))
+    pins = {
+        VolumeKey(name, f"{name}_data"): VolumePin(name, f"{name}_data", node_id(9), host_path=at)
+        for name, at in (("shop", "/srv/data"), ("thumbs", path))
+    }
+    plan = reconcile(
+        replace(a_snapshot([record]), volume_pins=pins), ObservedState(), 0.0, CountingIds()
+    )
+    assert any(isinstance(note.reason, VolumeLost) for note in plan.notes) == is_shared
