@@ -271,7 +271,8 @@ class HostPaths:
                     "there; then copy your edits into that"
                 )
             old_path = await _call(host_files.name_old_files, record)
-            if written or await _call(host_files.is_open_for_writing, record):
+            has_writers = await _call(host_files.is_open_for_writing, record)
+            if written or has_writers:
                 await self._store(record := replace(record, unmerged_path=old_path))
             await _call(host_files.set_aside, record, old_path)
             self._log.info("old files set aside", volume=record.volume, path=old_path)
