@@ -2,6 +2,9 @@
 
 In these tests the response always comes, so only a busy machine would make one expire, and change
 the result. A test of such a timeout sets it again.
+
+After each of them dray refuses, says that it does not know, keeps its last result, or omits a
+detail. A timeout that would let a safety check pass is a bug, and must not be hidden here.
 """
 
 from __future__ import annotations

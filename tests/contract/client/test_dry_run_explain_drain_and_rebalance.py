@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -13,7 +14,7 @@ from dray.cli.workflows.wait import drained
 from dray.cli.workflows.wait.drained import predict_drain_problems
 from dray.client import Client, ClientLimits, Write
 from dray.cluster.node_messages import OpenRelay
-from dray.errors import InvalidRequest, RevisionConflict
+from dray.errors import InvalidRequest, RevisionConflict, Unavailable
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -195,6 +196,9 @@ async def test_a_drain_warns_of_anonymous_volumes_that_stay_behind(monkeypatch) 
             "shop/web.1 will start on another node without the data of its anonymous volumes, "
             "which stays here (`dray volume ls`)"
         )
+        monkeypatch.setattr(Client, "list_storage", AsyncMock(side_effect=Unavailable("no stream")))
+        warning = (await predict_drain_problems(client, "n1")).data_left_behind_warning
+        assert "did not list its volumes" in warning
         monkeypatch.setattr(Client, "list_storage", lambda *_: asyncio.Event().wait())
         monkeypatch.setattr(drained, "STORAGE_TIMEOUT_S", 0.0)
         warning = (await predict_drain_problems(client, "n1")).data_left_behind_warning

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -15,6 +16,7 @@ from dray.errors import FailedPrecondition, ResourceExhausted
 from dray.images import DISK_FULL_KEY, SPACE_FREED_KEY
 from dray.model import ImageOptions, NodeUsage, ServiceSpec
 from dray.names import NodeId
+from dray.scheduler.features.images import lost_builds
 from dray.scheduler.features.images.cleanup import BUILD_CACHE_AGES_S, ImageCleanup
 from dray.scheduler.features.images.feature import ImageHandlers
 from dray.views import ImageIdentity, ImageInfo, StorageAnswer, StorageRemoved, StoredImage
@@ -177,7 +179,9 @@ async def test_an_upload_to_a_full_disk_frees_old_images_but_not_other_uploads()
 
 
 @pytest.mark.parametrize("scheduler", [0, 1], ids=["leader", "follower"])
-async def test_a_revert_to_a_removed_build_is_refused_and_shown_in_the_history(scheduler) -> None:
+async def test_a_revert_to_a_removed_build_is_refused_and_shown_in_the_history(
+    scheduler, monkeypatch
+) -> None:
     """While a node is silent, nothing is known to be gone."""
     async with cluster(2) as made, made.client(made.schedulers[scheduler]) as client:
         await with_nodes(made, 1)
@@ -189,6 +193,10 @@ async def test_a_revert_to_a_removed_build_is_refused_and_shown_in_the_history(s
 
         assert await list_lost() == ()
         made.first.environment.relays.open = SmallNode(5, 1, 3).open
+        with monkeypatch.context() as patch:
+            patch.setattr(lost_builds, "SEARCH_TIMEOUT_S", 0.0)
+            patch.setattr(lost_builds.ImagePuller, "find_images", lambda *_: asyncio.Event().wait())
+            assert await list_lost() == ()
         assert await list_lost() == (2,)
         for revert in (client.revert_service("shop", "web", 2), client.revert_project("shop")):
             with pytest.raises(FailedPrecondition, match=r"revision 2 of shop/web; nothing was"):

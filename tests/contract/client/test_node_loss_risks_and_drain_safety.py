@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,12 +12,27 @@ from dray.cli.base.exit_status import ExitCode
 from dray.cli.views.risks import RisksView, summarize_risks
 from dray.cli.workflows.wait.drained import wait_until_safe
 from dray.client import Write
-from dray.errors import NotFound
+from dray.errors import NotFound, Unavailable
 from dray.model import Availability
 from dray.scheduler.features.risks import feature
 from dray.scheduler.store.core.keys import drain_key
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.support.builders import a_service, a_slot, a_task, node_id, reserving
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("PREVIEW_TIMEOUT_S", 0.0), ("predict_risks", Mock(side_effect=Unavailable("no leader")))],
+)
+async def test_a_slow_or_failing_prediction_is_reported_as_unknown(monkeypatch, name, value):
+    """No warning would mean that there is no risk."""
+    monkeypatch.setattr(feature, name, value)
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 2)
+        write = Write(dry_run=True, with_risks=True)
+        assert "risks are unknown" in str(
+            await client.apply_project(project_of(a_service()), write)
+        )
 
 
 async def test_a_dry_run_warns_of_the_capacity_risk_that_list_risks_reports_later():

@@ -12,7 +12,7 @@ import pytest
 from dray.access.identity import IdentityKind
 from dray.client import Write
 from dray.errors import FailedPrecondition, RevisionConflict, Unavailable, Unimplemented
-from dray.model import Epoch
+from dray.model import Availability, Epoch
 from dray.scheduler.features.volumes import copy_search
 from dray.scheduler.features.volumes.core.inventory.unused_copies import list_unused_copy_symptoms
 from dray.scheduler.features.volumes.handlers import inventory
@@ -201,13 +201,41 @@ async def test_all_140_pins_are_stored_despite_the_transaction_size_limit():
         assert rig.pins == dict.fromkeys(paths, "n3")
 
 
-async def test_apply_warns_of_nodes_that_could_not_be_checked_for_data(monkeypatch):
-    """They do not stop the apply."""
-    monkeypatch.setattr(inventory, "SEARCH_TIMEOUT_S", 0.05)
+@pytest.mark.parametrize("fault", ["slow", "failing", "unreadable"])
+async def test_a_first_start_waits_for_a_node_that_may_have_its_data(monkeypatch, fault):
+    """Nothing is stored until that node has responded."""
+    responses = {
+        "slow": asyncio.Event(),
+        "failing": Unavailable("the node has no stream"),
+        "unreadable": DataInventory(problem="it cannot read shop_data"),
+    }
+    async with three_nodes() as rig, rig.made.client_without_backoff() as client:
+        rig.respond(1, responses[fault])
+        with monkeypatch.context() as patch:
+            patch.setattr(inventory, "SEARCH_TIMEOUT_S", 0.001)
+            assert "is on n1, which cannot be checked" in await rig.deploy(dry_run=True)
+            with pytest.raises(Unavailable, match="is on n1, which cannot be checked"):
+                await Rig(rig.made, client).deploy()
+        assert not (await client.list_projects()).projects
+        rig.store(1, database())
+        await rig.deploy()
+        assert rig.pins == {"shop_data": "n1"}
+
+
+@pytest.mark.parametrize("way", ["constraint", "drain", "accept", "deployed"])
+async def test_a_silent_node_holds_back_only_a_first_start_that_could_use_it(way):
+    """The others get a warning."""
+    extras = {
+        "constraint": "deploy: {placement: {constraints: [node.hostname != n2]}}",
+        "accept": "x-dray: {volume_loss: accept}",
+    }
     async with three_nodes() as rig:
+        if way == "drain":
+            await rig.client.update_node("n2", availability=Availability.DRAIN)
+        if way == "deployed":
+            await rig.deploy(extra="environment: [A=1]")
         rig.respond(2, Unavailable("the node has no stream"))
-        rig.respond(3, asyncio.Event())
-        assert "may start empty: n2, n3 could not be checked" in await rig.deploy()
+        assert "n2 could not be checked" in await rig.deploy(extra=extras.get(way, ""))
 
 
 async def test_a_volume_on_a_node_of_an_older_release_is_found_and_pinned():
@@ -372,7 +400,7 @@ async def test_a_second_database_on_a_returning_node_is_a_problem_until_removed(
     monkeypatch.setattr(copy_search, "RETRY_INTERVAL_S", 0.0)
     async with three_nodes() as rig:
         rig.respond(2, Unavailable("the node has no stream"))
-        await rig.deploy()
+        await rig.deploy(extra="x-dray: {volume_loss: accept}")
         await rig.client.move_volume("shop", "shop_data", "n1")
         calls = rig.made.first.volumes
         calls.begin_term(FENCE, Epoch(1, 1))

@@ -57,4 +57,4 @@ def test_the_checker_detects_an_unfenced_commit_by_a_deposed_leader(
     monkeypatch.setattr(
         rounds.SchedulingLoop, "_classify_conflict", lambda *_: rounds._CommitResult.CONFLICT
     )
-    assert is_found("after it had ended", 17)
+    assert is_found("after it had ended", 37)

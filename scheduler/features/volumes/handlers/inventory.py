@@ -25,6 +25,13 @@ from dray.scheduler.commands.writer import DraftMaker
 from dray.scheduler.features.volumes.core.inventory.adoption import decide_adoption
 from dray.scheduler.features.volumes.core.inventory.relocations import list_relocation_warnings
 from dray.scheduler.features.volumes.core.inventory.search import DataSearch, plan_search
+from dray.scheduler.features.volumes.core.inventory.unchecked_nodes import (
+    NAMES_MAX,
+    OLD_LEADER,
+    OLD_NODE,
+    SEARCH_LIMITS,
+    TOO_MANY_NAMES,
+)
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import VolumePin
@@ -42,7 +49,6 @@ from dray.views import (
 
 SEARCH_TIMEOUT_S: Final = 3.0  # for all nodes; one without a stream takes no time
 NODES_MAX: Final = 200
-NAMES_MAX: Final = 1_000
 _CONCURRENT_NODES_MAX: Final = 64  # of all searches; other calls need relays too
 _CALL_TIMEOUT_S: Final = SEARCH_TIMEOUT_S + 1.0
 _WARNINGS_MAX: Final = 20
@@ -116,7 +122,7 @@ class InventoryHandlers(Handlers):
         nodes = [snapshot.nodes[node].name for node in search.sort_nodes(snapshot)[:NODES_MAX]]
         if tenant := find_tenant(snapshot, parse_user_name(request.header.caller)):
             query = DataQuery(tuple(name for name in query.names if not name.startswith("/")))
-        excess = f"more than {NAMES_MAX} names" if len(query.names) > NAMES_MAX else ""
+        excess = TOO_MANY_NAMES if len(query.names) > NAMES_MAX else ""
         query = replace(query, names=query.names[:NAMES_MAX])
         try:
             if self._environment.is_leader:
@@ -129,7 +135,7 @@ class InventoryHandlers(Handlers):
                 inventories = from_proto(message, InspectDataResponse).inventories
         except DrayError as error:
             is_old = error.code is ErrorCode.UNIMPLEMENTED
-            problem = "the leader runs an earlier release" if is_old else error.message
+            problem = OLD_LEADER if is_old else error.message
             return [DataInventory(node=node, problem=problem) for node in nodes]
         if tenant is not None:
             return [_restrict_to_tenant(inventory, tenant) for inventory in inventories]
@@ -168,7 +174,7 @@ class InventoryHandlers(Handlers):
             if v.name in query.names
         )
         has_paths = any(name.startswith("/") for name in query.names)
-        return DataInventory(entries, problem="an earlier release of dray" if has_paths else "")
+        return DataInventory(entries, problem=OLD_NODE if has_paths else "")
 
     async def _relay(self, node_id: NodeId, request: OpenRelay) -> list[object]:
         async with self._environment.relays.open(node_id, request) as relay:
@@ -181,7 +187,9 @@ def _restrict_to_tenant(inventory: DataInventory, tenant: User) -> DataInventory
         for entry in inventory.entries
         if entry.project and may_change(tenant, entry.project)
     )
-    return replace(inventory, entries=entries, problem="no response" if inventory.problem else "")
+    is_public = not inventory.problem or inventory.problem in SEARCH_LIMITS
+    problem = inventory.problem if is_public else "no response"
+    return replace(inventory, entries=entries, problem=problem)
 
 
 def _add_found_pins(snapshot: Snapshot, draft: Draft, pins: Sequence[VolumePin]) -> Draft:

@@ -192,7 +192,7 @@ def _find_returned_node(context: PlanningContext, slot: SlotKey, home: NodeId) -
     if node is None or not present or node.condition is not NodeCondition.READY:
         return None
     unwritten = [path for path, volume in present.items() if volume.is_dispensable]
-    started_unix_s = max(volume.used_unix_s for volume in present.values())
+    started_unix_s = context.locate_date(max(volume.used_unix_s for volume in present.values()))
     # An older task may have run without those files for months, and an upgrade must not stop it.
     is_new_task = started_unix_s > node.condition_since_unix_s
     if not (unwritten and is_new_task and spec.mode.replicas == 1):
@@ -219,13 +219,14 @@ def _build_pin(
     context: PlanningContext, service: ServiceKey, node_id: NodeId, volume: NodeVolume
 ) -> VolumePin:
     snapshot, key = context.snapshot, VolumeKey(service.project, volume.name)
-    pin = pin_volume_to_node(snapshot, key, node_id, context.now_unix_s, is_made=True)
+    pin = pin_volume_to_node(snapshot, key, node_id, context.wall_unix_s, is_made=True)
     pin = replace(pin, anonymous_key=volume.key, is_adopted=volume.is_adopted)
     spec = declare_volume(snapshot, service, volume.key, volume.name)
     needs_conversion = with_default_copies(snapshot, service.project, spec).copies > 1
     # A conversion stops the service, which an upgrade of dray must not do.
     connected_unix_s = context.observed.nodes[node_id].condition_since_unix_s
-    if needs_conversion and 0 < volume.used_unix_s < connected_unix_s:
+    was_used_before = context.locate_date(volume.used_unix_s) < connected_unix_s
+    if needs_conversion and volume.used_unix_s and was_used_before:
         return replace(pin, replication=VolumeReplication(conversion_error=_POSTPONED_CONVERSION))
     return pin
 

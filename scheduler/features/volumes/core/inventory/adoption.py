@@ -23,7 +23,7 @@ from dray.data.databases import (
     is_known_server,
     locate_database,
 )
-from dray.errors import FailedPrecondition
+from dray.errors import DrayError, FailedPrecondition
 from dray.model import JOB_KINDS, Availability, ServiceKey, ServiceRecord, ServiceSpec
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.inventory.relocations import (
@@ -36,6 +36,7 @@ from dray.scheduler.features.volumes.core.inventory.search import (
     DataUse,
     is_database_mount,
 )
+from dray.scheduler.features.volumes.core.inventory.unchecked_nodes import find_reason_to_wait
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import (
     pinned_node_name,
@@ -68,7 +69,7 @@ class Adoption:
 
     pins: dict[VolumeKey, VolumePin] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
-    obstacles: list[FailedPrecondition] = field(default_factory=list)
+    obstacles: list[DrayError] = field(default_factory=list)
 
 
 def decide_adoption(
@@ -188,7 +189,10 @@ class _Decision:
                 )
             return
         if use.pin is None and has_choice:
-            self._unfound.add(use.name)
+            if wait := find_reason_to_wait(self._snapshot, use, nodes, self._inventories):
+                self._result.obstacles.append(wait)
+            else:
+                self._unfound.add(use.name)
         if any(self._find_problem(other) for other in nodes) and not has_choice:
             return  # its node may have the data
         for name in (use.name, *use.earlier_names):

@@ -10,7 +10,15 @@ from typing import Final
 
 from dray.cluster.directories import is_directory_key
 from dray.data.databases import find_database_mounts, has_database_files
-from dray.model import GLOBAL_KINDS, Mount, MountKind, ServiceRecord, is_everywhere, is_in_engine
+from dray.model import (
+    GLOBAL_KINDS,
+    Mount,
+    MountKind,
+    ServiceKey,
+    ServiceRecord,
+    is_everywhere,
+    is_in_engine,
+)
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.database_servers import is_active
@@ -42,6 +50,7 @@ class DataUse:
         pin: None: its node is not known.
         earlier_names: Other data that its service had at the same target.
         left_behind: The data of removed projects that had the same name within them.
+        is_first_use: Its service was not active with this mount before the write.
     """
 
     mount: DataMount
@@ -51,6 +60,7 @@ class DataUse:
     pin: VolumePin | None = None
     earlier_names: tuple[str, ...] = ()
     left_behind: tuple[str, ...] = ()
+    is_first_use: bool = False
 
     @property
     def is_external(self) -> bool:
@@ -210,6 +220,8 @@ def _shorten(project: str, name: str) -> str:
 def _list_uses(
     before: Snapshot, after: Snapshot, record: ServiceRecord, pins: _PinIndex
 ) -> Iterator[DataUse]:
+    old = before.services.get(ServiceKey(record.project, record.spec.name))
+    used = old.spec.task.container.mounts if old and is_active(old) else ()
     for mount in list_data_mounts(after, record):
         volume, device = mount.volume, ""
         if volume and not volume.external and not is_in_engine(volume.driver, volume.driver_opts):
@@ -225,7 +237,16 @@ def _list_uses(
                 left = set(
                     pins.list_left_behind(key) if mount.volume or is_database_mount(mount) else ()
                 ) - {name}
-            yield DataUse(mount, key, name, slot, pin, tuple(sorted(earlier)), tuple(sorted(left)))
+            yield DataUse(
+                mount,
+                key,
+                name,
+                slot,
+                pin,
+                tuple(sorted(earlier)),
+                tuple(sorted(left)),
+                is_first_use=mount.mount not in used,
+            )
 
 
 def _list_pinned_names(mount: DataMount) -> list[tuple[int, str]]:

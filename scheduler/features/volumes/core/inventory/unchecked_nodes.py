@@ -1,0 +1,49 @@
+"""Holds back the first use of a volume or a path while a node that may have its data is silent."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from dray.errors import Unavailable
+from dray.model import Availability, VolumeLoss
+from dray.names import NodeId
+from dray.scheduler.features.volumes.core.inventory.search import DataUse
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import DataInventory
+
+NAMES_MAX: Final = 1_000
+OLD_LEADER: Final = "the leader runs an earlier release"
+OLD_NODE: Final = "an earlier release of dray"
+TOO_MANY_NAMES: Final = f"more than {NAMES_MAX} names"
+# No retry changes these, so they only cause a warning.
+SEARCH_LIMITS: Final = frozenset({OLD_LEADER, OLD_NODE, TOO_MANY_NAMES})
+
+
+def find_reason_to_wait(
+    snapshot: Snapshot,
+    use: DataUse,
+    nodes: Collection[NodeId],
+    inventories: Mapping[NodeId, DataInventory],
+) -> Unavailable | None:
+    """Return a retryable error if data that was not found may be on one of the possible nodes."""
+    spec = use.mount.record.spec
+    # An external volume is never created, so its service cannot start empty.
+    if not use.is_first_use or use.is_external or spec.dray.volume_loss is VolumeLoss.ACCEPT:
+        return None
+    silent = [
+        (inventory.node, inventory.problem)
+        for node_id, inventory in inventories.items()
+        if node_id in nodes and snapshot.nodes[node_id].availability is Availability.ACTIVE
+        if inventory.problem and inventory.problem not in SEARCH_LIMITS
+    ]
+    if not silent:
+        return None
+    node, problem = min(silent)
+    return Unavailable(
+        f"{spec.name} would start empty if its data in {use.name} is on {node}, which cannot be "
+        f"checked: {problem}",
+        hint=f"try again when {node} responds. If it has no such data, run `dray node drain "
+        f"{node}`, or set `deploy.placement.constraints: [node.hostname != {node}]`",
+        context={"field": f"services.{spec.name}"},
+    )
