@@ -14,11 +14,7 @@ from typing import Final, NamedTuple
 
 from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.compose.schema.xdray_keys import BACKUPS_KEPT_MAX, suggest_alternative
-from dray.data.kinds import (
-    DataKind,
-    classify_path,
-    classify_volume,
-)
+from dray.data.kinds import DataKind, classify_path, classify_volume
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,

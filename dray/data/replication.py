@@ -12,11 +12,7 @@ from typing import Final, NamedTuple
 
 from dray.compose.schema.xdray_keys import COPIES_MAX, X_DRAY_KEY
 from dray.data.backups import format_adoption_hint
-from dray.data.kinds import (
-    DataKind,
-    classify_mount,
-    classify_volume,
-)
+from dray.data.kinds import DataKind, classify_mount, classify_volume
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,

@@ -10,7 +10,8 @@ from collections.abc import Iterable, Iterator
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.ingress import PROXY
 from dray.daemon.log import get_logger
-from dray.model import Mount, MountKind, is_everywhere, is_in_engine
+from dray.data.kinds import classify_driver, writes_named_data
+from dray.model import Mount, MountKind
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.commands.cleanup import NodeInstallation
 from dray.node.runtime.core.volumes import (
@@ -57,7 +58,7 @@ async def list_data_volumes(runtime: Runtime, cluster_id: str) -> dict[str, str]
     for volume in await runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id)):
         labels = dict(volume.labels)
         project, key = labels.get(LABEL_VOLUME_PROJECT, ""), labels.get(LABEL_VOLUME_KEY, "")
-        is_plain = is_in_engine(volume.driver, volume.options)
+        is_plain = classify_driver(volume.driver, volume.options).is_managed
         path = await runtime.find_volume_directory(volume.name) if is_plain else ""
         if project == PROXY.project or (path and not await asyncio.to_thread(has_files, path)):
             continue
@@ -69,7 +70,7 @@ async def list_data_volumes(runtime: Runtime, cluster_id: str) -> dict[str, str]
 
 def _list_written_sources(project: str, mounts: Iterable[Mount]) -> Iterator[str]:
     for mount in mounts:
-        if mount.source and not (mount.read_only or is_everywhere(mount.source)):
+        if writes_named_data(mount):
             if mount.kind is MountKind.BIND:
                 yield mount.source
             elif mount.kind is MountKind.VOLUME:

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from dray.daemon.log import Logger
+from dray.data.kinds import classify_driver
 from dray.errors import DrayError
-from dray.model import ProjectParts, VolumeSpec, is_in_engine
+from dray.model import ProjectParts, VolumeSpec
 from dray.names import ClusterId
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
@@ -62,7 +63,7 @@ class VolumeAdopter:
 
     async def _adopt(self, name: str, cluster_id: ClusterId, project: str, key: str) -> bool:
         volume = await self._runtime.find_volume(name)
-        if volume is None or not is_in_engine(volume.driver, volume.options):
+        if volume is None or not classify_driver(volume.driver, volume.options).is_managed:
             return False
         owner = {LABEL_VOLUME_CLUSTER: cluster_id, LABEL_VOLUME_PROJECT: project}
         if not owner.items() <= set(volume.labels):  # else a task has just created it

@@ -14,8 +14,8 @@ from typing import Final
 
 from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
+from dray.data.kinds import classify_driver
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
-from dray.model import is_in_engine
 from dray.names import ClusterId
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
@@ -308,7 +308,7 @@ class VolumeTransfers:
         if target.made is None:
             raise NotFound(f"project {target.project} has no volume {target.name} on this node")
         request = build_volume_request(target.made, target.project, cluster_id)
-        if not is_in_engine(request.driver, request.driver_opts):
+        if not classify_driver(request.driver, request.driver_opts).is_managed:
             raise FailedPrecondition(
                 f"the data of volume {target.name} is not stored by this node's Docker Engine",
                 hint="copy its files with `dray volume cp`",

@@ -31,9 +31,7 @@ from dray.compose.checks.network_limits import find_network_limit_problems
 from dray.compose.checks.placeholders import find_placeholder_errors
 from dray.compose.schema.support import find_unapplied_keys
 from dray.compose.schema.xdray_keys import X_DRAY_KEY, suggest_alternative
-from dray.data.kinds import (
-    classify_volume,
-)
+from dray.data.kinds import classify_volume
 from dray.model import (
     GLOBAL_KINDS,
     AffinityTarget,

@@ -21,6 +21,7 @@ from dray.compose.mounts.mount_plan import (
     looks_like_config_file,
     runs_on_this_host,
 )
+from dray.data.kinds import DataKind, classify_mount
 from dray.deploy.directories.scan import (
     DiskSource,
     LocalVersion,
@@ -39,7 +40,6 @@ from dray.model import (
     ProjectSpec,
     ServiceSpec,
     VolumeSpec,
-    is_everywhere,
 )
 from dray.units import format_size
 from dray.views import DirectoryClaim, DirectoryReport
@@ -216,7 +216,7 @@ class CheckoutDirectories:
             for mount in service.task.container.mounts:
                 if mount.kind is MountKind.VOLUME and mount.source in self._volumes:
                     yield self._volumes[mount.source].name
-                elif mount.kind is MountKind.BIND and not is_everywhere(mount.source):
+                elif classify_mount(mount) is DataKind.HOST_PATH:
                     yield mount.source
 
     def _has_data(self, path: ShippedPath) -> bool:

@@ -14,8 +14,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.data.kinds import classify_driver
 from dray.errors import DrayError, FailedPrecondition
-from dray.model import PortProtocol, PublishedPort, is_in_engine
+from dray.model import PortProtocol, PublishedPort
 from dray.node.daemon.node import Node
 from dray.node.features.takeovers.inspection import read_listening_ports
 from dray.node.runtime.core.volumes import (
@@ -125,7 +126,7 @@ class Handover:
                 labels += ((LABEL_VOLUME_LAST_USED, repr(node.clock.unix_s())),)
             elif not is_foreign(volume, self._project, node.cluster_id):
                 continue
-            if is_in_engine(volume.driver, volume.options):
+            if classify_driver(volume.driver, volume.options).is_managed:
                 await node.runtime.label_volume(name, labels)
         if container.adopted_volumes:
             await node.runtime.keep_mounted_volumes(container.container_id, node.cluster_id)

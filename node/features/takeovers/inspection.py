@@ -10,9 +10,10 @@ from dataclasses import replace
 from typing import Final
 
 from dray.convert.wire import CONTENT_BYTES_MAX
+from dray.data.kinds import DataKind, classify_mount
 from dray.errors import DrayError, ResourceExhausted
 from dray.images import repository_of
-from dray.model import MountKind, StringMap, is_everywhere, string_map
+from dray.model import StringMap, string_map
 from dray.node.daemon.node import Node
 from dray.node.network.linux.container_sockets import read_listeners
 from dray.node.runtime.docker.compose import ComposeEngine
@@ -78,7 +79,7 @@ async def read_listening_ports(details: EngineJson) -> tuple[int, ...]:
 def _hash_mounted_files(setup: ComposeSetup) -> StringMap:
     digests = {}
     for mount in setup.mounts:
-        if mount.kind is not MountKind.BIND or is_everywhere(mount.source):
+        if classify_mount(mount) is not DataKind.HOST_PATH:
             continue
         with contextlib.suppress(OSError):  # such a file is not compared
             if os.path.isfile(mount.source) and os.path.getsize(mount.source) <= CONTENT_BYTES_MAX:

@@ -11,8 +11,8 @@ import weakref
 from collections.abc import AsyncIterator, Collection, Iterable
 from typing import Any, Final
 
+from dray.data.kinds import classify_driver
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
-from dray.model import is_in_engine
 from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER, find_in_place_directory
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
 from dray.node.runtime.docker.core.answers import EngineJson, volume_from_json
@@ -97,7 +97,7 @@ async def find_volume_directory(client: EngineClient, name: str) -> str:
     """Return the directory of a volume's files; see `Runtime.find_volume_directory`."""
     details = await _inspect_volume(client, name)
     volume = volume_from_json(details)
-    if is_in_engine(volume.driver, volume.options):
+    if classify_driver(volume.driver, volume.options).is_managed:
         return str(details["Mountpoint"])
     return find_in_place_directory(volume)
 

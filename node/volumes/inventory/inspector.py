@@ -16,11 +16,7 @@ from dray.clock import Clock
 from dray.cluster.anonymous_volumes import is_generated_name, parse_anonymous_key
 from dray.data.catalogue import STORE_BY_NAME
 from dray.data.databases import find_database_mounts, identify_engine, locate_database
-from dray.data.kinds import (
-    DataKind,
-    classify_driver,
-    writes_named_data,
-)
+from dray.data.kinds import DataKind, classify_driver, writes_named_data
 from dray.errors import DrayError
 from dray.model import Mount
 from dray.node.resources.core.mounts import parse_network_mounts

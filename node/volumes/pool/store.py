@@ -19,6 +19,7 @@ from dray.cluster.replication import (
 )
 from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
+from dray.data.kinds import classify_driver
 from dray.errors import (
     DeadlineExceeded,
     DrayError,
@@ -27,7 +28,6 @@ from dray.errors import (
     NotFound,
     Unavailable,
 )
-from dray.model import is_in_engine
 from dray.names import ClusterId
 from dray.node.resources.proc_files import read_boot_id
 from dray.node.runtime.core.volumes import LABEL_VOLUME_PROJECT, build_volume_request
@@ -245,7 +245,7 @@ class ReplicaStore:
         self._on_volumes_changed()
 
     async def _try_to_create_pool(self, request: VolumeRequest) -> bool:
-        if not is_in_engine(request.driver, request.driver_opts):
+        if not classify_driver(request.driver, request.driver_opts).is_managed:
             return False
         try:
             check_volume_name(request.name)

@@ -11,9 +11,7 @@ from dray.scheduler.features.volumes.copy_search import CopySearch
 from dray.scheduler.features.volumes.core import problems
 from dray.scheduler.features.volumes.core.host_paths import list_host_path_symptoms
 from dray.scheduler.features.volumes.core.inventory.findings import list_data_symptoms
-from dray.scheduler.features.volumes.core.inventory.layer_findings import (
-    list_layer_symptoms,
-)
+from dray.scheduler.features.volumes.core.inventory.layer_findings import list_layer_symptoms
 from dray.scheduler.features.volumes.core.inventory.unused_copies import list_unused_copy_symptoms
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls

@@ -17,6 +17,7 @@ from operator import itemgetter
 from typing import TypeAlias
 
 from dray.cluster.node_messages import AssignmentPush
+from dray.data.kinds import classify_volume
 from dray.model import (
     GLOBAL_KINDS,
     Assignment,
@@ -44,7 +45,7 @@ from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
 )
 from dray.scheduler.planning.reconcile.data.member_sets import list_sets
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
-from dray.scheduler.planning.reconcile.data.volumes import is_local_volume, volume_name_for_slot
+from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
 from dray.scheduler.planning.reconcile.listening_ports import with_expected_ports
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.store.core.records import ProjectRecord
@@ -186,7 +187,7 @@ def _project_parts(
             continue
         if (
             volume.key in global_sources
-            or not is_local_volume(volume)
+            or not classify_volume(volume).pins_service
             or value_scope(volume.name) is ValueScope.TASK
         ):
             creatable.add(volume.name)
@@ -208,7 +209,8 @@ def _project_parts(
         _list_member_services(snapshot, name),
         adoptable_volumes=tuple(
             volume_name
-            for volume in filter(is_local_volume, volumes)
+            for volume in volumes
+            if classify_volume(volume).pins_service
             for volume_name in sorted(_volume_names(volume, assignment, records))
             if may_adopt(snapshot, VolumeKey(name, volume_name), assignment.node_id)
         ),

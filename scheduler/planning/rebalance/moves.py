@@ -31,9 +31,7 @@ from dray.scheduler.planning.placement.conditions import parse_service_reference
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.budget import Disruption, DisruptionBudget, build_budget
 from dray.scheduler.planning.reconcile.data.host_groups import get_host_ties
-from dray.scheduler.planning.reconcile.data.layer_databases import (
-    list_reported_layers,
-)
+from dray.scheduler.planning.reconcile.data.layer_databases import list_reported_layers
 from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_peer_nodes
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask

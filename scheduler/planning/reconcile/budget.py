@@ -14,9 +14,7 @@ from typing import Final, Generic, TypeVar, assert_never
 
 from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
 from dray.scheduler.planning.placement.preempt import EvictionAllowance
-from dray.scheduler.planning.reconcile.data.layer_databases import (
-    find_reported_layer,
-)
+from dray.scheduler.planning.reconcile.data.layer_databases import find_reported_layer
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from dray.cluster.replication import ReplicaVolume
+from dray.data.kinds import DataKind, classify_mount, classify_volume
 from dray.images import is_sent
 from dray.model import (
     JOB_KINDS,
@@ -19,7 +20,6 @@ from dray.model import (
     TaskAssignment,
     VolumeLoss,
     VolumeSpec,
-    is_everywhere,
 )
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
@@ -32,7 +32,6 @@ from dray.scheduler.planning.reconcile.data.protection import (
     with_default_copies,
 )
 from dray.scheduler.planning.reconcile.data.users import list_tasks
-from dray.scheduler.planning.reconcile.data.volumes import is_local_volume
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
@@ -231,7 +230,7 @@ def _read_mounts(
 ) -> _Mounts:
     replicated, other, is_writer = set(), set(), False
     for mount in list_service_mounts(snapshot, service.project, spec):
-        if mount.kind is MountKind.BIND and not is_everywhere(mount.source):
+        if classify_mount(mount) is DataKind.HOST_PATH:
             pin = snapshot.volume_pins.get(VolumeKey(service.project, mount.source))
             if pin is None or not pin.export:
                 other.add(mount.source)
@@ -240,7 +239,7 @@ def _read_mounts(
             if volume is not None and volume.name in keys_by_name:
                 replicated.add(keys_by_name[volume.name])
                 is_writer |= not mount.read_only
-            elif volume is None or volume.external or is_local_volume(volume):
+            elif volume is None or not classify_volume(volume).is_remote:
                 other.add(f"{service.project}/{mount.source}")
     return _Mounts(frozenset(replicated), frozenset(other), is_writer)
 

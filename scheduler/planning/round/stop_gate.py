@@ -58,9 +58,7 @@ from dray.scheduler.planning.reconcile.budget import (
     build_budget,
     find_eviction_allowance,
 )
-from dray.scheduler.planning.reconcile.data.layer_databases import (
-    confirm_no_database,
-)
+from dray.scheduler.planning.reconcile.data.layer_databases import confirm_no_database
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set, list_member_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.node_checks import ImageCheck, ImageNeed, NodeNeed

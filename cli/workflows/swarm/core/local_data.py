@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.cli.workflows.swarm.core.snapshot import SwarmSnapshot, get_node_host_name, is_node_down
-from dray.data.catalogue import NETWORK_FILE_SYSTEMS
+from dray.data.kinds import classify_driver
 from dray.docker_api.core.values import Json, get_object, get_objects, get_string, get_string_map
 from dray.model import is_everywhere
 
@@ -144,9 +144,8 @@ def _is_on_shared_storage(
             for directory in network_mount_points
         )
     driver = get_object(get_object(mount, "VolumeOptions"), "DriverConfig")
-    if get_string(driver, "Name") not in ("", "local"):
-        return True
-    return get_string_map(driver, "Options").get("type", "") in NETWORK_FILE_SYSTEMS
+    options = tuple(get_string_map(driver, "Options").items())
+    return classify_driver(get_string(driver, "Name"), options).is_remote
 
 
 def _find_last_task_node(service: Json, listing: SwarmSnapshot) -> tuple[str, ...]:

@@ -15,8 +15,9 @@ from dray.cluster.directories import (
     make_directory_volume_name,
     may_be_directory_volume,
 )
+from dray.data.kinds import DataKind, classify_mount
 from dray.errors import FailedPrecondition
-from dray.model import ContainerSpec, Mount, MountKind, ServiceRecord, ServiceSpec, is_everywhere
+from dray.model import ContainerSpec, Mount, ServiceRecord, ServiceSpec
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.reconcile.data.users import list_data_mounts, list_services
@@ -108,7 +109,7 @@ def _list_sources(records: Iterable[ServiceRecord]) -> set[str]:
 def _may_be_local_path(mount: Mount) -> bool:
     """Return whether a mount could have been written as `./path`."""
     is_created = mount.bind is None or mount.bind.create_host_path
-    return mount.kind is MountKind.BIND and is_created and not is_everywhere(mount.source)
+    return is_created and classify_mount(mount) is DataKind.HOST_PATH
 
 
 def _list_replaced(

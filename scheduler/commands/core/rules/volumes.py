@@ -21,6 +21,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.directories import is_directory_key
+from dray.data.kinds import classify_driver
 from dray.errors import FailedPrecondition
 from dray.model import (
     GLOBAL_KINDS,
@@ -28,7 +29,6 @@ from dray.model import (
     ProjectSpec,
     ServiceRecord,
     VolumeSpec,
-    is_in_engine,
     keeps_data,
 )
 from dray.scheduler.commands.core.draft import Draft, add_pins
@@ -163,11 +163,9 @@ def _may_exist_without_pin(snapshot: Snapshot, project: str, volume: VolumeSpec)
     or another driver's, nor any by the name that the file gives it with placeholders: then it is
     enough that a task could have been there, now or before.
     """
-    is_pinned = (
-        volume.driver in ("", "local")
-        and _stores_own_data(volume)
-        and not has_placeholders(volume.name)
-    )
+    is_pinned = classify_driver(
+        volume.driver, volume.driver_opts
+    ).is_managed and not has_placeholders(volume.name)
     return any(
         record.project == project
         and (not is_pinned or record.spec.mode.kind in GLOBAL_KINDS)
@@ -209,7 +207,10 @@ def list_empty_volume_warnings(
             volume = mount.volume
             if volume is None or volume.external or mount.expand(1) in with_data:
                 continue
-            if not is_in_engine(volume.driver, volume.driver_opts) or volume.name in reported:
+            if (
+                not classify_driver(volume.driver, volume.driver_opts).is_managed
+                or volume.name in reported
+            ):
                 continue
             for earlier in stored.get(name, gone):
                 if _has_same_target(earlier, mount) and earlier.expand(1) in with_data:

@@ -17,9 +17,7 @@ from dray.scheduler.features.volumes.core.inventory.layer_findings import sugges
 from dray.scheduler.features.volumes.core.promotion import format_seconds
 from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
-from dray.scheduler.planning.reconcile.data.layer_databases import (
-    list_layer_databases,
-)
+from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dray.cluster.replication import PoolSnapshot
 from dray.data.backups import format_adoption_hint
+from dray.data.kinds import classify_driver
 from dray.errors import FailedPrecondition, InvalidRequest
-from dray.model import VolumeSpec, is_in_engine
+from dray.model import VolumeSpec
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core import restore_plan
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
@@ -47,7 +48,7 @@ def check_fork(
     spec = restore_plan.describe_destination(
         snapshot, destination, may_be_undeclared=not is_tenant
     ).made
-    if spec is None or not is_in_engine(spec.driver, spec.driver_opts):
+    if spec is None or not classify_driver(spec.driver, spec.driver_opts).is_managed:
         raise FailedPrecondition(
             f"{destination.display_name} is not a volume that Docker stores on its node"
         )

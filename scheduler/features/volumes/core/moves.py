@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from dray.data.kinds import classify_driver
 from dray.errors import FailedPrecondition, NotFound
-from dray.model import NodeRecord, ServiceKey, ServiceModeKind, SlotKey, VolumeSpec, is_in_engine
+from dray.model import NodeRecord, ServiceKey, ServiceModeKind, SlotKey, VolumeSpec
 from dray.names import NodeId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.commands.core.ownership.names import NameOwnership
@@ -113,7 +114,7 @@ def check_move(
         raise NotFound(
             f"project {project} declares no volume {volume}", hint="see `dray volume ls`"
         )
-    if not is_in_engine(moved.driver, moved.driver_opts):
+    if not classify_driver(moved.driver, moved.driver_opts).is_managed:
         raise FailedPrecondition(
             f"volume {volume} is not stored by a node's Docker Engine, so there is nothing to move"
         )

@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.replication import PoolSnapshot, PoolVolume, ReplicaReport
+from dray.data.kinds import DataKind, classify_mount
 from dray.errors import FailedPrecondition
-from dray.model import MountKind, is_everywhere
 from dray.names import NodeId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.commands.core.releases import revert_project
@@ -189,7 +189,7 @@ def _list_data(snapshot: Snapshot, project: str) -> set[str]:
         mount.source
         for record in services_of(snapshot, project).values()
         for mount in record.spec.task.container.mounts
-        if mount.kind is MountKind.BIND and not mount.read_only and not is_everywhere(mount.source)
+        if classify_mount(mount) is DataKind.HOST_PATH and not mount.read_only
     }
 
 

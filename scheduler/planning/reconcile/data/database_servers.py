@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.data.databases import find_database_mounts, identify_server, locate_database
+from dray.data.kinds import classify_volume
 from dray.model import GLOBAL_KINDS, JOB_KINDS, MountKind, ServiceKey, ServiceRecord
 from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts, list_mounts
-from dray.scheduler.planning.reconcile.data.volumes import is_local_volume
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, value_scope
 
@@ -72,7 +72,7 @@ def is_network_data(snapshot: Snapshot, mount: DataMount, name: str) -> bool:
     if mount.mount.kind is MountKind.BIND:
         pin = snapshot.volume_pins.get(VolumeKey(mount.record.project, name))
         return pin is not None and bool(pin.export)
-    return mount.volume is not None and not (mount.volume.external or is_local_volume(mount.volume))
+    return mount.volume is not None and classify_volume(mount.volume).is_remote
 
 
 def _identify_files(mount: DataMount) -> tuple[str, str] | None:

@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from dray.model import GLOBAL_KINDS, MountKind, ServiceRecord, is_everywhere
+from dray.data.kinds import DataKind, classify_mount
+from dray.model import GLOBAL_KINDS, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
@@ -59,7 +60,7 @@ def list_host_path_uses(snapshot: Snapshot, record: ServiceRecord) -> Iterator[H
         if (directory := mount.server_directory) is not None:
             if (node_id := snapshot.node_names.get(directory.node)) is not None:
                 yield HostPathUse(record, directory.path, node_id)
-        elif mount.kind is MountKind.BIND and not is_everywhere(mount.source):
+        elif classify_mount(mount) is DataKind.HOST_PATH:
             pin = snapshot.volume_pins.get(VolumeKey(record.project, mount.source))
             is_spread = record.spec.mode.kind in GLOBAL_KINDS
             is_spread |= bool(record.spec.placement.replicas_per_node_max)

@@ -17,6 +17,7 @@ from typing import Final
 
 from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.data.backups import find_source_problem, normalize_volume
+from dray.data.kinds import DataKind, classify_path
 from dray.data.replication import find_least_loss_s, find_replication_obstacle
 from dray.model import (
     GLOBAL_KINDS,
@@ -26,7 +27,6 @@ from dray.model import (
     ServiceRecord,
     ServiceSpec,
     VolumeSpec,
-    is_everywhere,
 )
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.places import explain_shared_place
@@ -195,7 +195,7 @@ def list_data_sources(snapshot: Snapshot, project: str) -> list[DataSource]:
     return [
         DataSource(project, source, items[0].volume, tuple(items))
         for source, items in sorted(mounts.items())
-        if items[0].volume or not is_everywhere(normalize_volume(source))
+        if items[0].volume or classify_path(normalize_volume(source)) is DataKind.HOST_PATH
     ]
 
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Final, TypeAlias
 
+from dray.data.kinds import DataKind, classify_mount
 from dray.model import (
     GLOBAL_KINDS,
     Mount,
@@ -23,7 +24,6 @@ from dray.model import (
     ServiceRecord,
     TaskAssignment,
     VolumeSpec,
-    is_everywhere,
 )
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
@@ -75,7 +75,7 @@ class DataMount:
     @property
     def is_written(self) -> bool:
         """Whether the service may keep data there that a later task of some service will find."""
-        is_system_path = self.mount.kind is MountKind.BIND and is_everywhere(self.name)
+        is_system_path = classify_mount(self.mount) is DataKind.SYSTEM_PATH
         return not (self.mount.read_only or is_system_path) and self.scope is not ValueScope.TASK
 
     def expand(self, slot: int) -> str:

@@ -25,7 +25,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.data.kinds import classify_volume
+from dray.data.kinds import DataKind, classify_mount
 from dray.model import (
     GLOBAL_KINDS,
     MountKind,
@@ -33,8 +33,6 @@ from dray.model import (
     ServiceKey,
     ServiceSpec,
     VolumeLoss,
-    VolumeSpec,
-    is_everywhere,
 )
 from dray.names import NodeId
 from dray.scheduler.planning import reasons
@@ -109,17 +107,15 @@ def pinning_volume_keys(
     names: list[str] = []
     slot_paths: list[str] = []  # a separate directory for each slot
     for mount in spec.task.container.mounts:
-        if mount.kind is MountKind.BIND:
-            if is_everywhere(mount.source):
-                continue
+        volume = volumes.get(mount.source)
+        kind = classify_mount(mount, volume)
+        if kind is DataKind.HOST_PATH:
             is_own = must_spread_over_nodes(
                 spec
             ) and not context.network_file_systems.nodes_by_export(mount.source)
             (slot_paths if is_own else names).append(mount.source)
-        elif mount.kind is MountKind.VOLUME and mount.source:
-            volume = volumes.get(mount.source)
-            if volume is None or is_local_volume(volume):
-                names.append(volume.name if volume else f"{service.project}_{mount.source}")
+        elif kind.pins_service:
+            names.append(volume.name if volume else f"{service.project}_{mount.source}")
     if spec.task.container.placeholders:
         wanted = ValueScope.SLOT if slot else ValueScope.SERVICE
         names = [
@@ -505,11 +501,6 @@ def _is_left_for(context: PlanningContext, pin: VolumePin, spec: ServiceSpec) ->
     return (
         is_left and has_data and is_suitable and not is_node_down_or_removed(context, pin.node_id)
     )
-
-
-def is_local_volume(volume: VolumeSpec) -> bool:
-    """Return whether a volume's data is on one node; external volumes do not count."""
-    return classify_volume(volume).pins_service
 
 
 def is_node_down_or_removed(context: PlanningContext, node_id: NodeId) -> bool:

@@ -10,6 +10,7 @@ from typing import Final
 
 from dray.cluster.directories import is_directory_key
 from dray.data.databases import find_database_mounts, has_database_files
+from dray.data.kinds import DataKind, classify_driver, classify_mount, classify_volume
 from dray.model import (
     GLOBAL_KINDS,
     Mount,
@@ -17,7 +18,6 @@ from dray.model import (
     ServiceKey,
     ServiceRecord,
     is_everywhere,
-    is_in_engine,
 )
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
@@ -25,7 +25,6 @@ from dray.scheduler.planning.reconcile.data.database_servers import is_active
 from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts
 from dray.scheduler.planning.reconcile.data.volumes import (
     is_external_pin_valid,
-    is_local_volume,
     must_spread_over_nodes,
 )
 from dray.scheduler.state.core.lookup import services_of
@@ -177,7 +176,7 @@ def _may_have_data(record: ServiceRecord) -> bool:
     return has_database_files(container) or any(
         mount.kind is MountKind.VOLUME
         or _is_volume_bind(mount)
-        or (mount.kind is MountKind.BIND and not is_everywhere(mount.source))
+        or (classify_mount(mount) is DataKind.HOST_PATH)
         for mount in container.mounts
     )
 
@@ -224,9 +223,13 @@ def _list_uses(
     used = old.spec.task.container.mounts if old and is_active(old) else ()
     for mount in list_data_mounts(after, record):
         volume, device = mount.volume, ""
-        if volume and not volume.external and not is_in_engine(volume.driver, volume.driver_opts):
+        if (
+            volume
+            and not volume.external
+            and not classify_driver(volume.driver, volume.driver_opts).is_managed
+        ):
             options = dict(volume.driver_opts)
-            if not is_local_volume(volume) or "bind" not in options.get("o", ""):
+            if classify_volume(volume) is not DataKind.BOUND_VOLUME:
                 continue
             device = options.get("device", "")
         for slot, pinned_name in _list_pinned_names(mount):
