@@ -317,7 +317,6 @@ def _plan_long_running_service(
     views = rollout_status_by_slot(context, key, target_revision(record, stored), wanted, stored)
     if stored is not None and stored.state is RolloutState.PAUSED:
         stored = None if _has_paused_update_recovered(context, record, views, held) else stored
-    blocker = _rollback_blocker(context, key, stored) if stored is not None else ""
     is_update = _has_outdated_tasks(context, key, target_revision(record, stored), views)
     awaits = unmet_dependency_for_update(context, record) if is_update else None
     traffic = gather_canary_inputs(context, record)
@@ -327,7 +326,7 @@ def _plan_long_running_service(
         views,
         context.now_unix_s,
         wall_clock=context.observed.wall_clock,
-        no_way_back=blocker,
+        no_way_back=_rollback_blocker(context, key, stored) if stored is not None else "",
         awaits=describe(awaits) if awaits else "",
         traffic=traffic,
         confirm=partial(confirm_reports, context, key, target_revision(record, stored), plan.notes),

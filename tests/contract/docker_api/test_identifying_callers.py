@@ -41,6 +41,22 @@ class FixedCluster:
         return GetClusterInfoResponse(engine_access=self.response)
 
 
+async def test_an_unknown_caller_waits_for_a_slow_scheduler(monkeypatch) -> None:
+    """Only a caller whose rights are known goes on after the timeout."""
+    monkeypatch.setattr("dray.docker_api.gate._REFRESH_WAIT_S", 0.0)
+
+    class SlowCluster(FixedCluster):
+        async def get_cluster_info(self) -> GetClusterInfoResponse:
+            for _ in range(100):
+                await asyncio.sleep(0)
+            return await super().get_cluster_info()
+
+    gate = AccessGate(SlowCluster(PermissionDenied("removed")), SystemClock())
+    with pytest.raises(PermissionDenied):
+        async with gate.admit(lambda: None):
+            pass
+
+
 async def test_the_last_access_decision_is_reused_after_a_restart_without_schedulers(
     tmp_path: Path,
 ) -> None:

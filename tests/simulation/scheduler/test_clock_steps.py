@@ -7,11 +7,13 @@ import itertools
 import pytest
 
 from dray.model import Canary, ServiceExtensions, UpdatePolicy
+from dray.scheduler.store.core.keys import rollout_key
+from dray.scheduler.store.core.records import RolloutVerdict
 from dray.views import RolloutState
 from tests.simulation.scheduler.job_tick_checks import JOB, PERIOD_S
-from tests.simulation.scheduler.test_canary import rollout
 from tests.simulation.scheduler.virtual_time_loop import UNIX_AT_START_S, run_virtual
 from tests.simulation.scheduler.world import SchedulerWorld
+from tests.support.builders import a_key
 
 WAIT_S = 40.0
 UPDATES = {
@@ -28,6 +30,11 @@ async def start_world(loop):
     world.begin()
     await world.until(3.0)
     return world
+
+
+def read_state(world):
+    """Return the stored state of the update."""
+    return world.decoded(world.data.item(rollout_key(a_key())), RolloutVerdict).state
 
 
 def find_leader(world):
@@ -72,9 +79,9 @@ def test_an_update_waits_as_long_as_its_file_says(update, fault, step_s):
         await fault(world, step_s)
         extra_s = 15.0 if (fault, step_s) == (step_and_restart, -15.0) else 0.0
         await world.until(began_s + WAIT_S)
-        assert rollout(world).state is RolloutState.RUNNING
+        assert read_state(world) is RolloutState.RUNNING
         await world.until(began_s + WAIT_S + 8.0 + extra_s)
-        assert (rollout(world).state, world.broken) == (RolloutState.COMPLETED, [])
+        assert (read_state(world), world.broken) == (RolloutState.COMPLETED, [])
         world.end()
 
     run_virtual(main)

@@ -12,13 +12,25 @@ import pytest
 
 from dray.node.volumes.inventory import files, inspector
 from dray.node.volumes.inventory.files import PathReader, Unknown
+from dray.views import DataQuery
 from tests.support.deadlines import HANG_TIMEOUT_S
-from tests.unit.node import test_data_inventory_and_database_guard as known
-from tests.unit.node.test_data_inventory_and_database_guard import RIVALS, UPLOADS, label_task
+from tests.unit.node.database_containers import (
+    CUSTOM,
+    NEIGHBORS,
+    RIVALS,
+    UPLOADS,
+    build_engine,
+    label_task,
+)
 
-engine = known.engine
 SOURCES = ("read_contents", "realpath", "read_server_processes", "read_directory_id")
 REPLICAS = (UPLOADS, UPLOADS | {"labels": label_task()})
+
+
+@pytest.fixture
+def engine(tmp_path):
+    """Return an engine whose host has a database."""
+    return build_engine(tmp_path)
 
 
 @pytest.fixture
@@ -67,7 +79,7 @@ async def test_a_second_server_waits_whichever_source_has_no_result(engine, brok
 async def test_a_task_starts_if_the_unread_files_could_not_change_the_result(engine, broken, case):
     """No content would make the other container a rival."""
     broken["read_contents"] = Unknown("no response yet")
-    assert not await ask(await add_pair(engine, *known.NEIGHBORS[case]))
+    assert not await ask(await add_pair(engine, *NEIGHBORS[case]))
 
 
 async def test_a_hanging_file_server_delays_no_database_elsewhere(engine, broken, monkeypatch):
@@ -84,10 +96,10 @@ async def test_of_two_simultaneous_starts_on_unread_files_one_waits(engine, brok
     guard = engine.build_inspector()
 
     async def start(name):
-        engine.add(name, is_running=False, labels=label_task(task=name), **known.CUSTOM)
+        engine.add(name, is_running=False, labels=label_task(task=name), **CUSTOM)
         async with guard.guard_start(name, is_job=False, is_tenant=False) as reason:
-            await guard.inspect(known.DataQuery())  # lets the other one proceed
-            engine.add(name, is_running=not reason, labels=label_task(task=name), **known.CUSTOM)
+            await guard.inspect(DataQuery())  # lets the other one proceed
+            engine.add(name, is_running=not reason, labels=label_task(task=name), **CUSTOM)
             return bool(reason)
 
     assert sorted(await asyncio.gather(start("a"), start("b"))) == [False, True]
@@ -113,7 +125,7 @@ async def test_a_reported_second_server_stays_reported_while_reads_fail(engine, 
     """An unknown result is not remembered either."""
     guard = engine.build_inspector()
     for name in ("own", "other"):
-        engine.add(name, labels=label_task(task=name), **known.CUSTOM)
+        engine.add(name, labels=label_task(task=name), **CUSTOM)
     broken["read_contents"] = Unknown("no response yet")
     assert not await guard.list_second_servers({"own"}, ())
     broken.clear()
