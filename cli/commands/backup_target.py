@@ -95,7 +95,7 @@ def _read_target(args: argparse.Namespace) -> tuple[BackupTargetSpec, BackupCred
     parse_location(args.url)  # before asking for anything
     schedule = "" if args.no_cluster_backup else _normalize_schedule(args.cluster_schedule)
     access = read_target_access(args, args.url, read_passphrase(args.passphrase_file, is_new=True))
-    return BackupTargetSpec(args.url, schedule, args.cluster_keep), BackupCredentials(
+    return BackupTargetSpec(access.url, schedule, args.cluster_keep), BackupCredentials(
         access.password,
         access.s3_access_key,
         access.s3_secret_key,

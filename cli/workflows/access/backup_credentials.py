@@ -43,7 +43,7 @@ def list_target_flags(args: argparse.Namespace) -> list[str]:
 
 
 def read_target_access(args: argparse.Namespace, url: str, passphrase: str) -> RepositoryAccess:
-    """Return a target's credentials, with the passphrase as its password; blocks.
+    """Return a target's URL and credentials, with the passphrase as its password; blocks.
 
     Raises:
         InvalidRequest: The URL or a file is wrong, or a flag does not fit the target.
@@ -72,13 +72,33 @@ def read_target_access(args: argparse.Namespace, url: str, passphrase: str) -> R
     if certificates and "-----BEGIN CERTIFICATE-----" not in certificates:
         raise UsageError("the file of --ca-file has no certificate in PEM format")
     return RepositoryAccess(
-        url,
+        _apply_s3_endpoint(url, values, environment),
         passphrase,
         s3_access_key=values.get(_S3_KEYS[0], ""),
         s3_secret_key=values.get(_S3_KEYS[1], ""),
         s3_region=args.s3_region or next(filter(None, regions), ""),
         ca_certificates=certificates,
     )
+
+
+def _apply_s3_endpoint(url: str, values: Mapping[str, str], environment: Mapping[str, str]) -> str:
+    """Put the server that AWS's settings name into an s3:// URL; nodes lack those settings."""
+    endpoints = (
+        source.get(name)
+        for source in (values, environment)
+        for name in ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "ENDPOINT_URL")
+        if name != "ENDPOINT_URL" or source is not environment  # the key in AWS's own files
+    )
+    endpoint = next(filter(None, endpoints), "").rstrip("/")
+    is_ignored = environment.get("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "").lower() == "true"
+    if not endpoint or is_ignored or not url.startswith("s3://"):
+        return url
+    if not re.fullmatch(r"https?://[^/@?#\s]+", endpoint):  # restic takes a path for the bucket
+        raise UsageError(
+            "the S3 endpoint (AWS_ENDPOINT_URL) is not of the form https://HOST[:PORT]",
+            hint="correct it, or write the target as s3:https://HOST/BUCKET/PREFIX",
+        )
+    return f"s3:{endpoint}/{url.removeprefix('s3://')}"
 
 
 def _read_s3_values(path: str | None, environment: Mapping[str, str]) -> Mapping[str, str]:

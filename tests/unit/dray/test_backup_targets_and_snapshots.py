@@ -58,3 +58,23 @@ def test_s3_credentials_are_read_from_env_and_aws_files(tmp_path, encoding):
         access = read_target_access(args, "s3://bucket", "passphrase")
         assert (access.s3_access_key, access.s3_secret_key) == ("a", "b/c=")
         assert "b/c=" not in repr(access)
+
+
+def test_the_endpoint_of_aws_settings_becomes_part_of_an_s3_url(monkeypatch):
+    """The variable for S3 wins over the general one, and a URL's own server over both."""
+    parser = argparse.ArgumentParser()
+    add_target_flags(parser)
+
+    def resolve(url):
+        return read_target_access(parser.parse_args([]), url, "passphrase").url
+
+    monkeypatch.setattr("os.environ", {"AWS_ENDPOINT_URL": "http://all.test:9000/"})
+    assert resolve("s3://b/p") == "s3:http://all.test:9000/b/p"
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "https://s3.test")
+    assert resolve("s3://b/p") == "s3:https://s3.test/b/p"
+    assert resolve("s3:https://own.test/b") == "s3:https://own.test/b"
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "https://s3.test/path")
+    with pytest.raises(InvalidRequest):
+        resolve("s3://b/p")
+    monkeypatch.setenv("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true")
+    assert resolve("s3://b/p") == "s3://b/p"
