@@ -190,6 +190,7 @@ async def _remove_project_and_wait(
     from dray.cli.terminal.status_line import StatusLine
     from dray.cli.views.text import pluralize
     from dray.cli.workflows.storage.cleanup import (
+        find_unreachable_holders,
         summarize_volume_removal,
         tear_down,
         try_fetch_inventory,
@@ -199,6 +200,7 @@ async def _remove_project_and_wait(
     if args.volumes:
         context.warn(f"removing project {project} with its volumes from {_name_cluster(context)}")
     before = await try_fetch_inventory(client) if args.volumes and not args.detach else None
+    holders = await find_unreachable_holders(client, project, before) if before else set()
     reply: RemoveProjectResponse | TearDownProjectResponse
     if selection is None:
         reply = await client.remove_project(project, write, remove_volumes=args.volumes)
@@ -227,9 +229,15 @@ async def _remove_project_and_wait(
         volumes = f", {pluralize(count, 'volume')}" if count else ""
         for note in notes:
             context.warn(note)
+        holders -= after.storage_by_node.keys()
     summary = f"{pluralize(reply.tasks, 'task')}{volumes}"
     print(f"project {project}: removed, {summary}", file=context.out)
-    return ExitCode.CONVERGED
+    for node in sorted(holders):
+        context.warn(
+            f"node {node} does not respond, and may still have copies of the volumes; when it is "
+            f"back, check with `dray volume ls --node {node}`"
+        )
+    return ExitCode.TIMED_OUT if holders else ExitCode.CONVERGED
 
 
 async def _remove_services_and_wait(

@@ -11,6 +11,7 @@ from dray.cli.workflows.storage.inventory import (
     CONCURRENT_REQUESTS_MAX,
     StorageInventory,
     fetch_inventory,
+    fetch_replicated_volumes,
 )
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.directories import is_directory_key
@@ -46,6 +47,26 @@ async def try_fetch_inventory(client: Client, nodes: Collection[str] = ()) -> St
         )
     except DrayError as error:
         return StorageInventory({}, (error.message,))
+
+
+async def find_unreachable_holders(
+    client: Client, project: str, inventory: StorageInventory
+) -> set[str]:
+    """Return the nodes that the inventory lacks, if they may have copies of a project's volumes.
+
+    The leader waits for the node with the current copy, but not for replicas and stale copies.
+    """
+    if not inventory.skipped_node_messages:
+        return set()
+    volumes = (volume for node in inventory.storage_by_node.values() for volume in node.volumes)
+    has_moved = any(volume.project == project and volume.generation > 1 for volume in volumes)
+    try:
+        if not has_moved and not (await fetch_replicated_volumes(client, project))[0]:
+            return set()
+        nodes = (await client.list_nodes()).nodes
+    except DrayError:  # the removal goes on, and reports that not all volumes were checked
+        return set()
+    return {node.record.name for node in nodes} - inventory.storage_by_node.keys()
 
 
 async def tear_down(

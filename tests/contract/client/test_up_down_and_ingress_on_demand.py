@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
 from dray.cli.base.exit_status import ExitCode
 from dray.deploy.deployment import Deployment
-from dray.model import ProjectSpec, VolumeSpec
+from dray.model import NodeCondition, ProjectSpec, VolumeSpec
 from dray.scheduler.store.core import keys
-from dray.scheduler.store.interface import Delete
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.interface import Delete, Put
 from dray.views import ImageInfo, StorageAnswer, StoredVolume
 from tests.contract.client.commands import NEW_DIGEST, OLD_DIGEST, run, run_command, up
 from tests.contract.client.rig import cluster, with_nodes
@@ -149,3 +152,31 @@ async def test_down_with_volumes_keeps_and_does_not_count_a_manually_created_vol
         status, out, err = await down
     assert (status, out) == (ExitCode.CONVERGED, "project shop: removed, 0 tasks, 1 volume\n")
     assert "volume manual is kept on n1" in err
+
+
+@pytest.mark.parametrize(
+    ("copies", "generation", "may_have_copy"), [(1, 1, False), (2, 1, True), (1, 2, True)]
+)
+async def test_down_with_volumes_fails_if_a_down_node_may_keep_a_copy(
+    copies, generation, may_have_copy
+):
+    """That is a replica or a stale copy. A volume that has never left its node has neither."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 2)
+        volumes = (VolumeSpec("data", "data", copies=copies),)
+        await client.apply_project(ProjectSpec("shop", (), volumes=volumes))
+        pin = VolumePin("shop", "data", node_id(1), is_made=True, generation=generation)
+        await made.write(Put(keys.volume_key("shop", "data"), encode(pin)))
+        lost = replace(made.observed.nodes[node_id(2)], condition=NodeCondition.DOWN)
+        made.observed = replace(made.observed, nodes={**made.observed.nodes, node_id(2): lost})
+        made.lead()
+        scripts, snapshot = made.first.relays.scripts, made.first.mirror.snapshot
+        scripts[node_id(1)] = [StorageAnswer((), (StoredVolume("data", "local", "shop", "data"),))]
+        down = asyncio.create_task(run_command(made, "down", "-p", "shop", "--volumes"))
+        while not (await client.get_project("shop")).project.is_removing:
+            snapshot = await made.first.mirror.wait_changed(snapshot.revision)
+        scripts[node_id(1)] = [StorageAnswer()]
+        await made.write(Delete(keys.project_key("shop")))
+        status, _, err = await down
+    assert status == (ExitCode.TIMED_OUT if may_have_copy else ExitCode.CONVERGED)
+    assert ("node n2 does not respond" in err) == may_have_copy
