@@ -87,6 +87,10 @@ class CleanupResult(Protocol):
     def volumes_adopted(self) -> Sequence[str]:
         """Names of the kept volumes that dray has not created."""
 
+    @property
+    def server_files(self) -> Sequence[tuple[str, str]]:
+        """The volumes that began as a file of this host, each with that file's path."""
+
 
 @dataclass(frozen=True, slots=True)
 class LeaveActions:

@@ -15,12 +15,19 @@ from dray.cli.terminal.confirm import ask_yes_no
 from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
+    from dray.cli.workflows.nodes.departure import VolumeFacts
+    from dray.host.export.core import LeftVolume
     from dray.host.layout import HostLayout
     from dray.host.leaving import CleanupResult, LeaveActions, NodeRegistration
     from dray.node.commands.cleanup import NodeInstallation
 
 
 EXAMPLES = {"dray leave": "move this node's tasks away, then leave the cluster"}
+_FIREWALL_TIMEOUT_S = 900.0  # each other node has two rules, and each takes about a second
+_EXPORT_HINT = (
+    "Docker Compose may not find the data of ./paths and anonymous volumes. Before you start a "
+    "project with it, run this in the project's directory: dray export compose"
+)
 _PURPOSE = (
     "`dray leave` removes the node that it runs on; `dray node rm USER@HOST` removes another one, "
     "and `dray context rm NAME` makes this computer forget a cluster"
@@ -63,6 +70,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     elif not is_root or not all(map(find_spec, ("psutil", "structlog"))):  # only the command
         raise FailedPrecondition("this computer is not a node", hint=_PURPOSE)
     from dray.host.clone_guard import find_original_node_address
+    from dray.host.export.record import record_returned_files
     from dray.host.leaving import existing_dray_paths
     from dray.host.settings_files import read_environment_file
     from dray.node.commands import cleanup
@@ -71,6 +79,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         read_environment_file(layout.settings_directory / "node.env"), layout.node_settings_file
     )
     if not node.node_id and not existing_dray_paths(layout):
+        _remove_firewall_rules()  # an earlier run may have failed at this last step
         print("this host is not in a cluster", file=context.out)
         context.warn(_PURPOSE)
         return ExitCode.CONVERGED
@@ -92,10 +101,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         lost = " and volumes" if args.volumes else ""
         if not ask_yes_no(context, f"Stop dray's containers{lost} here, and leave the cluster?"):
             return ExitCode.REFUSED
+    facts = _record_volumes(context, layout, node, can_ask=not (original or is_unreachable))
     result = asyncio.run(leaving.leave())
-    _print_cleanup_result(context, node, result)
+    volumes = asyncio.run(_list_left_volumes(node)) if result.volumes_kept else []
+    _print_cleanup_result(context, result, volumes, facts)
+    record_returned_files(layout, volumes, dict(result.server_files))
     if is_unreachable:
         context.warn(f"the cluster still lists this node; run elsewhere: dray node rm {node.name}")
+    _remove_firewall_rules()
     return ExitCode.CONVERGED
 
 
@@ -175,11 +188,58 @@ class _LeavingNode:
         )
 
 
+def _record_volumes(
+    context: Context, layout: HostLayout, node: NodeInstallation, *, can_ask: bool
+) -> VolumeFacts:
+    """Store which data is on other nodes, while the cluster can still be asked."""
+    import asyncio
+
+    from dray.cli.workflows.nodes.departure import VolumeFacts, fetch_volume_facts
+    from dray.host.export.record import DepartureRecord, read_record, write_record
+
+    facts, record = VolumeFacts(), read_record(layout)
+    if can_ask:
+        facts = asyncio.run(fetch_volume_facts(context, node.cluster_id, node.name))
+    if node.node_id not in ("", record.node_id):  # otherwise this is a retry
+        record = DepartureRecord(node.node_id)
+    if facts.is_known:
+        record.current_nodes = facts.current_nodes
+    write_record(layout, record)
+    return facts
+
+
+def _remove_firewall_rules() -> None:
+    """Remove the rules that setup over ssh has added to ufw or firewalld."""
+    from dray.cli.workflows.remote.ssh import read_steps
+    from dray.utils.programs import run_program
+
+    script = f"{read_steps()}\nset -e\nremove_all_rules\n"
+    result = run_program(("/bin/sh", "-c", script), timeout_s=_FIREWALL_TIMEOUT_S)
+    if result.status:
+        raise FailedPrecondition(
+            f"dray's firewall rules were not removed: {(result.text or result.errors).strip()}",
+            hint="fix that, and run `dray leave` again",
+        )
+
+
+async def _list_left_volumes(former: NodeInstallation) -> list[LeftVolume]:
+    from dray.host.export.project import list_left_volumes
+    from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
+    from dray.node.runtime.docker.adapter import DockerRuntime
+
+    runtime = DockerRuntime(former.engine_socket)
+    try:
+        return await list_left_volumes(runtime, (LABEL_VOLUME_CLUSTER, former.cluster_id))
+    finally:
+        await runtime.close()
+
+
 def _print_cleanup_result(
-    context: Context, former: NodeInstallation, result: CleanupResult
+    context: Context, result: CleanupResult, volumes: list[LeftVolume], facts: VolumeFacts
 ) -> None:
     """Print what was removed and what remains."""
     from dray.cli.views.text import pluralize
+    from dray.cli.workflows.nodes.departure import describe_left_volumes
 
     removed = [pluralize(result.containers_removed, "container")]
     if result.volumes_removed:
@@ -187,10 +247,5 @@ def _print_cleanup_result(
     print(f"this host has left its cluster: {' and '.join(removed)} removed", file=context.out)
     if adopted := ", ".join(result.volumes_adopted):
         print(f"kept the volumes that dray did not create: {adopted}", file=context.out)
-    if count := len(result.volumes_kept) - len(result.volumes_adopted):
-        label = f"label=dray.cluster-id={former.cluster_id}"
-        print(
-            f"{pluralize(count, 'volume')} with data left here; to remove them: "
-            f"docker volume rm $(docker volume ls -q --filter {label})",
-            file=context.out,
-        )
+    if lines := describe_left_volumes(volumes, facts):
+        print("these Docker volumes stay here:", *lines, _EXPORT_HINT, sep="\n", file=context.out)

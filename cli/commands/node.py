@@ -134,6 +134,9 @@ def _add_remove_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="remove it even if it is ready or runs tasks; its data is lost",
     )
+    parser.add_argument(
+        "-y", "--yes", action="store_true", help="accepted for scripts; the command never asks"
+    )
     add_timeout_flag(parser, "over ssh: how long to wait for tasks to move to other nodes")
     parser.set_defaults(docker_host=None)  # `RemoteSetup` reads it
 

@@ -92,6 +92,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "scheduler": "run a scheduler on this host",
         "docker-api": "serve the Docker API of the whole cluster",
         "import": "take over a running Compose project, or the stacks of a Swarm",
+        "export": "hand a project's data back to Docker Compose",
         "secure": "add certificates to a cluster that has none",
     },
     "Other": {

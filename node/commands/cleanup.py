@@ -96,12 +96,14 @@ class CleanupResult:
         volumes_kept: Names of the cluster's volumes that are still there.
         volumes_removed: How many are not.
         volumes_adopted: Those of the kept ones that dray has not created.
+        server_files: The volumes that began as a file of this host, each with that file's path.
     """
 
     containers_removed: int = 0
     volumes_kept: tuple[str, ...] = ()
     volumes_removed: int = 0
     volumes_adopted: tuple[str, ...] = ()
+    server_files: tuple[tuple[str, str], ...] = ()
 
 
 def read_installation(variables: Mapping[str, str], file: Path) -> NodeInstallation:
@@ -240,10 +242,13 @@ async def _clean_up_volumes(
         refused = await runtime.remove_volume(volume.name)
         if refused is not None:
             raise FailedPrecondition(f"volume {volume.name} was not removed: {refused.message}")
+    paths = await runtime.host_paths.list_records()
+    files = tuple((record.volume, record.real_path) for record in paths if record.is_file)
     await release_pool(runtime, cluster_id, keep_replicas=not remove)
     kept = await runtime.list_volumes(label)
     adopted = tuple(volume.name for volume in kept if is_adopted(volume))
-    return CleanupResult(containers, tuple(volume.name for volume in kept), len(removed), adopted)
+    names = tuple(volume.name for volume in kept)
+    return CleanupResult(containers, names, len(removed), adopted, files)
 
 
 async def finish_changes(runtime: PoolRuntime) -> None:

@@ -66,5 +66,5 @@ def test_removing_a_host_of_another_cluster_is_refused(world):
     world.dray("context use 192.0.2.1")
     assert "another cluster" in world.dray(f"node rm --force {N3}", 1)
     world.on(3, "systemctl is-active dray-node; dray leave --force")
-    world.dray(f"node rm {N3}")
     assert not world.on(3, "for s in '' --permanent; do firewall-cmd $s --list-rich-rules; done")
+    world.dray(f"node rm --yes {N3}")

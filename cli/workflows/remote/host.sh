@@ -12,7 +12,7 @@ cd / || exit
 CA=/var/lib/dray/identity/ca.pem
 LOGIN_PENDING=/etc/dray/login-pending
 LEAVING=/etc/dray/leaving
-ADDED_RULES=/etc/dray-firewall-rules # not in /etc/dray, which `dray leave` removes
+ADDED_RULES=/etc/dray-firewall-rules # not in /etc/dray, which `dray leave` removes first
 
 fail() {
   echo "$*"
@@ -305,9 +305,15 @@ remove_rules() {
 # A removed node forgets its cluster, and a retry must still recognize the host.
 mark_leaving() { mkdir -p /etc/dray && echo "$1" >$LEAVING && sync $LEAVING; }
 
-uninstall() {
+# `dray leave` runs this too.
+remove_all_rules() {
+  [ -e $ADDED_RULES ] || return 0
   remove_rules ''
-  rm -f $ADDED_RULES
+  rm $ADDED_RULES
+}
+
+uninstall() {
+  remove_all_rules
   if [ -e /usr/lib/dray ] || [ -e /opt/dray/pyvenv.cfg ]; then
     echo "dray stays installed: remove it with the package manager that has installed it"
     return

@@ -156,7 +156,7 @@ class TakeoverHandlers(Handlers):
                 slots = join_truncated(kept, _SHOWN_MAX)
                 warnings.append(f"note: these replicas keep their host names: {slots}")
             if reason := find_closing_reason(result.state.snapshot, takeover):
-                warnings.append(f"there will be no way back to Compose: {reason}")
+                warnings.append(f"`--undo` will not be possible: {reason}")
             result = replace(result, warnings=tuple(warnings))
         else:
             await self._claim_directories(request, spec.name, claims, is_dry_run=False)

@@ -7,6 +7,7 @@ import pytest
 from dray.errors import DrayError
 from dray.model import (
     ContainerSpec,
+    ContentKind,
     FileMount,
     ImageOptions,
     ProjectSpec,
@@ -14,14 +15,25 @@ from dray.model import (
     ServiceSpec,
     TaskTemplate,
 )
+from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.commands.core.rules.secret_history import SecretValues
 from dray.scheduler.features.projects import writes
 from dray.views import ChangeKind
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, with_nodes
-from tests.contract.client.test_stored_secrets import COMPOSE, read_password
 
 HINT = "dray secrets set shop/password"
+COMPOSE = """
+name: shop
+services: {web: {image: "web:1", pull_policy: never, secrets: [password]}}
+secrets: {password: {file: password.txt}}
+"""
+
+
+async def read_password(made):
+    """Return the value that nodes would get."""
+    store = ProjectContentStore(made.first.environment)
+    return await store.read_content("shop", ContentKind.SECRET, "password")
 
 
 async def deploy(client, value, image="web:1"):

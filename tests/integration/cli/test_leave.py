@@ -132,9 +132,8 @@ def test_leaving_restores_the_host_to_its_earlier_state(
         assert (status, "dray node rm host1" in said) == (0, True), said
         volume = first.docker.volumes.list()[0].attrs["Mountpoint"]
         assert first.exec(["cat", f"{volume}/said"]).stdout == "hook\nended\n"
-        command = re.search(r"docker volume rm .*", said)
-        assert command is not None, said
-        first.exec(["sh", "-c", command[0]])
+        assert f"shop_data: data of project shop\n    {volume}\n" in said
+        first.exec(["docker", "volume", "rm", "shop_data"])
         assert changed(before[first.name], state(first)) == {}
         status, said = leave(first)
         assert (status, "this host is not in a cluster\n" in said) == (0, True)

@@ -1,0 +1,1 @@
+"""Hands the volumes that stay after `dray leave` over to Docker Compose."""

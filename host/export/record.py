@@ -1,0 +1,67 @@
+"""Stores what `dray export compose` cannot learn from Docker after the node has left."""
+
+from __future__ import annotations
+
+import contextlib
+import filecmp
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+from dray.errors import FailedPrecondition
+from dray.host.export.core import LeftVolume
+from dray.host.layout import HostLayout
+from dray.node.system.files import write_file
+
+
+@dataclass(slots=True)
+class DepartureRecord:
+    """The state of the volumes of the last node on this host.
+
+    Attributes:
+        current_nodes: The other nodes that had the current data, by project and source.
+        exported_paths: Where the data of a volume was put, by its name. Compose may have written
+            there since, so it is not put there again.
+    """
+
+    node_id: str = ""
+    current_nodes: dict[str, dict[str, str]] = field(default_factory=dict)
+    exported_paths: dict[str, str] = field(default_factory=dict)
+
+
+def read_record(layout: HostLayout) -> DepartureRecord:
+    """Return the record, or an empty one; blocks."""
+    path = _locate_record(layout)
+    try:
+        stored = json.loads(path.read_bytes())
+        return DepartureRecord(stored["node_id"], stored["current_nodes"], stored["exported_paths"])
+    except FileNotFoundError:
+        return DepartureRecord()
+    except (ValueError, KeyError, TypeError) as error:
+        raise FailedPrecondition(f"{path} is damaged", hint="delete it") from error
+
+
+def write_record(layout: HostLayout, record: DepartureRecord) -> None:
+    """Store the record; an empty one leaves no file on the host. Blocks."""
+    if record.current_nodes or record.exported_paths:
+        write_file(_locate_record(layout), json.dumps(asdict(record)).encode())
+    else:
+        _locate_record(layout).unlink(missing_ok=True)
+
+
+def record_returned_files(
+    layout: HostLayout, volumes: Iterable[LeftVolume], paths: Mapping[str, str]
+) -> None:
+    """Record as exported the server's files, by volume, that have their data again; blocks."""
+    record = read_record(layout)
+    for volume in volumes:
+        path = paths.get(volume.name)
+        with contextlib.suppress(FileNotFoundError):
+            if path and filecmp.cmp(volume.data_path, path, shallow=False):
+                record.exported_paths[volume.name] = path
+    write_record(layout, record)
+
+
+def _locate_record(layout: HostLayout) -> Path:
+    return layout.data_directory.with_name("dray-volumes.json")

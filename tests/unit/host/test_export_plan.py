@@ -1,0 +1,62 @@
+"""Which volumes of a former node reach which mounts under Compose."""
+
+from __future__ import annotations
+
+from dray.host.export.core import LeftVolume, plan_export
+from dray.model import ContainerSpec, ImageOptions, Mount, MountKind, ProjectSpec, VolumeSpec
+from tests.support.builders import a_service
+
+NAMED = Mount(MountKind.VOLUME, "data", "/data")
+
+
+def bind(path):
+    """Return a writable mount of a local path."""
+    return Mount(MountKind.BIND, path, f"/mnt{path}")
+
+
+def left(key, name="volume", used_unix_s=0.0):
+    """Return a volume of the project."""
+    return LeftVolume(name, "shop", key, f"/docker/{name}", used_unix_s)
+
+
+def plan(mounts, *volumes, elsewhere=None, replicas=1):
+    """Plan the export of one service to /srv/shop."""
+    container = ContainerSpec(ImageOptions("db"), mounts=tuple(mounts))
+    service = a_service("db", container=container, replicas=replicas)
+    return plan_export(
+        ProjectSpec("shop", (service,), volumes=(VolumeSpec("data", "shop_data"),)),
+        "/srv/shop",
+        [mount for mount in mounts if mount.kind is MountKind.BIND],
+        volumes,
+        existing_names=[volume.name for volume in volumes],
+        nodes_by_source=elsewhere or {},
+    )
+
+
+def test_missing_stale_and_replicated_data_are_problems():
+    """Compose would start empty, or on old data."""
+    assert len(plan([NAMED, bind("/srv/shop/uploads")]).problems) == 2
+    copy, replica = left("data", "shop_data", 2.0), left("data.replica", "shop_data.replica")
+    assert not plan([NAMED], copy).problems
+    assert "n2" in plan([NAMED], copy, elsewhere={"data": "n2"}).problems[0]
+    planned = plan([NAMED], copy, replica)
+    assert planned.problems
+    assert planned.override == {"volumes": {"data": {"name": "shop_data.replica"}}}
+
+
+def test_a_volume_goes_only_to_a_path_that_the_files_mount():
+    """A part of it is enough inside the project, and `~/media` is found from any checkout."""
+    mounts = [bind("/srv/shop/data/a"), bind("/root/media")]
+    planned = plan(mounts, *map(left, ("./data", "../media", "./old", "../../etc", "../")))
+    keys = {path: volume.key for path, volume in planned.paths.items()}
+    assert keys == {"/srv/shop/data": "./data", "/root/media": "../media"}
+    assert (planned.problems, len(planned.notes)) == ([], 3)
+
+
+def test_the_last_used_anonymous_volume_of_a_single_replica_is_mounted():
+    """It does not cover a mount that the file has added since."""
+    volumes = (left("db.1.bbbbbb@/data", "new", 2.0), left("db.1.aaaaaa@/data", "old", 1.0))
+    (mount,) = plan([], *volumes).override["services"]["db"]["volumes"]
+    assert (mount["source"], mount["target"]) == ("new", "/data")
+    assert not plan([], *volumes, replicas=2).override
+    assert not plan([NAMED], *volumes).override
