@@ -314,9 +314,9 @@ file-mode-is-not-copied:
 
 local-directory-is-not-shared:
   compose: mounts a writable local directory, such as `./src`, so both sides see a change at once
-  dray: "[keeps it as a volume](#bind-mounts-of-local-paths): `up` sends your edits, and what containers write stays in the cluster"
+  dray: "[keeps it as a volume](#bind-mounts-of-local-paths). Unless the directory is on a node, `up` sends your edits, and what containers write stays in the cluster"
   reason: other nodes do not have the directory
-  says: kept as volumes
+  says: is in volume
 
 local-images-are-not-followed:
   compose: runs an image that was built outside the file, and replaces containers after a rebuild

@@ -29,7 +29,7 @@ writable-local-directory:
   steps:
     - compose up --wait
     - compose exec -T web sh -c 'echo rows >/src/table; cat /src/app.py'
-    - {do: cat src/table, differs: {local-directory-is-not-shared: [exit, stdout]}}
+    - cat src/table
     - echo edited >src/app.py
     - compose up --wait
     - compose down --volumes
