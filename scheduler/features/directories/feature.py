@@ -52,6 +52,7 @@ from dray.scheduler.features.directories.distribution import (
 )
 from dray.scheduler.features.directories.mirroring import Mirroring, inspect_server_directory
 from dray.scheduler.features.directories.retirement import Retirement
+from dray.scheduler.features.volumes.core.inventory.unchecked_nodes import SEARCH_LIMITS
 from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.features.volumes.handlers.inventory import NODES_MAX, InventoryHandlers
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node, pinned_node_name
@@ -146,8 +147,9 @@ class DirectoryHandlers(RelayHandlers):
         ready = filter(None, map(snapshot.nodes.get, list_ready_nodes(self._environment)))
         active = {node.name for node in ready if node.availability is Availability.ACTIVE}
         for inventory in found:
-            if inventory.problem and inventory.node in active:  # a new volume would hide its data
-                raise FailedPrecondition(
+            is_unknown = inventory.problem and inventory.problem not in SEARCH_LIMITS
+            if is_unknown and inventory.node in active:  # a new volume would hide its data
+                raise Unavailable(
                     f"it is unknown whether {inventory.node} has data of {project}: "
                     f"{inventory.problem}",
                     hint=f"try again; if it has none, first `dray node pause {inventory.node}`",

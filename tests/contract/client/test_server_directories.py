@@ -13,8 +13,8 @@ import pytest
 from dray.cluster.directories import make_directory_volume_name
 from dray.compose.mounts.mount_plan import ClusterFacts
 from dray.deploy import local_files
-from dray.errors import FailedPrecondition
-from dray.model import NodeCondition, ServerDirectory
+from dray.errors import FailedPrecondition, Unavailable
+from dray.model import LocalDirectory, NodeCondition, ServerDirectory, VolumeSpec
 from dray.scheduler.features.directories.core import list_mirror_users
 from dray.scheduler.features.directories.mirroring import MirroredDirectory
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
@@ -23,7 +23,7 @@ from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.scheduler.store.interface import Put
-from dray.views import DataEntry, DataInventory
+from dray.views import DataEntry, DataInventory, DirectoryClaim
 from tests.contract.client.commands import run_command
 from tests.contract.client.directory_nodes import two_nodes
 from tests.support.builders import node_id, task_id
@@ -166,7 +166,10 @@ async def test_a_servers_directory_does_not_take_a_project_from_its_other_data(t
     """Its files are sent instead; nothing is decided while a node cannot tell."""
     async with two_nodes(tmp_path) as (rig, client):
         rig.made.first.relays.inventories[node_id(2)] = [DataInventory(problem="it is slow")]
-        assert "unknown whether n2" in await up(rig, "server/site", "./conf:/conf", status=1)
+        claim = DirectoryClaim(VolumeSpec("../shared", SHARED.volume, local=LocalDirectory()), "/s")
+        async with rig.made.client_without_backoff() as impatient:
+            with pytest.raises(Unavailable, match="unknown whether n2"):
+                await impatient.locate_directories("cms", [claim])
         entry = DataEntry("site_db", True, "PostgreSQL")
         rig.made.first.relays.inventories[node_id(2)] = [DataInventory((entry,))]
         await rig.write({"server/site/conf/a": "1"})
