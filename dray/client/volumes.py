@@ -18,10 +18,9 @@ from dray.client.streams import StreamCalls
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import from_proto, to_proto
 from dray.errors import DrayError, ErrorCode
-from dray.model import ServerDirectory
 
 if TYPE_CHECKING:
-    from dray.model import VolumeSpec
+    from dray.model import ServerDirectory, VolumeSpec
 
 _V = TypeVar("_V")
 _RESUME_ATTEMPTS_MAX: Final = 30  # a second apart; an election takes about ten
