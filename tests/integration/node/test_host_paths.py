@@ -15,6 +15,7 @@ from dray.clock import SystemClock
 from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
 from dray.model import LocalDirectory, VolumeSpec
+from dray.node.runtime.core.volumes import build_in_place_request
 from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes.pool.host_files import RETIRED_NOTE, UNMOUNTED_NOTE
 from dray.node.volumes.pool.host_paths import HostPaths
@@ -182,6 +183,22 @@ def test_a_disk_below_a_mounted_volume_is_neither_hidden_nor_unmounted(server):
     assert read(server.path) == {"file": "new", "a/media/photo": "photo"}
     assert run(server.paths.find_path_with_disks(NAME)) == str(server.path)
     assert "a/media" in server.find_problem()
+
+
+def test_the_mount_options_of_a_new_volume_show_a_disk_and_leave_it_mounted(server):
+    """The next container binds the directory itself."""
+    request, engine_mount = (
+        build_in_place_request(NAME, (), str(server.path)),
+        server.root / "_data",
+    )
+    run(server.runtime.remove_volume(NAME))
+    run(server.runtime.ensure_volume(request))
+    mount("-o", dict(request.driver_opts)["o"], server.path, engine_mount)
+    assert not run(server.paths.find_path_with_disks(NAME))
+    mount("-t", "tmpfs", "disk", server.path / "media")
+    assert os.path.ismount(engine_mount / "media")
+    subprocess.run(["umount", "--lazy", engine_mount], check=True)
+    assert run(server.paths.find_path_with_disks(NAME)) == str(server.path)
 
 
 def test_the_engines_mount_of_an_older_volume_no_longer_takes_disks_along(server):
