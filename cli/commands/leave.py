@@ -203,7 +203,7 @@ def _record_volumes(
     if node.node_id not in ("", record.node_id):  # otherwise this is a retry
         record = DepartureRecord(node.node_id)
     if facts.is_known:
-        record.current_nodes = facts.current_nodes
+        record.current_nodes, record.bind_paths = facts.current_nodes, facts.bind_paths
     write_record(layout, record)
     return facts
 

@@ -81,7 +81,7 @@ async def export_project(
     plan = plan_export(
         project,
         checkout.directory,
-        checkout.local_mounts,
+        [m for m in checkout.local_mounts if str(Path(m.source)) not in record.bind_paths],
         await list_left_volumes(runtime, (LABEL_VOLUME_PROJECT, project.name)),
         existing_names=[v.name for v in project.volumes if await runtime.volume_exists(v.name)],
         nodes_by_source=record.current_nodes.get(project.name, {}),

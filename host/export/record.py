@@ -6,7 +6,7 @@ import contextlib
 import filecmp
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 
 from dray.errors import FailedPrecondition
@@ -23,11 +23,13 @@ class DepartureRecord:
         current_nodes: The other nodes that had the current data, by project and source.
         exported_paths: Where the data of a volume was put, by its name. Compose may have written
             there since, so it is not put there again.
+        bind_paths: The paths of this host that services wrote to without a volume.
     """
 
     node_id: str = ""
     current_nodes: dict[str, dict[str, str]] = field(default_factory=dict)
     exported_paths: dict[str, str] = field(default_factory=dict)
+    bind_paths: list[str] = field(default_factory=list)
 
 
 def read_record(layout: HostLayout) -> DepartureRecord:
@@ -35,7 +37,7 @@ def read_record(layout: HostLayout) -> DepartureRecord:
     path = _locate_record(layout)
     try:
         stored = json.loads(path.read_bytes())
-        return DepartureRecord(stored["node_id"], stored["current_nodes"], stored["exported_paths"])
+        return DepartureRecord(*(stored[item.name] for item in fields(DepartureRecord)))
     except FileNotFoundError:
         return DepartureRecord()
     except (ValueError, KeyError, TypeError) as error:
@@ -44,7 +46,7 @@ def read_record(layout: HostLayout) -> DepartureRecord:
 
 def write_record(layout: HostLayout, record: DepartureRecord) -> None:
     """Store the record; an empty one leaves no file on the host. Blocks."""
-    if record.current_nodes or record.exported_paths:
+    if record.current_nodes or record.exported_paths or record.bind_paths:
         write_file(_locate_record(layout), json.dumps(asdict(record)).encode())
     else:
         _locate_record(layout).unlink(missing_ok=True)

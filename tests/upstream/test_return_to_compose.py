@@ -100,7 +100,10 @@ def test_compose_finds_the_data_that_was_written_on_another_node(lab_factory, is
     """The server reboots without dray, and a second export keeps what Compose has written."""
     lab = lab_factory(2)
     server = lab.hosts[0]
-    shop = ComposeProject(server, "shop", FILES)
+    shop = ComposeProject(server, "shop", {})
+    shop.directory = "/var/lib/docker/sites/shop"  # a file is imported only from Docker's mount
+    for path, text in FILES.items():
+        shop.write(path, text)
     lines = re.findall(r"^   (d(?:ray|ocker) .*)", GUIDE.read_text(), re.MULTILINE)
     *with_cluster, export, start = lines
     with machines(lab) as made:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -14,6 +14,7 @@ from dray.cli.workflows.storage.inventory import fetch_inventory
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.errors import DrayError
 from dray.host.export.core import LeftVolume, name_source
+from dray.views import StorageAnswer
 
 _TIMEOUT_S: Final = 20.0
 
@@ -25,11 +26,13 @@ class VolumeFacts:
     Attributes:
         is_known: The cluster has responded.
         current_nodes: The other nodes that have current data, by project and source.
+        bind_paths: The paths of this node that services write to without a volume.
         mounts: Texts such as "db:/data", by project and source.
     """
 
     is_known: bool = False
     current_nodes: dict[str, dict[str, str]] = field(default_factory=dict)
+    bind_paths: list[str] = field(default_factory=list)
     mounts: dict[tuple[str, str], list[str]] = field(default_factory=dict)
 
 
@@ -42,20 +45,29 @@ async def fetch_volume_facts(context: Context, cluster_id: str, node_name: str) 
             if (await client.get_cluster_info()).header.cluster_id != cluster_id:
                 return facts
             storage = (await fetch_inventory(client, with_records=True)).storage_by_node
-            facts.is_known = True
-            own = storage.pop(node_name).volumes if node_name in storage else ()
-            for name, node in storage.items():
-                for volume in node.volumes:
-                    if volume.generation and not volume.is_stale:
-                        nodes = facts.current_nodes.setdefault(volume.project, {})
-                        nodes[name_source(volume.key)] = name
-            projects = {volume.project for volume in own}
-            for service in (await client.list_services()).services if own else ():
+            facts = locate_current_data(storage, node_name)
+            for service in (await client.list_services()).services:
                 project, spec = service.record.project, service.record.spec
-                for mount in spec.task.container.mounts if project in projects else ():
+                for mount in spec.task.container.mounts:
                     targets = facts.mounts.setdefault((project, mount.source), [])
                     targets.append(f"{spec.name}:{mount.target}")
     return facts
+
+
+def locate_current_data(storage: Mapping[str, StorageAnswer], node_name: str) -> VolumeFacts:
+    """Return what the storage of all nodes, by name, means for the one that leaves."""
+    own = storage.get(node_name, StorageAnswer())
+    facts = VolumeFacts(is_known=True, bind_paths=[path.name for path in own.directories])
+    local = _list_current_sources(own)  # a global service has current data on every node
+    for name, node in storage.items():
+        for project, source in _list_current_sources(node) - local:
+            facts.current_nodes.setdefault(project, {})[source] = name
+    return facts
+
+
+def _list_current_sources(node: StorageAnswer) -> set[tuple[str, str]]:
+    current = (volume for volume in node.volumes if volume.generation and not volume.is_stale)
+    return {(item.project, name_source(item.key)) for item in (*current, *node.directories)}
 
 
 def describe_left_volumes(volumes: Iterable[LeftVolume], facts: VolumeFacts) -> list[str]:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dray.cli.workflows.nodes.departure import locate_current_data
 from dray.host.export.core import LeftVolume, plan_export
 from dray.model import ContainerSpec, ImageOptions, Mount, MountKind, ProjectSpec, VolumeSpec
+from dray.views import StorageAnswer, StoredVolume
 from tests.support.builders import a_service
 
 NAMED = Mount(MountKind.VOLUME, "data", "/data")
@@ -60,3 +62,20 @@ def test_the_last_used_anonymous_volume_of_a_single_replica_is_mounted():
     assert (mount["source"], mount["target"]) == ("new", "/data")
     assert not plan([], *volumes, replicas=2).override
     assert not plan([NAMED], *volumes).override
+
+
+def test_data_is_elsewhere_unless_the_leaving_node_has_a_current_copy():
+    """Host paths count too."""
+
+    def stored(key, **changes):
+        return StoredVolume(key, project="shop", key=key, generation=1, **changes)
+
+    own = (stored("failed-over", is_stale=True), stored("global"), stored("here"))
+    other = (stored("failed-over"), stored("global"), stored("here", is_stale=True))
+    storage = {
+        "n1": StorageAnswer(volumes=own, directories=(stored("/srv/shop/app.db"),)),
+        "n2": StorageAnswer(volumes=other, directories=(stored("/srv/media"),)),
+    }
+    facts = locate_current_data(storage, "n1")
+    assert facts.current_nodes == {"shop": {"failed-over": "n2", "/srv/media": "n2"}}
+    assert facts.bind_paths == ["/srv/shop/app.db"]
