@@ -69,7 +69,8 @@ def replicate(made, shop):
 
     def are_replicated():
         listed = [v.get("replication") or {} for v in list_volumes(made, shop.host)]
-        return len(listed) == 4 and all(v.get("is_failover_armed") for v in listed)
+        ages = [replica["age_s"] for v in listed for replica in v.get("replicas", ())]
+        return len(ages) == 4 and None not in ages and not any(v["activity"] for v in listed)
 
     type_in(shop, "dray cluster protect --copies 2 --volume-loss 1m --yes")
     wait_for(are_replicated, "the volumes are replicated", deadline_s=150.0, poll_s=3.0)
