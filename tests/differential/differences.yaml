@@ -312,12 +312,6 @@ file-mode-is-not-copied:
 
 # --- files on other nodes ---
 
-local-directory-is-not-shared:
-  compose: mounts a writable local directory, such as `./src`, so both sides see a change at once
-  dray: "[keeps it as a volume](#bind-mounts-of-local-paths). Unless the directory is on a node, `up` sends your edits, and what containers write stays in the cluster"
-  reason: other nodes do not have the directory
-  says: is in volume
-
 local-images-are-not-followed:
   compose: runs an image that was built outside the file, and replaces containers after a rebuild
   dray: runs each node's own copy, and warns; `--force-recreate` replaces them
@@ -326,6 +320,6 @@ local-images-are-not-followed:
 
 local-files-are-copied:
   compose: mounts a local file, so containers see an edit at once
-  dray: "[sends a read-only copy](#bind-mounts-of-local-paths); after an edit, `up` replaces the containers"
+  dray: "[sends a read-only copy](#bind-mounts-of-local-paths); after an edit, `up` replaces the containers. A writable directory that is on no node becomes a volume, so what containers write stays in the cluster"
   reason: other nodes do not have the file
   says: an edit needs another

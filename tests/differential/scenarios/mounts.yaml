@@ -33,7 +33,7 @@ writable-local-directory:
     - echo edited >src/app.py
     - compose up --wait
     - compose down --volumes
-    - {do: "compose up --wait >&2 && compose exec -T web cat /src/app.py /src/table", differs: {local-directory-is-not-shared: [volumes]}}
+    - compose up --wait >&2 && compose exec -T web cat /src/app.py /src/table
 
 local-file-is-edited:
   compose: {services: {web: {<<: *idle, volumes: ["./site.conf:/site.conf:ro"]}}}
