@@ -335,36 +335,39 @@ def has_files(directory: str, used_unix_s: float = 0.0) -> bool:
     Args:
         used_unix_s: When a container with it last started or exited; 0: none has.
     """
-    pending, count = [directory], 0
+    pending, count, files = [directory], 0, []
     try:
         while pending:
             with os.scandir(pending.pop()) as entries:
                 for entry in entries:
                     count += 1
-                    is_file = entry.is_file(follow_symlinks=False)
-                    if count > ENTRIES_MAX or (
-                        is_file and _is_written(entry, directory, used_unix_s)
-                    ):
+                    if count > ENTRIES_MAX:
                         return True
-                    if entry.is_dir(follow_symlinks=False):
+                    if entry.is_file(follow_symlinks=False):
+                        files.append(entry)
+                    elif entry.is_dir(follow_symlinks=False):
                         pending.append(entry.path)
+        return bool(files) and not _are_from_image(files, directory, used_unix_s)
     except OSError:  # in doubt, it has files
         return True
-    return False
 
 
-def _is_written(file: os.DirEntry[str], directory: str, used_unix_s: float) -> bool:
-    """Return False for a file that Docker has copied from the image, and nothing has changed.
+def _are_from_image(files: Iterable[os.DirEntry[str]], directory: str, used_unix_s: float) -> bool:
+    """Return whether Docker has copied all files from the image, and nothing has changed them.
 
     Such a file keeps its old modification time, but arrives after the creation of the volume and
     before the start of the container.
     """
     root, name = os.path.split(directory)
     if name != "_data":  # not the engine's own directory, so its creation time is unknown
-        return True
-    created_unix_s, status = Path(root).stat().st_mtime, file.stat(follow_symlinks=False)
+        return False
+    created_unix_s = Path(root).stat().st_mtime
     copied_by_unix_s = min(created_unix_s + IMAGE_COPY_MAX_S, used_unix_s or math.inf)
-    return not status.st_mtime < created_unix_s <= status.st_ctime <= copied_by_unix_s
+    statuses = (file.stat(follow_symlinks=False) for file in files)
+    return all(
+        status.st_mtime < created_unix_s <= status.st_ctime <= copied_by_unix_s
+        for status in statuses
+    )
 
 
 async def _find_named_databases(data: DataInspector, volumes: Iterable[NodeVolume]) -> None:
