@@ -25,17 +25,23 @@ from dray.views import ImageLookup, ListRevisionsResponse
 SEARCH_TIMEOUT_S: Final = 2.0  # for all nodes together; a forwarded call has 3 s
 LEADER_TIMEOUT_S: Final = 3.0
 CONCURRENT_QUERIES_MAX: Final = 16
+# A scheduler that asks the leader recognizes an incomplete search by this text.
+UNKNOWN_BUILD_WARNING: Final = (
+    "not all nodes could be asked for built images; a revision whose image is gone cannot start"
+)
 
 
 async def find_lost_builds(
     environment: SchedulerEnvironment, records: Sequence[ServiceRecord]
-) -> list[ServiceRecord]:
-    """Return the revisions whose build every node lacks that is not down; none if one is silent."""
+) -> list[ServiceRecord] | None:
+    """Return the revisions whose build every node lacks that is not down; None: that is unknown."""
     state, nodes = environment.leadership.leader_state(), environment.mirror.snapshot.nodes
     built = [record for record in records if is_sent(record.spec.pinned_image.reference)]
     lost = {ImageLookup(record.local_image_names[0]) for record in built}
-    if state is None or not lost:
+    if not lost or not nodes:
         return []
+    if state is None:
+        return None
     observed = state.observed.nodes
     unasked = {
         n for n in nodes if n not in observed or observed[n].condition is not NodeCondition.DOWN
@@ -53,8 +59,8 @@ async def find_lost_builds(
         async with asyncio.timeout(SEARCH_TIMEOUT_S), asyncio.TaskGroup() as group:
             for _ in range(CONCURRENT_QUERIES_MAX):
                 group.create_task(ask(queue))
-    if unasked or not nodes:
-        return []
+    if unasked and lost:
+        return None
     return [record for record in built if ImageLookup(record.local_image_names[0]) in lost]
 
 
@@ -96,8 +102,9 @@ async def commit_revert(
     try:
         return await commit(draft)
     except _SearchNeededError as needed:
-        lost = await _ask_leader(app, request, needed.records)
-        return await commit(draft)
+        lost, is_certain = await _ask_leader(app, request, needed.records)
+        result = await commit(draft)
+        return result if is_certain else result.with_warnings([UNKNOWN_BUILD_WARNING])
 
 
 def _list_restored_builds(snapshot: Snapshot, draft: Draft) -> Iterator[ServiceRecord]:
@@ -111,11 +118,14 @@ def _list_restored_builds(snapshot: Snapshot, draft: Draft) -> Iterator[ServiceR
 
 async def _ask_leader(
     app: Application, request: Any, records: Sequence[ServiceRecord]
-) -> list[ServiceRecord]:
+) -> tuple[list[ServiceRecord], bool]:
+    """Return the revisions whose build is gone, and whether the others are known to have theirs."""
     if app.environment.leadership.leader_state() is not None:
-        return await find_lost_builds(app.environment, records)
-    lost = []
-    with contextlib.suppress(DrayError):  # writes must work without a leader
+        found = await find_lost_builds(app.environment, records)
+        return found or [], found is not None
+    lost: list[ServiceRecord] = []
+    is_certain = True
+    try:
         for record in records:
             query = cluster_pb2.ListRevisionsRequest(
                 header=request.header,
@@ -126,4 +136,7 @@ async def _ask_leader(
             message = await app.peers.call_leader("ListRevisions", query, LEADER_TIMEOUT_S)
             response = from_proto(message, ListRevisionsResponse)
             lost += [record] if record.revision in response.without_image else []
-    return lost
+            is_certain &= UNKNOWN_BUILD_WARNING not in response.header.warnings
+    except DrayError:  # writes must work without a leader
+        is_certain = False
+    return lost, is_certain

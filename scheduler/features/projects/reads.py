@@ -24,7 +24,7 @@ from dray.scheduler.access.core.visibility import TenantScope
 from dray.scheduler.application.feature import Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.contents import ProjectContentStore
-from dray.scheduler.features.images.lost_builds import find_lost_builds
+from dray.scheduler.features.images.lost_builds import UNKNOWN_BUILD_WARNING, find_lost_builds
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.state.core.changes import list_revision_changes
 from dray.scheduler.state.core.cluster import ClusterState, estimate_ports_bytes
@@ -133,9 +133,10 @@ class ProjectReadHandlers(Handlers):
         reply = ListRevisionsResponse(
             revisions=page.items,
             next_page_token=page.next_token,
-            without_image=tuple(record.revision for record in lost),
+            without_image=tuple(record.revision for record in lost or ()),
         )
-        return HandlerResult(reply, page.state)
+        warnings = [UNKNOWN_BUILD_WARNING] if lost is None else []
+        return HandlerResult(reply, page.state).with_warnings(warnings)
 
     @Rpc("DiffRevisions", Right.READ)
     async def diff_revisions(self, request: cluster_pb2.DiffRevisionsRequest) -> HandlerResult:

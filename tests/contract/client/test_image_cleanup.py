@@ -11,6 +11,7 @@ import pytest
 
 from dray.cli.views.lists import HistoryView
 from dray.cli.workflows.storage.cleanup import fetch_needed_images
+from dray.client import Write
 from dray.cluster.node_messages import OpenRelay
 from dray.errors import FailedPrecondition, ResourceExhausted
 from dray.images import DISK_FULL_KEY, SPACE_FREED_KEY
@@ -197,11 +198,14 @@ async def test_a_revert_to_a_removed_build_is_refused_and_shown_in_the_history(
             patch.setattr(lost_builds, "SEARCH_TIMEOUT_S", 0.0)
             patch.setattr(lost_builds.ImagePuller, "find_images", lambda *_: asyncio.Event().wait())
             assert await list_lost() == ()
+            unsure = await client.revert_service("shop", "web", 2, Write(dry_run=True))
+            assert lost_builds.UNKNOWN_BUILD_WARNING in unsure.header.warnings
         assert await list_lost() == (2,)
         for revert in (client.revert_service("shop", "web", 2), client.revert_project("shop")):
             with pytest.raises(FailedPrecondition, match=r"revision 2 of shop/web; nothing was"):
                 await revert
-        await client.revert_service("shop", "web", 1)
+        reverted = await client.revert_service("shop", "web", 1)
+        assert lost_builds.UNKNOWN_BUILD_WARNING not in reverted.header.warnings
         listed = await client.list_revisions("shop", "web", with_image_check=True)
         rows = HistoryView(listed.revisions, 0.0, without_image=listed.without_image).table().rows
         assert ["cannot be restored" in row[-1] for row in rows] == [False, False, True, False]
