@@ -24,9 +24,12 @@ def continue_planner_time(mirror: StoreCache, clock: Clock) -> WallClock:
     """Return how a new leader's wall clock relates to the time of the stored timers."""
     if mirror.timers.is_empty:
         return UNSET_CLOCK
-    previous, wall_unix_s = WallClock(mirror.snapshot.clock_ahead_ms / 1000), clock.unix_s()
-    ahead_s = mirror.timers.choose_offset_s(wall_unix_s, clock.boottime_s(), previous.ahead_s)
-    return previous.with_offset(ahead_s, wall_unix_s - ahead_s, is_new_leader=True)
+    wall_unix_s, boottime_s = clock.unix_s(), clock.boottime_s()
+    stored_ahead_s = mirror.snapshot.clock_ahead_ms / 1000
+    ahead_s = mirror.timers.choose_offset_s(wall_unix_s, boottime_s, stored_ahead_s)
+    now_unix_s, known_for_s = wall_unix_s - ahead_s, boottime_s - mirror.timers.listed_at_s
+    previous = WallClock(stored_ahead_s, known_since_unix_s=now_unix_s - known_for_s)
+    return previous.with_offset(ahead_s, now_unix_s, is_new_leader=True)
 
 
 class SchedulerLeadership:

@@ -32,17 +32,27 @@ class WallClock:
     Attributes:
         ahead_s: The wall clock minus planner time.
         earlier: The offsets that it had before, newest first.
+        known_since_unix_s: The planner time since which this scheduler has seen timers arrive.
     """
 
     ahead_s: float = 0.0
     earlier: tuple[_Period, ...] = ()
+    known_since_unix_s: float = -math.inf
 
     def with_offset(
         self, ahead_s: float, at_unix_s: float, *, is_new_leader: bool = False
     ) -> WallClock:
         """Return the clock with another offset from a planner time on."""
         ended = _Period(at_unix_s, self.ahead_s, is_of_this_term=not is_new_leader)
-        return WallClock(ahead_s, (ended, *self.earlier)[:_PERIODS_MAX])
+        return replace(self, ahead_s=ahead_s, earlier=(ended, *self.earlier)[:_PERIODS_MAX])
+
+    def find_safe_start(self, timer_unix_s: float) -> float:
+        """Return from when to count a stored wait that must not end early.
+
+        A timer that this scheduler did not see arrive may only look old, because the clock is
+        ahead. So its wait begins again.
+        """
+        return max(timer_unix_s, self.known_since_unix_s)
 
     @property
     def was_set_back(self) -> bool:

@@ -201,7 +201,7 @@ class StoreCache:
         view = StoreTables()
         decoded = await self._decode_changes(changes)
         view.apply(decoded)
-        self.timers.load(decoded)
+        self.timers.load(decoded, self._clock.boottime_s())
         if not view.has_cluster:
             has_migrated = any(item.key == MIGRATED_MARKER_KEY for item in listing.items)
             raise _migrated_error() if has_migrated else _no_cluster_error()

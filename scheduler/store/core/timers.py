@@ -7,6 +7,7 @@ of earlier releases. A delay makes the estimate too low, which can only lengthen
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
@@ -48,19 +49,20 @@ class StoredTimers:
         self._timers: dict[str, tuple[int, set[float]]] = {}  # with the key's mod revision
         self._sample: _Sample | None = None
         self._has_leader_changed = False
+        self.listed_at_s = -math.inf  # the boot time at which it last found timers of unknown age
 
     @property
     def is_empty(self) -> bool:
         """Whether no timer runs, so that nothing depends on an earlier leader's time."""
         return not self._timers
 
-    def load(self, listing: Iterable[DecodedChange]) -> None:
+    def load(self, listing: Iterable[DecodedChange], boottime_s: float) -> None:
         """Replace the timers by those of a listing, whose age is unknown."""
         before, self._timers = self._timers, {}
         for change in listing:
             self._store(change)
         if self._timers != before:
-            self._sample = None
+            self._sample, self.listed_at_s = None, boottime_s
 
     def follow(self, changes: Iterable[DecodedChange], boottime_s: float) -> None:
         """Apply changes that were just written."""

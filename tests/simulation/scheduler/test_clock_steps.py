@@ -109,6 +109,41 @@ def test_a_failover_delay_keeps_its_length(fault, step_s):
     run_virtual(main)
 
 
+def restart_with_clock_ahead(world):
+    """Leave only a manager that has seen no timer arrive."""
+    leader = find_leader(world)
+    for scheduler in world.schedulers:
+        world.kill(scheduler)
+    leader.clock_off_s += 600.0
+    world.restart(leader)
+
+
+def test_a_failover_delay_begins_again_on_a_manager_that_has_just_started():
+    """A failover that is complete stays so."""
+
+    async def main(loop):
+        world = await start_world(loop)
+
+        def list_running():
+            return [task for node in world.nodes.values() for task in node.running()]
+
+        world.apply("web", 1, dray=ServiceExtensions(failover_delay_s=15.0))
+        await world.until(10.0)
+        next(node for node in world.nodes.values() if node.running()).power_off()
+        await world.until(20.0)
+        restart_with_clock_ahead(world)
+        await world.until(34.0)
+        assert not list_running()
+        await world.until(40.0)
+        [replacement] = list_running()
+        restart_with_clock_ahead(world)
+        await world.until(65.0)
+        assert (list_running(), world.broken) == ([replacement], [])
+        world.end()
+
+    run_virtual(main)
+
+
 @pytest.mark.parametrize(
     ("fault", "step_s"),
     [*((step_clock, s) for s in STEPS_S), *((change_leader, s) for s in STEPS_S[:3])],

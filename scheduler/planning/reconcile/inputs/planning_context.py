@@ -148,7 +148,8 @@ class PlanningContext:
             return None
         since_unix_s = node.condition_since_unix_s
         if verdict := self.snapshot.node_verdicts.get(node_id):  # it survives a change of leader
-            since_unix_s = min(since_unix_s, verdict.down_since_unix_s)
+            stored_unix_s = self.observed.wall_clock.find_safe_start(verdict.down_since_unix_s)
+            since_unix_s = min(since_unix_s, stored_unix_s)
         record = self.snapshot.services.get(service)
         if record is None or node.is_leaving:
             return since_unix_s
@@ -222,7 +223,8 @@ class PlanningContext:
         verdict = self.snapshot.node_verdicts.get(item.node_id)
         if verdict is None or not is_singleton:
             return True
-        since_unix_s = verdict.down_since_unix_s or self.now_unix_s
+        removed_unix_s = verdict.down_since_unix_s or self.now_unix_s
+        since_unix_s = self.observed.wall_clock.find_safe_start(removed_unix_s)
         return self.has_passed_else_wake_at(since_unix_s + SINGLETON_FAILOVER_WAIT_S)
 
     def has_singleton_lease_expired(self, node_id: NodeId) -> bool:

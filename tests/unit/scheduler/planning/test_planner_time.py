@@ -47,7 +47,7 @@ def test_a_follower_learns_the_time_from_the_least_delayed_timer(skew_s, ahead_s
 def test_a_restarted_scheduler_starts_no_earlier_than_the_last_written_timer():
     """An older record from a clock that was far ahead must not end the other waits."""
     timers = StoredTimers()
-    timers.load([store_timer(1, 2 * NOW_S), store_timer(2, NOW_S)])
+    timers.load([store_timer(1, 2 * NOW_S), store_timer(2, NOW_S)], 4.0)
     assert timers.choose_offset_s(NOW_S - 600, 5.0, 0.0) == -600
     assert timers.choose_offset_s(NOW_S + 600, 5.0, 0.0) == 0
 

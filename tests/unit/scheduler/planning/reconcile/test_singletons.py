@@ -118,6 +118,15 @@ def test_a_step_of_the_clock_does_not_end_the_wait_for_a_removed_nodes_singleton
     assert (plan.actions, plan.wake_at_unix_s) == ((), NOW_S - 2.0 + SINGLETON_FAILOVER_WAIT_S)
 
 
+def test_a_new_manager_waits_anew_for_a_removed_nodes_singleton() -> None:
+    """Its clock may be ahead, so the removal may be more recent than it looks."""
+    snapshot = removed(NodeCondition.DOWN, NOW_S - 600.0)
+    nodes = {node_id(2): NodeObservation(NodeCondition.READY, 0.0, an_info(2))}
+    observed = ObservedState(nodes, wall_clock=WallClock(known_since_unix_s=NOW_S - 1.0))
+    plan = reconcile(snapshot, observed, NOW_S, CountingIds())
+    assert (plan.actions, plan.wake_at_unix_s) == ((), NOW_S - 1.0 + SINGLETON_FAILOVER_WAIT_S)
+
+
 def test_a_step_of_the_clock_does_not_end_a_failover_delay() -> None:
     """The rest of the delay stays the same."""
     record = a_record(a_service(replicas=1, dray=ServiceExtensions(failover_delay_s=60.0)))
