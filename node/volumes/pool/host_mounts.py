@@ -19,6 +19,7 @@ _MS_PRIVATE: Final = 1 << 18
 _MS_SLAVE: Final = 1 << 19
 _MS_SHARED: Final = 1 << 20
 _MNT_DETACH: Final = 2
+_UMOUNT_NOFOLLOW: Final = 8
 
 
 @contextlib.contextmanager
@@ -122,8 +123,10 @@ def _mount(source: str, target: str, flags: int) -> None:
 
 def _unmount(path: str) -> None:
     """Unmount at once: a shell in the directory must not prevent a failover."""
-    with open_real_path(path) as mounted:
-        if ctypes.CDLL(None, use_errno=True).umount2(os.fsencode(mounted), _MNT_DETACH):
+    # The path itself would fail the check if the mounted file has been replaced in its volume.
+    with open_real_path(os.path.dirname(path)) as parent:
+        mounted = os.fsencode(f"{parent}/{os.path.basename(path)}")
+        if ctypes.CDLL(None, use_errno=True).umount2(mounted, _MNT_DETACH | _UMOUNT_NOFOLLOW):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
 
 

@@ -26,6 +26,7 @@ from dray.model import VolumeSpec
 from dray.node.runtime.core.volumes import find_in_place_directory
 from dray.node.runtime.interface import Runtime
 from dray.node.volumes.capture import list_directory_users
+from dray.node.volumes.capture.mounts import is_within
 from dray.node.volumes.pool import host_files, host_mounts, host_records
 from dray.node.volumes.pool.blocking import measure_directory, run_to_end
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
@@ -257,6 +258,8 @@ class HostPaths:
 
     async def _vacate(self, record: HostPathRecord) -> HostPathRecord:
         """Set the server's files aside, so that the path never shows old data."""
+        if other := self._find_volume_inside(record):
+            raise FailedPrecondition(f"{other.path} is volume {other.project}/{other.key}")
         if await _call(host_files.has_own_files, record):
             await self._check_unused(record)
             written = self._later_writes.pop(record.volume, "")
@@ -287,6 +290,8 @@ class HostPaths:
         if await _call(host_mounts.is_volume_mounted, record.volume, record.real_path):
             await self._check_unused(record)
             await _call(host_mounts.unmount_volume, record.volume, record.real_path)
+        if self._find_volume_inside(record):
+            return False
         source = await self._find_source(record)
         needed = (source, posixpath.dirname(record.real_path))
         if await self._has_data(record) or not await _call(all, map(os.path.exists, needed)):
@@ -303,6 +308,14 @@ class HostPaths:
             await remove_directory(copy)
         await self._store(replace(record, left_unix_s=self._clock.unix_s(), was_outdated=True))
         return True
+
+    def _find_volume_inside(self, record: HostPathRecord) -> HostPathRecord | None:
+        """Return another volume whose data is among the files that a volume has left."""
+        for other in self._records.values():
+            is_in_place = other.should_be_live and not (other.left_unix_s or other.is_file)
+            if is_in_place and is_within(other.real_path, record.real_path):
+                return other
+        return None
 
     async def _check_unused(self, record: HostPathRecord) -> None:
         if users := await list_directory_users(self._runtime, record.path, writers_only=False):

@@ -232,6 +232,8 @@ def test_a_hard_linked_file_follows_its_volume(server):
     run(server.paths.add("shop", volume, str(file)))
     run(server.replace())
     assert file.samefile(server.pooled / "file")
+    server.copy()  # as `dray volume cp` does, while the file is mounted
+    assert (server.find_problem(), file.samefile(server.pooled / "file")) == ("", True)
     run(server.remove())
     assert (file.read_text(), file.stat().st_nlink) == ("new", 1)
 
@@ -246,3 +248,15 @@ def test_a_path_that_has_become_a_link_is_not_followed(server):
     assert server.find_problem()
     assert server.read_old() == [{"file": "old"}]
     assert "mine" in read(other)
+
+
+@pytest.mark.parametrize("inner", [".", "db"])
+def test_the_data_of_another_volume_is_not_set_aside(server, inner):
+    """Its containers are stopped, and would start on the wrong files."""
+    (path := server.path / inner).mkdir(exist_ok=True)
+    (path / "rows").write_text("current")
+    run(server.paths.add("blog", VolumeSpec("./db", "z_db", local=LocalDirectory()), str(path)))
+    server.convert()
+    assert "blog/./db" in server.find_problem()
+    run(server.remove())
+    assert (read(path)["rows"], server.read_old()) == ("current", [])
