@@ -85,6 +85,8 @@ class MirrorFiles:
         if digest != state.digest or state.sequence < sequence_min:
             state = MirrorState(digest, max(state.sequence, sequence_min) + 1)
             self._record(state)
+        if self.path.is_dir():  # a container has started while the directory was missing
+            self.update(state)
         return state
 
     def update(self, state: MirrorState) -> None:

@@ -42,3 +42,15 @@ def test_a_mirror_equals_its_source_and_follows_no_link(tmp_path, kinds):
         assert server.capture(str(mirror.path), 0) == state == mirror.read_state()
         assert len(list(stores[1].create("contents").iterdir())) == (kind in ("file", "directory"))
     assert (len(inodes), (outside / "file").read_text()) == (1, "private")
+
+
+def test_a_servers_own_mirror_follows_its_directory(tmp_path):
+    """A container that started while the directory was missing still has the mirror."""
+    (source := tmp_path / "source").mkdir()
+    server = MirrorFiles(VersionStore(tmp_path / "server", "mirror"))
+    state = server.capture(str(source), 0)
+    assert not server.has_files()
+    server.update(state)
+    (source / "pem").write_text("renewed")
+    server.capture(str(source), 0)
+    assert (server.path / "pem").read_text() == "renewed"
