@@ -195,7 +195,12 @@ def _record_volumes(
     import asyncio
 
     from dray.cli.workflows.nodes.departure import VolumeFacts, fetch_volume_facts
-    from dray.host.export.record import DepartureRecord, read_record, write_record
+    from dray.host.export.record import (
+        DepartureRecord,
+        add_retired_paths,
+        read_record,
+        write_record,
+    )
 
     facts, record = VolumeFacts(), read_record(layout)
     if can_ask:
@@ -204,6 +209,8 @@ def _record_volumes(
         record = DepartureRecord(node.node_id)
     if facts.is_known:
         record.current_nodes, record.bind_paths = facts.current_nodes, facts.bind_paths
+    else:
+        add_retired_paths(record, node.data_dir)
     write_record(layout, record)
     return facts
 

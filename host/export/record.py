@@ -9,10 +9,12 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 
+from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
 from dray.host.export.core import LeftVolume
 from dray.host.layout import HostLayout
 from dray.node.system.files import write_file
+from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY, read_records
 
 
 @dataclass(slots=True)
@@ -50,6 +52,13 @@ def write_record(layout: HostLayout, record: DepartureRecord) -> None:
         write_file(_locate_record(layout), json.dumps(asdict(record)).encode())
     else:
         _locate_record(layout).unlink(missing_ok=True)
+
+
+def add_retired_paths(record: DepartureRecord, data_directory: Path) -> None:
+    """Add the local paths whose data the node itself knows to be elsewhere; blocks."""
+    for path in read_records(data_directory / DIRECTORIES_DIRECTORY, get_logger("leave")).values():
+        if path.is_retired:
+            record.current_nodes.setdefault(path.project, {}).setdefault(path.key, "another node")
 
 
 def record_returned_files(

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from dray.cli.workflows.nodes.departure import locate_current_data
 from dray.host.export.core import LeftVolume, plan_export
+from dray.host.export.record import DepartureRecord, add_retired_paths
 from dray.model import ContainerSpec, ImageOptions, Mount, MountKind, ProjectSpec, VolumeSpec
+from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY, HostPathRecord, write_record
 from dray.views import StorageAnswer, StoredVolume
 from tests.support.builders import a_service
 
@@ -79,3 +81,13 @@ def test_data_is_elsewhere_unless_the_leaving_node_has_a_current_copy():
     facts = locate_current_data(storage, "n1")
     assert facts.current_nodes == {"shop": {"failed-over": "n2", "/srv/media": "n2"}}
     assert facts.bind_paths == ["/srv/shop/app.db"]
+
+
+def test_a_retired_path_is_a_problem_although_the_cluster_was_not_asked(tmp_path):
+    """A worker has no user's credentials, and keeps its stale copy after a move."""
+    for key in ("./moved", "./here"):
+        path = HostPathRecord("shop", key, key, key, key, is_retired=key == "./moved")
+        write_record(tmp_path / DIRECTORIES_DIRECTORY, path)
+    add_retired_paths(record := DepartureRecord(), tmp_path)
+    planned = plan([], left("./moved"), left("./here"), elsewhere=record.current_nodes["shop"])
+    assert planned.problems == ["./moved: its current data is on another node"]
