@@ -33,13 +33,14 @@ async def _maintain_host_paths(node: Node) -> None:
     host_paths, changed = node.directories.host_paths, node.agent.volumes_changed
     reported: object = ()
     while True:
-        number = changed.version
+        number, is_polling = changed.version, True
         with log_failure(node.log, "directories of the server not checked", DrayError):
             await host_paths.sync_all()
+            is_polling = bool(await host_paths.list_records())
         if (reports := host_paths.list_reports()) != reported:
             reported = reports
             changed.notify()
-        await wait_at_most(changed.wait(number), HOST_PATH_INTERVAL_S)
+        await wait_at_most(changed.wait(number), HOST_PATH_INTERVAL_S if is_polling else None)
 
 
 class _Sweeper:
@@ -93,7 +94,10 @@ async def _work_on_volume(node: Node, command: DirectoryCommand) -> DirectoryRep
         raise InvalidRequest("the command names no local directory")
     host_paths = directories.host_paths
     if command.action is DirectoryAction.LOCATE:
-        return await host_paths.locate(project, volume, command.path)
+        try:
+            return await host_paths.locate(project, volume, command.path)
+        finally:  # it may have recorded a path of an earlier release
+            node.agent.volumes_changed.notify()
     changes = {
         DirectoryAction.RETIRE: host_paths.retire,
         DirectoryAction.RESUME: host_paths.resume,

@@ -35,7 +35,10 @@ from dray.scheduler.commands.core.rules.directories import (
     check_run_mounts_directories,
     list_unused_directory_warnings,
 )
-from dray.scheduler.commands.core.rules.places import list_unshared_warnings
+from dray.scheduler.commands.core.rules.places import (
+    list_replaced_directory_warnings,
+    list_unshared_warnings,
+)
 from dray.scheduler.commands.core.rules.secret_history import choose_secret_values
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
@@ -130,6 +133,7 @@ class ProjectWriteHandlers(Handlers):
                 *list_unshared_warnings(
                     before, snapshot, spec.name, parse_user_name(request.header.caller)
                 ),
+                *list_replaced_directory_warnings(before, snapshot, spec.name),
                 *list_missing_target_warnings(snapshot, spec),
                 *list_ipv6_warnings(snapshot.cluster, spec, deployed),
                 *list_set_notes(before, result.state, spec.name, self._environment.ids),

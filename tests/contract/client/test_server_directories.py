@@ -15,6 +15,8 @@ from dray.compose.mounts.mount_plan import ClusterFacts
 from dray.deploy import local_files
 from dray.errors import FailedPrecondition, Unavailable
 from dray.model import LocalDirectory, NodeCondition, ServerDirectory, VolumeSpec
+from dray.node.features.directories import feature
+from dray.node.system.signals import cancel_and_discard
 from dray.scheduler.features.directories.core import list_mirror_users
 from dray.scheduler.features.directories.mirroring import MirroredDirectory
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
@@ -193,3 +195,34 @@ async def test_the_notes_of_a_dry_run_say_where_each_mount_is(tmp_path, up):
             assert f"note: web: {mount.removesuffix(':ro')} is {place}" in notes
         assert "despite their names: ./acme.sh" in notes
         assert not rig.made.first.mirror.snapshot.volume_pins
+
+
+@pytest.mark.parametrize("computer", ["server", "pc"])
+async def test_a_service_does_not_leave_a_servers_directory_in_silence(tmp_path, up, computer):
+    """Without `:ro`, the checkout of another computer starts a new volume."""
+    async with two_nodes(tmp_path) as (rig, _):
+        await rig.write({"server/site/certs/pem": "1"})
+        await up(rig, "server/site", CERTS)
+        messages = await up(rig, f"{computer}/site", CERTS.removesuffix(":ro"))
+        assert ("no longer reads" in messages) == (computer == "pc")
+
+
+async def test_a_node_polls_only_once_it_has_a_directory(tmp_path, up, monkeypatch):
+    """Until then it waits for a change of its volumes."""
+    timeouts = asyncio.Queue()
+
+    async def wait(change, timeout_s):
+        timeouts.put_nowait(timeout_s)
+        await change
+
+    monkeypatch.setattr(feature, "wait_at_most", wait)
+    async with two_nodes(tmp_path) as (rig, _):
+        node = rig.nodes[node_id(1)]
+        node.log = rig.log
+        loop = asyncio.create_task(feature.declare_directories(node).loops["host-paths"]())
+        try:
+            assert await timeouts.get() is None
+            await up(rig, "server/cms", "../shared:/s")
+            assert await timeouts.get() == feature.HOST_PATH_INTERVAL_S
+        finally:
+            await cancel_and_discard(loop)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dray.errors import FailedPrecondition
-from dray.model import VolumeSpec
+from dray.model import ServiceRecord, VolumeSpec
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import may_change
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
@@ -16,6 +16,7 @@ from dray.scheduler.planning.reconcile.data.places import (
     is_inside,
     is_pooled,
     list_host_path_uses,
+    list_volumes_in_place,
     overlaps,
 )
 from dray.scheduler.state.core.lookup import services_of
@@ -84,6 +85,35 @@ def list_unshared_warnings(
                 f"{volume.key} is not shared with {join_truncated(others, _VOLUMES_SHOWN_MAX)}, "
                 f"unless all are deployed from one directory on their server; {_SHARING_HINT}"
             )
+
+
+def list_replaced_directory_warnings(before: Snapshot, after: Snapshot, project: str) -> list[str]:
+    """Return the servers' read-only directories in whose place a service now gets other files.
+
+    That happens with an older client, or if another computer deploys the mount as writable.
+    """
+    services, warnings = services_of(after, project), []
+    for name, old in sorted(services_of(before, project).items()):
+        for mount in old.spec.task.container.mounts if name in services else ():
+            directory = mount.server_directory
+            if directory and _has_copy_at(after, services[name], mount.target, directory.path):
+                warnings.append(
+                    f"{name} no longer reads {directory.path} on {directory.node}: "
+                    f"{mount.target} may lack its files, and does not follow their changes"
+                )
+    return warnings
+
+
+def _has_copy_at(snapshot: Snapshot, record: ServiceRecord, target: str, path: str) -> bool:
+    """Return whether a service has files at a target that do not come from a node's path."""
+    if any(is_inside(path, use.path) for use in list_host_path_uses(snapshot, record)):
+        return False
+    if any(pin.project == record.project for pin in list_volumes_in_place(snapshot, path)):
+        return False
+    container = record.spec.task.container
+    targets = [mount.target for mount in container.mounts if mount.server_directory is None]
+    files = (file.target for file in (*container.configs, *container.secrets))
+    return target in targets or any(is_inside(file, target) for file in files)
 
 
 def _list_new_uses_of_departures(
