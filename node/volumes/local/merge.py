@@ -206,7 +206,9 @@ class VolumeDirectory:
         def read(path: str) -> Present | None:
             # After a power cut, a file of the interrupted version may have its record but no data.
             found = self._read(tree, path, entries.get(path), trusts_record=interrupted is None)
-            return found._replace(right=Right.REPLACE) if found and path in allowed else found
+            if found and path in allowed:
+                return found._replace(right=max(found.right, Right.REPLACE))
+            return found
 
         def was_removed(path: str) -> bool:
             return path in allowed or self._records.was_removed(path)

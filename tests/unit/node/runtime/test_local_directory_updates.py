@@ -147,6 +147,16 @@ def test_files_that_a_container_has_changed_or_removed_are_named_until_overwritt
     assert read(rig.volume) == {"changed": "1", "removed": "2"} | data
 
 
+def test_the_permission_to_overwrite_takes_no_right_away(rig):
+    """A file that dray wrote still gives way to a directory."""
+    write(rig.local, {"conf": "1"})
+    rig.up()
+    (rig.local / "conf").unlink()
+    write(rig.local, {"conf/main": "2"})
+    assert not rig.up(overwrite=[""]).conflicts
+    assert read(rig.volume) == {"conf/main": "2"}
+
+
 def test_the_permission_to_overwrite_ends_when_a_container_writes_again(rig):
     """The deployment may have failed after it was given."""
     write(rig.local, {"a": "local"})
