@@ -85,6 +85,10 @@ class _Parser(argparse.ArgumentParser):
             self._raise_unknown_command(
                 re.split(r", maybe you meant | \(choose from ", unknown_verb)[0].strip("'")
             )
+        if self.prog == "dray export":  # Compose has that command with another meaning
+            from dray.cli.parser.foreign_command_hints import suggest_equivalent
+
+            raise UsageError(message, hint=suggest_equivalent("export", ())[1])
         raise UsageError(message, hint=f"see `{self.prog} --help`")
 
     def _raise_unknown_command(self, unknown_verb: str) -> NoReturn:

@@ -45,7 +45,7 @@ def test_bash_proposes_verbs_actions_and_their_options(
     assert main(["completion", "bash"], {}) == 0
     script = capsys.readouterr().out
     for words, proposed in (
-        (("e",), "exec explain events"),
+        (("e",), "exec explain events export"),
         (
             ("down", "-"),
             "--context --detach --env-file --file --help --host --insecure --profile"

@@ -9,6 +9,7 @@ import pytest
 from dray.cli.parser import aliases as spellings
 from dray.cli.parser import builder, tree
 from dray.cli.parser.foreign_command_hints import hint_for_unknown_flags, suggest_equivalent
+from dray.errors import UsageError
 from tests.differential.record_compose_flags import RECORDING
 from tests.differential.scenario import load_scenarios
 
@@ -54,6 +55,11 @@ def test_each_compose_command_and_flag_has_a_parity_scenario_or_a_hint(command):
     """One spelling of an accepted flag is enough for a scenario; each refused one needs a hint."""
     if command and command not in tree.VERBS:
         assert suggest_equivalent(command, ())[1]
+        return
+    if command == "export":  # dray's is the opposite of `dray import compose`
+        with pytest.raises(UsageError) as refused:
+            builder.build_verb_parser(command).parse_args(["-o", "web.tar", "web"])
+        assert "dray cp" in refused.value.hint
         return
     used = {flag for verb, flag in list_used_flags() if verb == command}
     assert used
