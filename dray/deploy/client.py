@@ -65,8 +65,7 @@ class ComposeClient(Client):
             timeout_s: How long to wait for the services, after images are built and pulled.
             progress: Receives progress and the output of builds, for example `sys.stderr`.
             send_data: Also send the files of local directories that look like databases.
-            overwrite: Local files or directories, relative to the project directory, that may
-                replace files in the cluster that dray did not write.
+            overwrite: Paths of the project that may replace files that dray did not write.
 
         Raises:
             InvalidCompose: The files have errors. Nothing was changed.
@@ -74,8 +73,7 @@ class ComposeClient(Client):
                 converge in time (`DeployTimedOut`).
             DrayError: A build failed, or the cluster refused or did not respond.
         """
-        # Importing takes too long for the caller's event loop.
-        await asyncio.to_thread(importlib.import_module, "dray.deploy.up")
+        await asyncio.to_thread(importlib.import_module, "dray.deploy.up")  # too slow for the loop
         from dray.deploy.files import FileSelection
         from dray.deploy.options import DeployOptions
         from dray.deploy.up import deploy_project

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
-from dray.cluster.directories import make_directory_key
+from dray.cluster.directories import PLACEHOLDER_FILE_NAMES, make_directory_key
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.mounts.directory_plan import list_server_directories, plan_directories
 from dray.compose.mounts.generated_files import mount_generated_files
@@ -19,7 +19,6 @@ from dray.compose.mounts.imported_files import find_imported_mounts, replace_bin
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_BYTES_MAX,
     COPIED_DIRECTORY_FILES_MAX,
-    PLACEHOLDER_FILE_NAMES,
     LocalFile,
     LocalMountSources,
     MountSource,

@@ -274,7 +274,6 @@ class DirectoryReport(_message.Message):
     UNKNOWN_DIGESTS_FIELD_NUMBER: _builtins.int
     IS_IN_PLACE_FIELD_NUMBER: _builtins.int
     LEFT_UNIX_S_FIELD_NUMBER: _builtins.int
-    HOST_PATH_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     MIRROR_FIELD_NUMBER: _builtins.int
     ADDED_FIELD_NUMBER: _builtins.int
@@ -284,6 +283,7 @@ class DirectoryReport(_message.Message):
     DIFFERING_FIELD_NUMBER: _builtins.int
     RECOVERY_PATH_FIELD_NUMBER: _builtins.int
     OWNERLESS_DIGEST_FIELD_NUMBER: _builtins.int
+    HOST_PATH_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """Name of the node; the scheduler fills it in."""
     lacks_manifest: _builtins.bool
@@ -296,16 +296,14 @@ class DirectoryReport(_message.Message):
     """The path is the volume's data."""
     left_unix_s: _builtins.float
     """When the volume's data was last known to be at the path; 0: never, or it still is."""
-    host_path: _builtins.str
-    """The path on `node` that is the volume's data; empty: none. The scheduler fills it in.
-    python: last
-    """
     problem: _builtins.str
     """Why the node could not be asked; the scheduler fills it in."""
     recovery_path: _builtins.str
     """The node's directory that keeps the replaced and the removed files for 14 days."""
     ownerless_digest: _builtins.str
     """Of `LIST_MISSING`: a digest of the version that does not depend on its checkout's owner."""
+    host_path: _builtins.str
+    """The path on `node` that is the volume's data; empty: none. The scheduler fills it in."""
     @_builtins.property
     def conflicts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Paths that were edited locally, and that dray may not replace; at most 100. Nothing was changed."""
@@ -354,7 +352,6 @@ class DirectoryReport(_message.Message):
         unknown_digests: _abc.Iterable[_builtins.str] | None = ...,
         is_in_place: _builtins.bool = ...,
         left_unix_s: _builtins.float = ...,
-        host_path: _builtins.str = ...,
         problem: _builtins.str = ...,
         mirror: Global___MirrorState | None = ...,
         added: Global___DirectoryFiles | None = ...,
@@ -364,6 +361,7 @@ class DirectoryReport(_message.Message):
         differing: Global___DirectoryFiles | None = ...,
         recovery_path: _builtins.str = ...,
         ownerless_digest: _builtins.str = ...,
+        host_path: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "differing", b"differing", "mirror", b"mirror", "removed", b"removed", "replaced", b"replaced"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...

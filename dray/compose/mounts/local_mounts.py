@@ -33,8 +33,6 @@ from dray.model import (
 
 COPIED_DIRECTORY_FILES_MAX: Final = 100  # that are copied of one mounted directory
 COPIED_DIRECTORY_BYTES_MAX: Final = 1_000_000  # of all of them
-# Files that only keep an empty directory in version control.
-PLACEHOLDER_FILE_NAMES: Final = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
 
 
 @dataclass(frozen=True, slots=True)

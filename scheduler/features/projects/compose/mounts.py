@@ -11,14 +11,13 @@ import posixpath
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from dray.cluster.directories import make_directory_key
+from dray.cluster.directories import PLACEHOLDER_FILE_NAMES, make_directory_key
 from dray.compose import Loaded, Problem
 from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath, plan_directories
 from dray.compose.mounts.generated_files import mount_generated_files
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_BYTES_MAX,
     COPIED_DIRECTORY_FILES_MAX,
-    PLACEHOLDER_FILE_NAMES,
     LocalFile,
     LocalMountSources,
     MountSource,

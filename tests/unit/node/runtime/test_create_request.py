@@ -82,6 +82,7 @@ HANDLED_ELSEWHERE = {
     "post_start": "the node runs them through Runtime.exec",
     "pre_stop": "the node runs them through Runtime.exec",
     "placeholders": "the node has filled them in",
+    "mounts.server_directory": "the node binds that directory, or its mirror",
     "mounts.files_digest": "the node has put the files in place",
     "engine_socket": "the node has chosen the mount",
     "request.is_job": "Runtime.create chooses the log's limits by it",
