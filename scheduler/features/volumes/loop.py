@@ -37,7 +37,6 @@ from dray.scheduler.features.volumes.core.operations import (
     VolumeBusy,
     raise_if_failed,
 )
-from dray.scheduler.features.volumes.layer_checks import require_no_layer_database
 from dray.scheduler.features.volumes.lease_sync import LeaseSync
 from dray.scheduler.features.volumes.node_cleanup import NodeCleanup
 from dray.scheduler.features.volumes.rounds import find_due_time, run_round
@@ -376,7 +375,6 @@ class ReplicationLoop:
         health, delay_s = self._term.health_of(group), RETRY_INTERVAL_S
         try:
             target = choose_destination(self._term.view(), group, node_id, health.synced)
-            await require_no_layer_database(self._term.environment.relays, self._term.view(), group)
             ended = await self._operate(group, VolumeOperation(kind=Kind.MOVE, node_id=target))
             if ended.error and (ended.has_held or ended.is_cancelled):
                 delay_s = BACKOFF_AFTER_STOP.step_after_s(health.delay_after_stop_s)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.member_sets import list_peer_nodes
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_tasks, list_groups
+from dray.scheduler.planning.replication.layers import find_layer_refusal
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.planning.replication.remains import list_anonymous_paths
 from dray.scheduler.planning.replication.trial_placement import list_sidecars, list_slots
@@ -22,6 +23,8 @@ def list_drain_moves(view: ReplicationView) -> Iterator[PlannedAction]:
         holders = list_drain_targets(view.snapshot, group)
         targets = [node for node in holders if not view.explain_unsuitable(group, node)]
         if not targets or explain_immovable(group):
+            continue
+        if find_layer_refusal(view.snapshot, view.observed.nodes, group.keys):
             continue
         names = view.name_of(group.node_id), view.name_of(targets[0])
         for task in list_group_tasks(view.snapshot, group):

@@ -111,6 +111,11 @@ class VolumeGroup:
         return self.volumes[0].key
 
     @property
+    def keys(self) -> list[VolumeKey]:
+        """Return the keys of all its volumes."""
+        return [volume.key for volume in self.volumes]
+
+    @property
     def node_id(self) -> NodeId:
         """Return the node with the current copies."""
         return self.volumes[0].pin.node_id

@@ -16,6 +16,7 @@ from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.reconcile.data.protection import DataSource
 from dray.scheduler.planning.replication.drains import explain_anonymous_data
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
+from dray.scheduler.planning.replication.layers import find_layer_refusal
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import DataProtection, ProtectionDefaults
@@ -87,12 +88,17 @@ def _describe(
             backup_schedule=policy.schedule,
             backup_keep=policy.keep,
         )
-    return _add_group(result, data.key, group) if group else result
+    return _add_group(view, result, data.key, group) if group else result
 
 
-def _add_group(result: DataProtection, key: VolumeKey, group: VolumeGroup) -> DataProtection:
+def _add_group(
+    view: ReplicationView, result: DataProtection, key: VolumeKey, group: VolumeGroup
+) -> DataProtection:
     needs_conversion = any(v.key == key and v.needs_conversion for v in group.volumes)
-    paused = group.running_services if needs_conversion else ()
+    pauses = needs_conversion and not find_layer_refusal(
+        view.snapshot, view.observed.nodes, group.keys
+    )
+    paused = group.running_services if pauses else ()
     return replace(
         result,
         volume_loss_max_s=group.loss_max_s if result.copies > 1 else 0.0,
@@ -109,7 +115,7 @@ def _explain_no_replica(
     group: VolumeGroup | None,
 ) -> str:
     if volume is not None and volume.copies > 1:
-        return explain_premature_conversion(view, group) if group else ""
+        return _explain_no_conversion(view, group, data.key) if group else ""
     if (defaults.copies or 1) == 1:
         return ""
     if volume is None:
@@ -117,6 +123,12 @@ def _explain_no_replica(
     if volume.has_explicit_single_copy:
         return "its file has `copies: 1`"
     return protection.explain_no_copies(view.snapshot, data.project, volume)
+
+
+def _explain_no_conversion(view: ReplicationView, group: VolumeGroup, key: VolumeKey) -> str:
+    needs_pause = any(volume.key == key and volume.needs_conversion for volume in group.volumes)
+    refusal = needs_pause and find_layer_refusal(view.snapshot, view.observed.nodes, group.keys)
+    return str(refusal) if refusal else explain_premature_conversion(view, group)
 
 
 def _explain_no_failover(

@@ -16,6 +16,7 @@ from dray.scheduler.features.volumes.core.operations import Postponed
 from dray.scheduler.planning.reconcile.data.copies import is_copy_unreadable, pin_volume_to_node
 from dray.scheduler.planning.replication.drains import explain_immovable, list_drain_targets
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_tasks
+from dray.scheduler.planning.replication.layers import find_layer_refusal
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.store.core.records import VolumePin
@@ -49,6 +50,8 @@ def choose_destination(
     if reason := explain_immovable(group):
         raise FailedPrecondition(f"{group.display_name} cannot move: {reason}")
     refuse_if_busy(view, group)
+    if refusal := find_layer_refusal(view.snapshot, view.observed.nodes, group.keys):
+        raise refusal
     holders = list_drain_targets(view.snapshot, group) or group.holders
     candidates = [requested] if requested else sorted(holders, key=lambda n: n not in synced)
     reasons = {node_id: view.explain_unsuitable(group, node_id) for node_id in candidates}

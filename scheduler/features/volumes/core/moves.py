@@ -28,6 +28,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
 )
 from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_member_pins
 from dray.scheduler.planning.reconcile.data.users import find_owner_slots, list_services, list_tasks
+from dray.scheduler.planning.replication.layers import find_layer_refusal
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.planning.replication.trial_placement import (
     TrialPlacement,
@@ -128,6 +129,8 @@ def check_move(
             f"the services of volume {volume} could not start after the move: {reason}",
             hint="choose another node, or first stop or move what is in their way",
         )
+    if refusal := find_layer_refusal(snapshot, observed, [key]):
+        raise refusal
     slots = [task.slot for _, task in list_tasks(snapshot, key)]
     if slots and not (may_stop_member and _is_only_data_of_member(snapshot, key, slots)):
         raise volume_in_use_error(slots[0].service_key)

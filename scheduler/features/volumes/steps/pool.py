@@ -17,6 +17,7 @@ from dray.scheduler.features.volumes.core.intents import refuse_if_busy
 from dray.scheduler.features.volumes.core.releases import FORK_PREFIX
 from dray.scheduler.features.volumes.core.restore_plan import describe_destination
 from dray.scheduler.features.volumes.core.snapshots import find_in_report
+from dray.scheduler.features.volumes.layer_checks import require_no_layer_database
 from dray.scheduler.features.volumes.term import PinChange
 from dray.scheduler.planning.replication.groups import GroupVolume
 from dray.scheduler.planning.replication.nodes import ReplicationView
@@ -41,6 +42,7 @@ async def prepare_conversion(attempt: Attempt) -> None:
         refuse_if_busy(view, group)
         command = ReplicaCommand(ReplicaAction.PREPARE, tuple(v.for_node for v in misplaced))
         await term.execute(group.node_id, command, None)
+        await require_no_layer_database(attempt)
 
     def build(view: ReplicationView) -> PinChange:
         now = attempt.find_group(view)

@@ -24,6 +24,7 @@ from dray.scheduler.features.volumes.core.intents import choose_destination
 from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.features.volumes.core.promotion import Takeover
 from dray.scheduler.features.volumes.core.snapshots import find_replica
+from dray.scheduler.features.volumes.layer_checks import require_no_layer_database
 from dray.scheduler.features.volumes.lease_sync import LeaseSync
 from dray.scheduler.features.volumes.rounds import run_round
 from dray.scheduler.features.volumes.start_checks import find_start_obstacle
@@ -96,6 +97,7 @@ async def catch_up(attempt: Attempt) -> None:
         await _send_snapshot(attempt)
         if clock.monotonic_s() - began_s < CAUGHT_UP_ROUND_S:
             break
+    await require_no_layer_database(attempt)
 
     def check(view: ReplicationView) -> PinChange:
         choose_destination(view, attempt.find_group(view), attempt.node_id)

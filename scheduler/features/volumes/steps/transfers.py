@@ -17,6 +17,7 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.attempt import Attempt, list_running_pins
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.moves import check_move
+from dray.scheduler.features.volumes.layer_checks import require_no_layer_database
 from dray.scheduler.features.volumes.start_checks import find_start_obstacle
 from dray.scheduler.features.volumes.term import PinChange, Term
 from dray.scheduler.planning.reconcile.data.copies import pin_after_copy_removed, pin_volume_to_node
@@ -73,6 +74,7 @@ async def check_target(attempt: Attempt) -> None:
     with contextlib.suppress(NotFound):
         async with contextlib.aclosing(manifest):
             await anext(manifest, None)
+    await require_no_layer_database(attempt)
     await attempt.finish()
 
 

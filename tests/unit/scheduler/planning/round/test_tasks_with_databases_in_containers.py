@@ -7,11 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
-from dray.errors import FailedPrecondition, Unavailable
+from dray.errors import Unavailable
 from dray.model import Availability, NodeCondition, ProjectSpec, VolumeLoss
 from dray.scheduler.features.cluster.core.node_data import find_data_loss, list_layer_warnings
 from dray.scheduler.features.volumes.core.inventory.layer_findings import list_layer_symptoms
-from dray.scheduler.features.volumes.layer_checks import require_no_layer_database
 from dray.scheduler.leader.node_checks import query_layer
 from dray.scheduler.planning.rebalance.moves import unmovable_services
 from dray.scheduler.planning.reconcile.node_checks import LayerNeed
@@ -185,21 +184,3 @@ async def test_a_relay_without_a_result_is_unknown(error):
 
     relays = SimpleNamespace(open=lambda *_: contextlib.nullcontext(SimpleNamespace(output=output)))
     assert (await query_layer(relays, LayerNeed(a_key(), 1, node_id(1), task_id(1)))).problem
-
-
-@pytest.mark.parametrize("finding", [{}, {"databases": DATABASES}, {"problem": "disk error"}])
-async def test_replicated_volumes_move_only_after_the_same_check(finding):
-    """The refusal names the command that moves them anyway."""
-    cluster, services = Cluster(), {a_key(): None}
-
-    async def output():
-        yield TaskLayer(cluster.task.task_id, **finding)
-
-    relays = SimpleNamespace(open=lambda *_: contextlib.nullcontext(SimpleNamespace(output=output)))
-    volumes = [SimpleNamespace(display_name="shop/data")]
-    group = SimpleNamespace(
-        node_id=cluster.home, services=services, running_services=services, volumes=volumes
-    )
-    refusal = pytest.raises(FailedPrecondition, match="dray volume move shop/data")
-    with refusal if finding else contextlib.nullcontext():
-        await require_no_layer_database(relays, cluster.round(), group)
