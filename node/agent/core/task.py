@@ -165,6 +165,7 @@ class ContainerStarted:
     started_unix_s: float
     health: Health = Health.NONE
     check_failure: str = ""
+    warning: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -340,7 +341,7 @@ class TaskState:
         wait_until_at_s: No step before this time, on the monotonic clock.
         next_attempt_unix_s: When the next attempt is due; 0: none is.
         deadline_at_s: When starting has taken too long, monotonic; None: no limit now.
-        remark: Settings that the node does not support; empty: none.
+        remark: A warning, such as settings that the node does not support; empty: none.
         restarts_total: How often a container ended by itself or lost a lease, and was restarted.
         oom_kills_total: How often a container exited after the kernel had killed for memory.
         short_runs_s: Run times of the last containers that exited early; see `crash_loops`.
@@ -544,9 +545,10 @@ def _on_started(
     state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
 ) -> TaskState:
     assert isinstance(event, ContainerStarted)
-    entered = _enter_state(state, _Attempt.RUNNING, now, state.remark)
+    remark = event.warning or state.remark
     running = replace(
-        entered,
+        _enter_state(state, _Attempt.RUNNING, now, remark),
+        remark=remark,
         started_unix_s=event.started_unix_s,
         health=event.health,
         ports=FIRST_CHECK if rules.may_need_ports and event.health is Health.NONE else NO_CHECK,

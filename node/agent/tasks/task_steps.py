@@ -587,8 +587,7 @@ class TaskStepExecutor:
         entry = work.spec_entry
         if not has_data(entry.template.container):
             return await self._start_with_leases(work, state)
-        if self.journals:
-            await self.journals.prepare_start(state.container_id)
+        warning = await self.journals.prepare_start(state.container_id) if self.journals else ""
         async with self._data_inspector.guard_start(
             state.container_id,
             is_job=entry.is_job,
@@ -597,7 +596,8 @@ class TaskStepExecutor:
         ) as rival:
             if rival:
                 return StepFailed(f"waits: {rival}", RIVAL_POLL_INTERVAL_S)
-            return await self._start_with_leases(work, state)
+            event = await self._start_with_leases(work, state)
+        return replace(event, warning=warning) if isinstance(event, ContainerStarted) else event
 
     async def _start_with_leases(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         if not await self._context.authorize_container_start(work):

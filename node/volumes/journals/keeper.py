@@ -90,10 +90,13 @@ class JournalKeeper:
                     await self.try_to_recover(record.container_id)
             await clock.sleep(RETRY_INTERVAL_S)
 
-    async def prepare_start(self, container_id: str) -> None:
-        """Complete the files of a container that has never run, and record it."""
+    async def prepare_start(self, container_id: str) -> str:
+        """Complete the files of a container that has never run, and record it.
+
+        Returns a warning for its task if a journal of one of those files is set aside, or "".
+        """
         if (record := await self._describe(container_id)) is None:
-            return
+            return ""
         self._records.pop(container_id, None)  # of a start that has failed
         for file in record.files:
             async with self._lock(file.path):
@@ -105,6 +108,16 @@ class JournalKeeper:
                     for kept in await _call(partial(files.apply_copies, file.path, aside)):
                         self._report_stale(file, kept, "the database file has changed since")
         await self.track(container_id)
+        return await asyncio.to_thread(self._describe_stale, record)
+
+    def _describe_stale(self, record: JournalRecord) -> str:
+        for file in record.files:
+            if kept := sorted(self._directory.glob(f"{file.aside_prefix}-*")):
+                return (
+                    f"{file.target} may lack commits: a journal did not match the file, and is "
+                    f"kept on the node as {kept[0]}; delete it if you have replaced the database"
+                )
+        return ""
 
     async def track(self, container_id: str) -> None:
         """Record any container, also one of Compose or of an earlier release."""

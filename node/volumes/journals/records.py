@@ -5,6 +5,7 @@ All functions block.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 from dataclasses import asdict, dataclass, replace
@@ -24,6 +25,11 @@ class MountedFile:
     target: str
     inode: int
     mtime_ns: int
+
+    @property
+    def aside_prefix(self) -> str:
+        """Return how the paths of its stale journals begin, below the directory of the records."""
+        return f"stale/{hashlib.sha256(os.fsencode(self.path)).hexdigest()[:8]}"
 
 
 @dataclass(slots=True)
@@ -69,7 +75,7 @@ class JournalRecord:
     def locate_aside(self, directory: Path, file: MountedFile) -> Path:
         """Return where a file's stale journals are kept, without their suffix."""
         number, name = self.files.index(file), os.path.basename(file.path)
-        return directory / "stale" / f"{self.container_id[:12]}-{number}-{name}"
+        return directory / f"{file.aside_prefix}-{self.container_id[:12]}-{number}-{name}"
 
 
 def read_boot_id() -> str:

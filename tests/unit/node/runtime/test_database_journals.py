@@ -53,7 +53,7 @@ class Node(SqliteRuntime):
     def start(self, name, script=""):
         """Start a container as a task does."""
         self.create(name)
-        asyncio.run(self.keeper.prepare_start(name))
+        self.warning = asyncio.run(self.keeper.prepare_start(name))
         self.set_running(name, True)
         asyncio.run(self.keeper.track(name))
         if script:
@@ -70,8 +70,8 @@ class Node(SqliteRuntime):
         return Node(self.root / "other")
 
     def count_stale(self):
-        """Return how many journals were set aside."""
-        return len(list(self.root.glob("journals/stale/*")))
+        """Return how many journals were set aside, and are named in the last task's warning."""
+        return sum(str(path) in self.warning for path in self.root.glob("journals/stale/*"))
 
 
 @pytest.fixture(params=["/", ""], ids=["layer", "engine"])
@@ -124,7 +124,7 @@ def test_the_next_container_has_all_commits_and_no_unfinished_transaction(node, 
     node.set_running("b", False)
     asyncio.run(node.keeper.recover("b"))
     assert count_rows(node.database) == count_rows(node.locate("a")) == 65
-    assert list(node.root.glob("journals/*")) == []
+    assert (list(node.root.glob("journals/*")), node.warning) == ([], "")
 
 
 @pytest.mark.parametrize("how", ["renamed", "overwritten", "backdated", "after the exit"])
@@ -268,7 +268,8 @@ async def test_a_task_does_not_start_end_or_lose_its_container_before_the_recove
     state = TaskState(work.task.task_id, work.task.slot, container_id=container_id)
     with pytest.raises(Unavailable, match="disk full"):
         await steps.start(work, state)
-    await runtime.start(container_id)
+    journals.prepare_start = AsyncMock(return_value="may lack commits")
+    assert (await steps.start(work, state)).warning == "may lack commits"
     for _ in ("running", "exited"):
         with pytest.raises(Unavailable, match="disk full"):
             await steps.stop(work, state, decide_stop(StopCause.ORDERED))
