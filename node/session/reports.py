@@ -76,6 +76,7 @@ SendToLeader = Callable[[Up], Awaitable[None]]
 ReportLoop = Callable[[SendToLeader], Coroutine[None, None, None]]
 
 ENTRIES_MAX: Final = 256  # a volume with more entries than this counts as having data
+FILES_PER_POLL: Final = 8  # so many of the image's files in a volume are checked for an edit
 IMAGE_COPY_MAX_S: Final = 60.0  # files that arrive in a new volume later than this count as data
 
 
@@ -329,12 +330,16 @@ def _to_node_volume(volume: Volume) -> NodeVolume:
     )
 
 
-def has_files(directory: str, used_unix_s: float = 0.0) -> bool:
+def has_files(
+    directory: str, used_unix_s: float = 0.0, unchanged: dict[str, int] | None = None
+) -> bool:
     """Return False only if a volume has no regular file other than those of its image; blocks.
 
     Args:
         used_unix_s: When a container with it last started or exited; 0: none has.
+        unchanged: The inodes of the image's files that need no check, by path. Others are added.
     """
+    unchanged = {} if unchanged is None else unchanged
     pending, count, files = [directory], 0, []
     try:
         while pending:
@@ -343,13 +348,18 @@ def has_files(directory: str, used_unix_s: float = 0.0) -> bool:
                     count += 1
                     if count > ENTRIES_MAX:
                         return True
+                    if unchanged.get(entry.path) == entry.inode():
+                        continue
                     if entry.is_file(follow_symlinks=False):
                         files.append(entry)
                     elif entry.is_dir(follow_symlinks=False):
                         pending.append(entry.path)
-        return bool(files) and not _are_from_image(files, directory, used_unix_s)
+        if files and not _are_from_image(files, directory, used_unix_s):
+            return True
     except OSError:  # in doubt, it has files
         return True
+    unchanged.update((file.path, file.inode()) for file in files)
+    return False
 
 
 def _are_from_image(files: Iterable[os.DirEntry[str]], directory: str, used_unix_s: float) -> bool:
@@ -392,6 +402,7 @@ class AnonymousVolumeInspector:
         self._list_slot_tasks = list_slot_tasks
         self._directories: dict[str, str] = {}
         self._used_unix_s: Mapping[str, float] = {}
+        self._unchanged: dict[str, dict[str, int]] = {}
         self.empty: Mapping[str, str] = {}
         self.unused: set[str] = set()
 
@@ -407,6 +418,7 @@ class AnonymousVolumeInspector:
             with contextlib.suppress(DrayError):  # in doubt, the volume is kept
                 known[name] = await self._runtime.find_volume_directory(name)
         self._used_unix_s = {volume.name: volume.used_unix_s for volume in volumes}
+        self._unchanged = {name: {} for name in known}
         self.empty = await asyncio.to_thread(self._filter_empty, known) if known else {}
         self.unused = {name for name, slot in slots.items() if await self._is_unused(name, slot)}
         return {*self.empty, *self.unused}
@@ -418,7 +430,13 @@ class AnonymousVolumeInspector:
         return await asyncio.to_thread(set, names) if paths else set()
 
     async def has_new_files(self) -> bool:
-        """Return whether one of the empty volumes has got a file; the engine is not asked."""
+        """Return whether one of the empty volumes has got a file; the engine is not asked.
+
+        A new file is noticed at once. The image's files take turns, which saves most of the time.
+        """
+        for files in self._unchanged.values():
+            for path in list(files)[:FILES_PER_POLL]:
+                del files[path]
         return await asyncio.to_thread(self._filter_empty, self.empty) != self.empty
 
     async def _is_unused(self, name: str, slot: SlotKey) -> bool:
@@ -436,5 +454,5 @@ class AnonymousVolumeInspector:
         return {
             name: path
             for name, path in directories.items()
-            if path and not has_files(path, self._used_unix_s[name])
+            if path and not has_files(path, self._used_unix_s[name], self._unchanged[name])
         }

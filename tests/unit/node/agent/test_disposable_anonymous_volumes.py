@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,6 +14,7 @@ from dray.errors import Unavailable
 from dray.model import AttemptState
 from dray.node.agent.core.task import TaskState
 from dray.node.runtime.interface import MountedVolume
+from dray.node.session import reports
 from dray.node.session.reports import ENTRIES_MAX, AnonymousVolumeInspector, has_files
 from tests.support.builders import a_slot, task_id
 
@@ -90,3 +93,19 @@ async def test_a_volume_that_the_slots_running_task_does_not_mount_is_dispensabl
     (tmp_path / "table").touch()
     inspector = build_inspector(tmp_path, state, "new")
     assert await inspector.list_dispensable(VOLUMES) == inspector.unused == names
+
+
+@pytest.mark.parametrize(("name", "polls"), [("upload", 1), ("7", 3)])
+def test_a_poll_checks_new_files_and_a_few_of_the_image(tmp_path, monkeypatch, name, polls):
+    """An edit is noticed when the file's turn comes."""
+    (volume := tmp_path / "_data").mkdir()
+    for number in range(3 * reports.FILES_PER_POLL):
+        (volume / str(number)).touch()
+        os.utime(volume / str(number), (1, 1))
+    inspector = build_inspector(volume)
+    assert asyncio.run(inspector.list_dispensable(VOLUMES)) == {"old"}
+    monkeypatch.setattr(reports, "_are_from_image", check := Mock(wraps=reports._are_from_image))
+    assert not asyncio.run(inspector.has_new_files())
+    assert len(check.call_args.args[0]) == reports.FILES_PER_POLL
+    (volume / name).write_text("written")
+    assert True in [asyncio.run(inspector.has_new_files()) for _ in range(polls)]
