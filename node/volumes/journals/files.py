@@ -19,6 +19,8 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from dray.node.resources.core.mounts import parse_network_mounts
+from dray.node.volumes.capture.mounts import is_within
 from dray.node.volumes.journals.core import JOURNAL_SUFFIXES, Read, Recovery, parse_journal
 from dray.node.volumes.tree import FileTree
 
@@ -66,6 +68,13 @@ def find_layer(pid: int) -> str:
         if line.split()[4] == b"/" and (match := re.search(rb",upperdir=(/[^,]+)", line)):
             return os.fsdecode(match[1])
     return ""
+
+
+def is_shared(path: str) -> bool:
+    """Return whether a real path is on a network file system, where other nodes can write."""
+    mounts = parse_network_mounts(os.fsdecode(Path("/proc/self/mountinfo").read_bytes()))
+    exports = [mount.export for mount in mounts if is_within(path, mount.path)]
+    return bool(exports and exports[-1])
 
 
 def resolve_links(root: str, path: str) -> str:

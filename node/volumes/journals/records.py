@@ -10,11 +10,13 @@ import json
 import os
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Final
 
 from dray.node.volumes.journals import core, files
 from dray.node.volumes.journals.core import FileVersion, Recovery
 from dray.utils.atomic_files import write_file
+
+_CHECKPOINT_MAX_S: Final = 5.0  # from the last write of a journal to that of its database
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +172,10 @@ class FileJournals:
         is_resumed = self.record.recovering == self.file.path
         # A power cut can lose the journal's latest time, although its content is on the disk.
         has_rebooted = self.record.boot_id != read_boot_id()
+        # The engine dates the exit to the reboot, so that time does not reveal a failover.
+        is_much_newer = status.st_mtime > journal_status.st_mtime + _CHECKPOINT_MAX_S
+        if has_rebooted and is_much_newer and not is_resumed and files.is_shared(self.file.path):
+            return "another node may have written to the database file"
         is_time_unreliable = has_rebooted and status.st_mtime_ns >= self.file.mtime_ns
         return core.explain_stale_journal(
             FileVersion(self.file.inode, self.file.mtime_ns),

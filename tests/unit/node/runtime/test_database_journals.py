@@ -14,7 +14,15 @@ import pytest
 
 from dray.clock import SystemClock
 from dray.errors import NotFound, Unavailable
-from dray.model import ContainerSpec, ImageOptions, Mount, MountKind, ProjectParts, VolumeOptions
+from dray.model import (
+    ContainerSpec,
+    ImageOptions,
+    Mount,
+    MountKind,
+    NetworkMount,
+    ProjectParts,
+    VolumeOptions,
+)
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.agent.core.stop_gate import StopCause, decide_stop
 from dray.node.agent.core.task import TaskState
@@ -159,6 +167,19 @@ def test_a_database_that_is_newer_than_its_journal_may_still_need_it(node, cause
     node.set_running("a", False)
     node.start("b")
     assert count_rows(node.locate("b")) == 20
+
+
+def test_a_returning_node_leaves_a_shared_file_that_has_changed(node, monkeypatch):
+    """Its service has failed over, and the old pages would corrupt the live database."""
+    node.start("a", CREATE_TABLE + insert(20))
+    set_time(f"{node.locate('a')}-wal", -60)
+    run_and_crash(node.database, f"{insert(7)} pragma wal_checkpoint(truncate)")
+    share = NetworkMount(str(node.database.parent), "nfs4 nas:/data")
+    monkeypatch.setattr(files, "parse_network_mounts", lambda _: (share,))
+    monkeypatch.setattr(records, "read_boot_id", lambda: "another")
+    node.set_running("a", False)
+    node.start("b")
+    assert (count_rows(node.locate("b")), node.count_stale()) == (7, 1)
 
 
 @pytest.mark.parametrize("is_copy", [False, True])
