@@ -241,16 +241,19 @@ class _Planner:
         is_job = not name or (service is not None and service.mode.kind in JOB_KINDS)
         if is_job or (service is not None and service.dray.volume_loss is VolumeLoss.ACCEPT):
             return
+        opt_out = "set `x-dray.volume_loss: accept`"
+        if any(not mount.read_only for mount in setup.mounts):
+            opt_out += " for the import only, since that also lets a failover give up its volumes"
         if setup.unmounted_databases:
             paths = join_truncated(setup.unmounted_databases, _NAMES_SHOWN_MAX)
             self._plan.obstacles.append(
                 f"{name}: {container.name} has a database outside its mounts, at {paths} (copy it "
-                "out with `docker cp` and mount it, or set `x-dray.volume_loss: accept`)"
+                f"out with `docker cp` and mount it, or {opt_out})"
             )
         elif setup.inspection_error:
             self._plan.obstacles.append(
                 f"{name}: it is unknown whether {container.name} has a database outside its "
-                f"mounts: {setup.inspection_error} (retry, or set `x-dray.volume_loss: accept`)"
+                f"mounts: {setup.inspection_error} (retry, or {opt_out})"
             )
 
     def _keep(self, container: ComposeContainer, service: ServiceSpec | None) -> None:

@@ -7,6 +7,7 @@ by applying the project, or while nothing uses the volume.
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from dray.errors import FailedPrecondition, NotFound
 from dray.machine.core.capabilities import Use
@@ -21,6 +22,8 @@ from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+
+_ANONYMOUS_LEASES_WIRE_MINOR: Final = 18  # older nodes do not stop the writer of such a volume
 
 
 def choose_destination(
@@ -130,7 +133,12 @@ def is_conversion_by_default(group: VolumeGroup) -> bool:
 
 
 def explain_premature_conversion(view: ReplicationView, group: VolumeGroup) -> str:
-    """Return why a default would stop a group's services without giving it a replica."""
+    """Return why a conversion would stop a group's services without giving it a safe replica."""
+    if any(volume.pin.anonymous_key and not volume.state.is_pooled for volume in group.volumes):
+        for node_id, node in view.observed.nodes.items():
+            is_older = node.info is not None and node.info.wire_minor < _ANONYMOUS_LEASES_WIRE_MINOR
+            if is_older and not view.is_lost(node_id):
+                return f"it is anonymous, and waits for the upgrade of {view.name_of(node_id)}"
     if not is_conversion_by_default(group) or all(v.state.is_pooled for v in group.volumes):
         return ""
     if gap := view.explain_gap(group.node_id, Use.REPLICATION):

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from dray.cluster.node_messages import LayerDatabase
 from dray.model import ServiceKey, has_data
+from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_owned_volumes
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
 from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
 from dray.scheduler.state.core.symptoms import Symptom
@@ -40,7 +41,8 @@ def suggest_volume(snapshot: Snapshot, key: ServiceKey, database: LayerDatabase)
         directory, last_step = "/data", "keep the database in /data"
     line = f"volumes: [{json.dumps(f'{key.service}-data:{directory}', ensure_ascii=False)}]"
     # `accept` would also give up the service's volumes.
-    has_volumes = has_data(snapshot.services[key].spec.task.container)
+    container = snapshot.services[key].spec.task.container
+    has_volumes = has_data(container) or bool(list_owned_volumes(snapshot, key))
     opt_out = "keep it on a tmpfs" if has_volumes else "add `x-dray: {volume_loss: accept}`"
     return (
         f"save it with dray cp, add `{line}` to {key.service}, declare that volume, and "

@@ -192,6 +192,8 @@ def test_a_database_that_may_be_inside_a_container_is_an_obstacle(setup, state):
     [obstacle] = plan_web("", container).obstacles
     assert obstacle.startswith("web: ")
     assert plan_web("x-dray: {volume_loss: accept}", container).obstacles == []
+    with_data = a_container(state=state, mounts=(ANONYMOUS,), **setup)
+    assert "for the import only" in plan_web("volumes: [/data]", with_data).obstacles[-1]
 
 
 def test_a_lost_image_is_replaced_only_with_the_users_consent():
