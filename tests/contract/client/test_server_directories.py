@@ -226,3 +226,12 @@ async def test_a_node_polls_only_once_it_has_a_directory(tmp_path, up, monkeypat
             assert await timeouts.get() == feature.HOST_PATH_INTERVAL_S
         finally:
             await cancel_and_discard(loop)
+
+
+async def test_an_empty_file_of_a_server_is_used_there(tmp_path, up):
+    """`touch app.db` is the usual way to prepare the mount of a database."""
+    async with two_nodes(tmp_path) as (rig, _):
+        await rig.write({"server/site/app.db": ""})
+        await up(rig, "server/site", "./app.db:/srv/app.db")
+        [pin] = rig.made.first.mirror.snapshot.volume_pins.values()
+        assert (pin.node_name, pin.host_path) == ("n1", str(tmp_path / "server/site/app.db"))
