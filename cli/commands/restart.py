@@ -53,6 +53,7 @@ async def _restart_services(
 ) -> ExitCode:
     from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
+    from dray.cli.workflows.services.databases import confirm_deleted_databases
     from dray.cli.workflows.wait.converged import report_changes_and_wait
     from dray.cli.workflows.wait.pre_stop_failures import HookWatch
     from dray.client import Write
@@ -66,6 +67,12 @@ async def _restart_services(
                 context.warn("nothing to restart")
                 return ExitCode.CONVERGED
             names = [name for name in names if name in selected]
+        await confirm_deleted_databases(
+            context,
+            client.restart_services(
+                project, names, Write(dry_run=True), skip_dependents=args.no_deps
+            ),
+        )
         hooks = await HookWatch.begin(client, project)
         reply = await client.restart_services(project, names, write, skip_dependents=args.no_deps)
         changes, revision = {change.service: change for change in reply.services}, reply.revision

@@ -29,4 +29,4 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     project, names = parse_services(args.services, args, context)
     local = load_local_project(args, context, project)
-    return asyncio.run(stop_services(args, context, project, names, local))
+    return asyncio.run(stop_services(args, context, project, names, local, may_ask=True))

@@ -11,6 +11,7 @@ from typing import Final
 from dray.views.text import join_truncated
 
 DIGEST_BYTES: Final = 4
+DELETED_DATABASE_WARNING: Final = "this deletes the database in the container of"  # in a dry run
 _VARIABLE_BIT: Final = 0x80  # in a digest's first byte
 _SUBJECTS_SHOWN_MAX: Final = 5
 _CHOOSE_NODE: Final = "choose the node with deploy.placement.constraints"

@@ -30,6 +30,7 @@ from dray.scheduler.commands.commit import Committer, WriteIntent, WriteOutcome
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.preview import DryRunPlanner
 from dray.scheduler.planning.reconcile import ObservedState
+from dray.scheduler.planning.reconcile.data.layer_databases import list_deletion_warnings
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.state.core.lookup import project_of_request
@@ -151,15 +152,17 @@ class Writer:
         )
         after = dataclasses.replace(state, snapshot=draft.snapshot_after)
         fields = {field.name for field in dataclasses.fields(draft.reply)}
+        nodes = state.leader_state.observed.nodes if state.leader_state else {}
+        deleted = list_deletion_warnings(state.snapshot, draft.snapshot_after, nodes)
         if "actions" not in fields:
-            return HandlerResult(draft.reply, after)
+            return HandlerResult(draft.reply, after, tuple(deleted))
         planned = await self._previews.preview_plan(
             state.leader_state, draft.snapshot_after, project=draft.project
         )
         updates: dict[str, Any] = {"actions": planned.actions[:_DRY_RUN_ACTIONS_MAX]}
         if "unplaced" in fields:
             updates["unplaced"] = planned.unplaced[:_DRY_RUN_ACTIONS_MAX]
-        warnings = planned.warnings
+        warnings = (*deleted, *planned.warnings)
         if (more := len(planned.actions) - _DRY_RUN_ACTIONS_MAX) > 0:
             warnings = (f"{more} further tasks would change, which are not listed", *warnings)
         return HandlerResult(dataclasses.replace(draft.reply, **updates), after, warnings)

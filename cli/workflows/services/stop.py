@@ -32,9 +32,12 @@ async def stop_services(
     project: str,
     names: list[str],
     local: Loaded | None = None,
+    *,
+    may_ask: bool = False,
 ) -> ExitCode:
     """Stop some services of a project, or all, and wait as `args` says."""
     from dray.cli.base.connection import open_client
+    from dray.cli.workflows.services.databases import confirm_deleted_databases
     from dray.cli.workflows.wait.converged import report_changes_and_wait
     from dray.cli.workflows.wait.pre_stop_failures import HookWatch
     from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
@@ -46,6 +49,9 @@ async def stop_services(
         deployed = await fetch_services(client, project)
         services = select_services(project, deployed, others, local) if others or not names else {}
         stoppable, is_partial = _select_stoppable(context, project, services)
+        if may_ask and (replicas := dict.fromkeys(stoppable, 0)):
+            dry_run = client.scale_services(project, replicas, Write(dry_run=True), is_stop=True)
+            await confirm_deleted_databases(context, dry_run)
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)
         hooks = await HookWatch.begin(client, project)
         view = await _scale_to_zero(client, context, project, stoppable, write)

@@ -7,10 +7,11 @@ Updates, restarts and the failover from a lost node are not held: waiting would 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
+from dray.cluster.notices import DELETED_DATABASE_WARNING
 from dray.model import JOB_KINDS, AttemptState, ServiceKey, TaskAssignment, VolumeLoss
 from dray.names import NodeId
 from dray.scheduler.planning import reasons
@@ -48,6 +49,25 @@ def list_layer_databases(
     for task, layer in list_reported_layers(snapshot, node_id, node):
         if layer.databases:
             yield task, layer.databases[0]
+
+
+def list_deletion_warnings(
+    before: Snapshot, after: Snapshot, nodes: Mapping[NodeId, NodeObservation]
+) -> list[str]:
+    """Return a warning for each database that a write deletes by replacing or stopping a task."""
+    warnings = set()
+    for node_id, node in nodes.items():
+        for task, database in list_layer_databases(before, node_id, node):
+            key = task.slot.service_key
+            old, record = before.services[key].spec, after.services.get(key)
+            is_replaced = record is None or not record.spec.keeps_tasks_of(old)
+            replicas = record.spec.mode.replicas if record else 0
+            if is_replaced or replicas < min(task.slot.slot, old.mode.replicas):
+                warnings.add(
+                    f"{DELETED_DATABASE_WARNING} {key.project}/{key.service}, at {database.path}; "
+                    "`dray status` shows how to keep it"
+                )
+    return sorted(warnings)
 
 
 def find_reported_layer(
