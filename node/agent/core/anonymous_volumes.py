@@ -63,6 +63,18 @@ def list_pinned_volumes(work: AttemptSpec) -> dict[str, VolumeSpec]:
     }
 
 
+def describe_dropped_volume(work: AttemptSpec, targets: Iterable[str]) -> str:
+    """Return a warning if a task mounts nothing where its slot has a pinned volume, or ""."""
+    mounts, pinned = work.spec_entry.template.container.mounts, list_pinned_volumes(work)
+    mounted = {*targets, *(posixpath.normpath(mount.target) for mount in mounts)}
+    if not (path := min(pinned.keys() - mounted, default="")):
+        return ""
+    return (
+        f"it runs without its files in {path}, which is no longer a volume; to get them back, "
+        f"add `- {path}` to its volumes"
+    )
+
+
 def find_inherited_volume(work: AttemptSpec, target: str, volumes: Iterable[Volume]) -> str:
     """Return the name of the volume that the slot used last at a path; empty: there is none.
 

@@ -19,6 +19,7 @@ from dray.names import TaskId
 from dray.node.agent.core.anonymous_volumes import (
     build_anonymous_volume_request,
     build_last_used_labels,
+    describe_dropped_volume,
     find_inherited_volume,
     list_anonymous_mount_paths,
     list_pinned_volumes,
@@ -89,11 +90,13 @@ class AnonymousVolumeManager:
         if isinstance(declared, Refused):
             return declared
         targets = list_anonymous_mount_paths(spec, declared, files)
+        warning = describe_dropped_volume(work, targets)
         if not targets:
-            return self._volumes_by_task.setdefault(work.task.task_id, TaskVolumes())
+            return self._volumes_by_task.setdefault(work.task.task_id, TaskVolumes({}, warning))
         async with self._lock:
             chosen = await self._inherit_or_create_volumes(work, targets)
             if isinstance(chosen, TaskVolumes):
+                chosen = TaskVolumes(chosen.names_by_path, chosen.warning or warning)
                 self._volumes_by_task[work.task.task_id] = chosen
             return chosen
 
@@ -141,6 +144,8 @@ class AnonymousVolumeManager:
     async def record_volume_use(self, work: AttemptSpec, container_id: str) -> None:
         """Label the volumes of a task's container, which an earlier daemon may have created."""
         known = self._volumes_by_task.get(work.task.task_id)
+        if known is not None and known.warning:  # the slot now runs without one of its volumes
+            self._on_volume_changed()
         if work.has_task_scoped_volumes or (known is not None and not known.names_by_path):
             return
         container = await self._runtime.inspect(container_id, seen_within_s=INSPECT_CACHE_MAX_AGE_S)

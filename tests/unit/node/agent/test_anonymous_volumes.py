@@ -93,6 +93,16 @@ async def test_a_pinned_volume_takes_precedence_for_its_own_slot_only(node):
         assert (await node.volumes(2))["/data"] != "moved"
 
 
+async def test_a_task_warns_if_its_image_no_longer_has_a_pinned_volume(node):
+    """As under Compose, it runs without the files."""
+    pinned = VolumeSpec(f"{a_task(1).slot.service}.1.abcdef@/uploads", "old")
+    parts = ProjectParts("shop", volumes=(pinned,), creatable_volumes=("old",))
+    async with node.daemon():
+        await node.assign(a_task(1), parts=parts)
+        assert "/uploads" not in await node.volumes(1)
+        assert "without its files in /uploads" in node.report(1).reason
+
+
 async def test_a_missing_pinned_volume_is_not_replaced_by_an_empty_one(node):
     """The task reports it."""
     pinned = VolumeSpec(f"{a_task(1).slot.service}.1.abcdef@/data", "lost")
