@@ -68,7 +68,7 @@ class ProtectionView:
             yield "There are no defaults: only the keys in Compose files protect data."
         with_data = {data.project for data in self.reply.data}
         if unknown := [project for project in self.projects if project not in with_data]:
-            yield f"No volume or host path is deployed in: {join_truncated(unknown, _NAMES_SHOWN_MAX)}"
+            yield f"No data is mounted in: {join_truncated(unknown, _NAMES_SHOWN_MAX)}"
         if self.change is not None:
             changed = [data for data in self.reply.data if data.is_changed or data.needs_conversion]
             yield from self._list_copy_costs(changed, self.change.values)
