@@ -96,6 +96,11 @@ class NoticeKind(enum.Enum):
         "note",
     )
     SERVER_DIRECTORY_KEPT = _Style(Importance.UNMET)  # noqa: PIE796 - compared by identity
+    SERVER_DIRECTORY_COPIED = _Style(
+        Importance.DANGER,
+        "copied into volumes, so these paths do not show what containers write: {names}",
+        "note",
+    )
     MISSING_FILE = _Style(
         Importance.ADVICE, "missing, so created as directories despite their names: {names}"
     )

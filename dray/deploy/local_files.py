@@ -52,6 +52,10 @@ class _NotCopyableError(Exception):
     """A source cannot be copied; the message completes a sentence that begins with its path."""
 
 
+class _OutsideLinkError(_NotCopyableError):
+    """A directory has a link that leads to no file inside it."""
+
+
 def read_mount_source(path: str) -> MountSource:
     """Inspect a bind mount's local source, and read its files if they are small enough to copy."""
     try:
@@ -77,7 +81,8 @@ def read_mount_source(path: str) -> MountSource:
             kind = MountSourceKind.EMPTY_DIRECTORY
         return MountSource(kind, _read_directory(path), has_only_files=_has_only_files(path))
     except _NotCopyableError as error:
-        return MountSource(kind, not_copyable_reason=str(error))
+        is_small = isinstance(error, _OutsideLinkError) and _is_copyable_without_links(path)
+        return MountSource(kind, not_copyable_reason=str(error), has_outside_links=is_small)
     except OSError as error:
         return MountSource(kind, not_copyable_reason=f"cannot be read: {error.strerror}")
 
@@ -103,10 +108,18 @@ def _read_file(path: str) -> LocalFile:
     return LocalFile(content, status.st_mode & 0o555, status.st_uid, status.st_gid)
 
 
-def _read_directory(directory: str) -> dict[str, LocalFile]:
+def _is_copyable_without_links(directory: str) -> bool:
+    try:
+        _read_directory(directory, skips_links=True)
+    except (_NotCopyableError, OSError):  # the caller already has a reason to report
+        return False
+    return True
+
+
+def _read_directory(directory: str, *, skips_links: bool = False) -> dict[str, LocalFile]:
     files: dict[str, LocalFile] = {}
     size_bytes = 0
-    for name in _list_files(directory):
+    for name in _list_files(directory, skips_links=skips_links):
         try:
             files[name] = _read_file(os.path.join(directory, name))
         except _NotCopyableError as error:
@@ -125,7 +138,7 @@ def _has_only_files(directory: str) -> bool:
     )
 
 
-def _list_files(directory: str) -> tuple[str, ...]:
+def _list_files(directory: str, *, skips_links: bool = False) -> tuple[str, ...]:
     """List the files below a directory; a link counts if it leads to one of them.
 
     Any other link would lead elsewhere in a container, and a copy of its target could expose a
@@ -142,10 +155,12 @@ def _list_files(directory: str) -> tuple[str, ...]:
                 name = os.path.relpath(entry.path, directory)
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(entry.path)
+                elif skips_links and entry.is_symlink():
+                    continue
                 elif entry.is_file() and os.path.realpath(entry.path).startswith(inside):
                     names.append(name)
                 elif entry.is_symlink():
-                    raise _NotCopyableError(
+                    raise _OutsideLinkError(
                         f"contains {name}, a link that points to no file inside it"
                     )
                 else:

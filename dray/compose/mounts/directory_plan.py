@@ -208,6 +208,8 @@ class _DirectoryPlanner:
             return True
         if self._find_deployed_directory(bind) or bind.path in self._cluster.copied_paths:
             return False
+        if source.has_outside_links and self._choose_server_directory(bind):
+            return False
         # On its server, such a directory is filled by others: use it where it is.
         is_here = self._cluster.is_takeover or runs_on_this_host(self._cluster, bind.service)
         is_large = source.files is None and source.kind is not MountSourceKind.FILE

@@ -69,12 +69,14 @@ class MountSource:
             it cannot be copied.
         not_copyable_reason: Why not, as the end of a sentence that begins with its path.
         has_only_files: It has no link and no empty directory, which `files` cannot show.
+        has_outside_links: It is a small directory, and only its links keep it from being copied.
     """
 
     kind: MountSourceKind
     files: Mapping[str, LocalFile] | None = None
     not_copyable_reason: str = ""
     has_only_files: bool = True
+    has_outside_links: bool = False
 
     @property
     def has_content(self) -> bool:

@@ -119,6 +119,7 @@ class CheckoutDirectories:
             project = await self._shipping.keep_equal_trees(client, project)
         self._describe_new()
         self._describe_retired()
+        self._describe_copied()
         data = [self._label(path) for item in shipments for path in item.version.data_paths]
         if not self._cluster.is_takeover:
             self.notices += [Notice(NoticeKind.DATA_NOT_SENT, path) for path in data]
@@ -275,6 +276,16 @@ class CheckoutDirectories:
                 "file, use `dray volume cp`, or deploy from another checkout"
             )
             self.notices.append(Notice(NoticeKind.RETIRED_PATH, path.key, text))
+
+    def _describe_copied(self) -> None:
+        """Name the directories of this node that users could mistake for their volumes on it."""
+        for path in self._selected or ():
+            location = self._locations.get(path.key, DirectoryReport())
+            is_here = location.node in self._cluster.local_node_identifiers[:1]
+            is_copy = not (location.is_in_place or location.host_path or location.left_unix_s)
+            is_directory = self._files.read_source(path.path).kind is MountSourceKind.DIRECTORY
+            if is_here and is_copy and is_directory:
+                self.notices.append(Notice(NoticeKind.SERVER_DIRECTORY_COPIED, path.key))
 
     def _describe_new(self) -> None:
         new = sorted(

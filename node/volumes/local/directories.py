@@ -45,7 +45,7 @@ from dray.views import DirectoryReport
 
 PIECE_BYTES: Final = 1_048_576
 _SUBPATH_ENGINE_MIN: Final = 26  # the first Docker that mounts a part of a volume
-_ARRIVAL_TIMEOUT_S: Final = 10.0  # then the task reports that it waits
+_ARRIVAL_TIMEOUT_S: Final = 10.0  # then the task starts without the edits, or says that it waits
 _T = TypeVar("_T")
 
 
@@ -68,16 +68,17 @@ class LocalDirectories:
         Raises:
             Unavailable: The files have not arrived yet.
         """
+        may_wait = True
         while True:
             number = self._received.version
             with contextlib.suppress(NotFound):
-                return await self._prepare_mounts(mounts, parts, is_tenant)
-            await wait_at_most(self._received.wait(number), _ARRIVAL_TIMEOUT_S)
-            if self._received.version == number:
+                return await self._prepare_mounts(mounts, parts, is_tenant, may_wait)
+            if not may_wait:
                 raise Unavailable("waits for the files of a local directory; `dray up` sends them")
+            may_wait = await wait_at_most(self._received.wait(number), _ARRIVAL_TIMEOUT_S)
 
     async def _prepare_mounts(
-        self, mounts: Sequence[Mount], parts: ProjectParts, is_tenant: bool
+        self, mounts: Sequence[Mount], parts: ProjectParts, is_tenant: bool, may_wait: bool
     ) -> tuple[Mount, ...] | Refused:
         volumes = {volume.name: volume for volume in parts.volumes if volume.local}
         prepared, updated = [], set()
@@ -87,7 +88,9 @@ class LocalDirectories:
                 if volume is not None:
                     directory = await self._open(parts.project, volume.name)
                     if volume.name not in updated:
-                        await self._update_for_task(parts.project, volume, directory, mount)
+                        await self._update_for_task(
+                            parts.project, volume, directory, mount, may_wait
+                        )
                         updated.add(volume.name)
                     prepared.append(await self._mount_part(mount, volume, directory, is_tenant))
                 elif mount.kind is MountKind.TMPFS and mount.files_digest:
@@ -106,7 +109,12 @@ class LocalDirectories:
         return tuple(prepared)
 
     async def _update_for_task(
-        self, project: str, volume: VolumeSpec, directory: VolumeDirectory, mount: Mount
+        self,
+        project: str,
+        volume: VolumeSpec,
+        directory: VolumeDirectory,
+        mount: Mount,
+        may_wait: bool,
     ) -> None:
         """Update a volume; only its first version is worth keeping a service down for."""
         assert volume.local is not None
@@ -119,7 +127,8 @@ class LocalDirectories:
         try:
             report = await self._call(project, lambda: directory.update(digest, is_dry_run=False))
         except DrayError as error:
-            if await self._call(project, directory.is_unfilled):
+            is_on_its_way = may_wait and isinstance(error, NotFound)
+            if is_on_its_way or await self._call(project, directory.is_unfilled):
                 raise
             cause = error.message
         else:

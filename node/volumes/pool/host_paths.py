@@ -13,7 +13,7 @@ import os
 import posixpath
 import weakref
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
@@ -387,24 +387,28 @@ def _build_record(project: str, volume: VolumeSpec, path: str) -> HostPathRecord
 
 def _describe_problem(record: HostPathRecord) -> str:
     """Return what users should know about a path, as the rest of a sentence about it."""
+    return ". It ".join(_list_problems(record))
+
+
+def _list_problems(record: HostPathRecord) -> Iterator[str]:
     if record.is_retired and os.path.lexists(note := host_files.locate_retired_note(record)):
-        return (
+        yield (
             "is retired, because its data is now on another node. "
-            f"Change the jobs that use this path, then remove {note}"
+            "Bring it back with `dray volume move`, "
+            f"or change the jobs that use this path and remove {note}"
         )
     is_mounted = record.should_be_live and record.left_unix_s
     if is_mounted and (disks := host_mounts.list_disks_below(record.real_path)):
-        return (
+        yield (
             f"has another file system at {disks[0]}, which replicas, backups and moves lack. "
             "Mount it outside of this directory"
         )
     if record.unmerged_path and os.path.lexists(record.unmerged_path):
-        return (
+        yield (
             "was being written to while it did not show the volume. Those files are now in "
             f"{record.unmerged_path}: restart the programs that have them open, "
             "copy back what you need, then remove them"
         )
-    return ""
 
 
 async def _call(function: Callable[..., _T], *arguments: object) -> _T:

@@ -81,6 +81,7 @@ CLAIMS_MAX: Final = 1_000
 OVERWRITTEN_PATHS_MAX: Final = 1_000
 FORWARD_TIMEOUT_S: Final = 600.0  # for copying and comparing files
 _FIRST_NODE_TIMEOUT_S: Final = 15.0  # for nodes to connect to a new leader
+_HOLD_TIMEOUT_S: Final = 15.0  # enough to convert or move a small volume
 _CONCURRENT_NODES_MAX: Final = 8
 
 
@@ -252,6 +253,8 @@ class DirectoryHandlers(RelayHandlers):
             stored = await self._environment.store.get(project_key(project))
             if stored.item is not None:
                 await self._environment.mirror.wait_revision(stored.item.mod_revision)
+        elif request.dry_run:  # the first call of a deployment
+            await self._wait_while_held(VolumeKey(project, volume.name))
         state = self._states.current()
         snapshot = state.snapshot
         if _writes_files(command) and not any(
@@ -282,6 +285,12 @@ class DirectoryHandlers(RelayHandlers):
                 raise result
             reports.append(result)
         return HandlerResult(UpdateDirectoryResponse(reports=tuple(reports)), state)
+
+    async def _wait_while_held(self, key: VolumeKey) -> None:
+        async for _ in poll(self._environment.clock, 0.25, _HOLD_TIMEOUT_S):
+            pin = self._environment.mirror.snapshot.volume_pins.get(key)
+            if pin is None or not pin.is_held:
+                return
 
     async def _update_copy(self, command: DirectoryCommand, node_id: NodeId) -> DirectoryReport:
         environment, project, volume = self._environment, command.project, command.volume

@@ -37,6 +37,7 @@ from dray.scheduler.commands.core.rules.directories import (
 )
 from dray.scheduler.commands.core.rules.places import (
     list_replaced_directory_warnings,
+    list_tenant_directory_warnings,
     list_unshared_warnings,
 )
 from dray.scheduler.commands.core.rules.secret_history import choose_secret_values
@@ -134,6 +135,7 @@ class ProjectWriteHandlers(Handlers):
                     before, snapshot, spec.name, parse_user_name(request.header.caller)
                 ),
                 *list_replaced_directory_warnings(before, snapshot, spec.name),
+                *list_tenant_directory_warnings(before, snapshot, spec.name),
                 *list_missing_target_warnings(snapshot, spec),
                 *list_ipv6_warnings(snapshot.cluster, spec, deployed),
                 *list_set_notes(before, result.state, spec.name, self._environment.ids),

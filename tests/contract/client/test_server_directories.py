@@ -7,28 +7,44 @@ import json
 import shutil
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from dray.cluster.directories import make_directory_volume_name
+from dray.compose.mounts.directory_plan import plan_directories
+from dray.compose.mounts.local_mounts import LocalMountSources
 from dray.compose.mounts.mount_plan import ClusterFacts
 from dray.deploy import local_files
+from dray.deploy.directories.shipping import Shipping
 from dray.errors import FailedPrecondition, Unavailable
-from dray.model import LocalDirectory, NodeCondition, ServerDirectory, VolumeSpec
+from dray.model import (
+    LocalDirectory,
+    Mount,
+    MountKind,
+    NodeCondition,
+    ProjectParts,
+    ProjectSpec,
+    ServerDirectory,
+    VolumeSpec,
+)
 from dray.node.features.directories import feature
 from dray.node.system.signals import cancel_and_discard
-from dray.scheduler.features.directories.core import list_mirror_users
+from dray.node.volumes.local import directories
+from dray.scheduler.features.directories import feature as handlers
+from dray.scheduler.features.directories.core import Version, list_mirror_users
 from dray.scheduler.features.directories.mirroring import MirroredDirectory
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.scheduler.store.interface import Put
 from dray.views import DataEntry, DataInventory, DirectoryClaim
 from tests.contract.client.commands import run_command
-from tests.contract.client.directory_nodes import two_nodes
-from tests.support.builders import node_id, task_id
+from tests.contract.client.directory_nodes import NAME, two_nodes
+from tests.support.builders import a_container, a_service, node_id, task_id
 
 SHARED = VolumeKey("cms", make_directory_volume_name("cms", "../shared"))
 CERTS = "./certs:/certs:ro"
@@ -235,3 +251,78 @@ async def test_an_empty_file_of_a_server_is_used_there(tmp_path, up):
         await up(rig, "server/site", "./app.db:/srv/app.db")
         [pin] = rig.made.first.mirror.snapshot.volume_pins.values()
         assert (pin.node_name, pin.host_path) == ("n1", str(tmp_path / "server/site/app.db"))
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_an_import_keeps_certbots_directories_live(tmp_path, is_large):
+    """The links of `live` lead out of it. Only a large directory becomes a volume."""
+    paths = [tmp_path / name for name in ("certs", "certs/live", "certs/archive")]
+    for path in paths:
+        path.mkdir()
+    (paths[2] / "pem").write_text("key")
+    (paths[1] / "pem").symlink_to("../archive/pem")
+    (paths[1] / "other").write_bytes(bytes(2_000_000 * is_large))
+    mounts = tuple(Mount(MountKind.BIND, str(path), f"/{path.name}", True) for path in paths)
+    plan = plan_directories(
+        ProjectSpec("site", (a_service("web", container=replace(a_container(), mounts=mounts)),)),
+        LocalMountSources(str(tmp_path), local_files.read_mount_source),
+        ClusterFacts(has_directories=True, is_takeover=True, server_node="n1"),
+    )
+    assert [path.key for path in plan.paths] == ["./certs"] * is_large
+    assert len(plan.server_directories) == (0 if is_large else 3)
+
+
+async def test_up_on_a_server_names_a_directory_that_was_only_copied(tmp_path, up):
+    """Earlier releases copied most directories, also on their own server."""
+    async with two_nodes(tmp_path) as (rig, _):
+        await rig.write({"server/shared/a": "1", "server/site/data/a": "1"})
+        pin = VolumePin(SHARED.project, SHARED.volume, node_id(1), is_made=True)
+        await rig.made.write(Put(volume_key(pin.project, pin.volume), encode(pin)))
+        assert "do not show" in await up(rig, "server/cms", "../shared:/s")
+        assert "do not show" not in await up(rig, "server/site", "./data:/s")
+
+
+async def test_up_waits_for_a_short_conversion(tmp_path, monkeypatch):
+    """It often follows `dray cluster protect` at once."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.up()
+        await rig.start(client, 1)
+        pin, key = VolumePin("shop", NAME, node_id(1), 1, True), volume_key("shop", NAME)
+        held = replace(pin, replication=VolumeReplication(is_held=True))
+        await rig.made.write(Put(key, encode(held)))
+
+        async def release_after_one_attempt(*_):
+            yield 0.0
+            await rig.made.write(Put(key, encode(pin)))
+
+        monkeypatch.setattr(handlers, "poll", release_after_one_attempt)
+        await rig.write({"laptop/conf/a": "edited"})
+        assert ((await rig.up())[0], (await rig.read())["a"]) == (0, "edited")
+
+
+@pytest.mark.parametrize("does_arrive", [True, False])
+async def test_a_task_waits_briefly_for_its_edits(tmp_path, monkeypatch, does_arrive):
+    """Its assignment may be faster than the files; without them, it starts all the same."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.up()
+        await rig.start(client, 1)
+        await rig.write({"laptop/conf/a": "edited"})
+        with monkeypatch.context() as patch:
+            patch.setattr(Shipping, "update", AsyncMock())
+            await rig.up()
+        contents = tmp_path / "n1/shop/contents"
+        parts = ProjectParts("shop", volumes=(await client.get_project("shop")).spec.volumes)
+        version = Version("shop", parts.volumes[0].local.digest)
+        await handlers.copy_version(rig.made.first.environment, version, node_id(2))
+        await asyncio.to_thread(shutil.rmtree, contents)
+
+        async def wait(arrival, _):
+            arrival.close()
+            if does_arrive:
+                await handlers.copy_version(rig.made.first.environment, version, node_id(1))
+            return does_arrive
+
+        monkeypatch.setattr(directories, "wait_at_most", wait)
+        node, mounts = rig.nodes[node_id(1)], (Mount(MountKind.VOLUME, NAME, "/conf"),)
+        assert await node.directories.prepare_mounts(mounts, parts, is_tenant=False) == mounts
+        assert (await rig.read())["a"] == ("edited" if does_arrive else "1")

@@ -56,3 +56,15 @@ async def test_every_call_needs_the_allowance_for_the_host_path():
                     await call()
             response = await tenant.locate_directories("shop", server_directories=[DIRECTORY])
             assert "tenant" in response.server_directories[0].problem
+
+
+async def test_an_admin_is_told_once_that_tenants_need_an_allowance():
+    """They lose `exec` and their edits otherwise."""
+    project = build_project("web", mount_server_directory(DIRECTORY, MOUNT))
+    async with (
+        two_tenants() as (made, log_in),
+        made.client(made.first, tls=log_in("root")) as admin,
+    ):
+        for is_new in (True, False):
+            warnings = (await admin.apply_project(project)).header.warnings
+            assert any("host_path=/srv/conf" in text for text in warnings) == is_new

@@ -129,6 +129,8 @@ def test_the_path_follows_the_data_through_a_restore_and_a_reboot(server):
     assert (read(server.path), server.is_live()) == ({"file": "restored"}, True)
     assert {"early": ""} in server.read_old()
     assert "data.dray-old-" in server.find_problem()
+    run(server.paths.retire(NAME))
+    assert all(text in server.find_problem() for text in ("data.dray-old-", RETIRED_NOTE))
 
 
 def test_a_retired_path_stays_so_until_the_data_returns(server):

@@ -22,6 +22,7 @@ from dray.scheduler.planning.reconcile.data.places import (
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.views import Role
 from dray.views.text import join_truncated
 
 _SHARING_HINT: Final = (
@@ -102,6 +103,26 @@ def list_replaced_directory_warnings(before: Snapshot, after: Snapshot, project:
                     f"{mount.target} may lack its files, and does not follow their changes"
                 )
     return warnings
+
+
+def list_tenant_directory_warnings(before: Snapshot, after: Snapshot, project: str) -> list[str]:
+    """Return the servers' read-only directories that are new in a tenant's project."""
+    if not any(u.role is Role.TENANT and may_change(u, project) for u in after.users.values()):
+        return []
+
+    def list_directories(snapshot: Snapshot) -> set[tuple[str, str]]:
+        return {
+            (directory.key, directory.path)
+            for record in services_of(snapshot, project).values()
+            for mount in record.spec.task.container.mounts
+            if (directory := mount.server_directory) is not None
+        }
+
+    return [
+        f"{key} is now a server's directory, so this project's tenants need the allowance "
+        f"host_path={path} for its services; `dray up --overwrite {key}` makes it a copy"
+        for key, path in sorted(list_directories(after) - list_directories(before))
+    ]
 
 
 def _has_copy_at(snapshot: Snapshot, record: ServiceRecord, target: str, path: str) -> bool:
