@@ -13,6 +13,7 @@ from dray.scheduler.features.risks.core.losses import Baseline, Loss
 from dray.scheduler.planning.placement import RefusalReason
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
+from dray.scheduler.planning.reconcile.data.places import is_shared_place
 from dray.scheduler.planning.reconcile.data.protection import (
     explain_tenant,
     get_own_defaults,
@@ -77,6 +78,8 @@ def suggest_replication(
         if pin.volume.startswith("/"):
             path = pin.volume.partition("//")[0]
             return f"replace the bind mount {path} with a config or a replicated volume"
+        if is_shared_place(base.snapshot, pin):
+            return f"replace the shared directory {pin.host_path} with a replicated named volume"
         spec = find_volume_spec(base, pin)
         if spec is None or find_replication_obstacle(spec):
             return "dray cannot replicate this volume; run three members that replicate each other"

@@ -51,6 +51,8 @@ def list_host_path_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iter
         if pin.node_id != node_id and not report.is_retired:
             text = "is out of date, because its data is now on another node"
             text += f". It {report.problem}" if report.problem else ""
+        elif text and report.is_retired and (kept := _list_diverged(nodes, node_id, report)):
+            text += f". Writes that did not reach the other node are in volume {', '.join(kept)}"
         if text:
             subject, message = f"{pin.project}/{report.key}", f"{report.path} on {node.name} {text}"
             step = f"dray volume ls -p {pin.project}"
@@ -59,6 +61,12 @@ def list_host_path_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iter
             headline = f"volume {subject}: its path on {node.name} {state}"
             problem = replace(problem, headline=headline, cause=message)
             yield Symptom(f"host path on {node.name}", 0.0, problem)
+
+
+def _list_diverged(nodes: NodeObservations, node_id: NodeId, report: HostPathReport) -> list[str]:
+    """Return the volumes in which a node has kept what was written after the last snapshot."""
+    names = (f"{project}/{key}" for project, key in nodes[node_id].volume_keys.values())
+    return sorted(n for n in names if n.startswith(f"{report.project}/{report.key}.diverged"))
 
 
 def _list_reports(

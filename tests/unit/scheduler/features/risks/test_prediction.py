@@ -197,3 +197,12 @@ def test_a_default_volume_loss_removes_the_outage_of_a_replicated_volume():
     assert fix.startswith("dray cluster protect --volume-loss 1m;")
     cluster.protection = ProtectionRecord((ProtectionDefaults(volume_loss_max_s=60.0),))
     assert "n1 outage volume" not in cluster.predict(replica_ages_s=ages_s)
+
+
+def test_protect_is_not_suggested_for_a_shared_directory():
+    """It would give it no replica."""
+    cluster = Cluster().run("db", 1, data=True)
+    [(key, pin)] = cluster.pins.items()
+    cluster.pins[key] = pin = replace(pin, host_path="/srv/shared")
+    cluster.pins[VolumeKey("blog", "other")] = replace(pin, project="blog", volume="other")
+    assert "shared directory /srv/shared" in cluster.predict()["n1 outage volume"]

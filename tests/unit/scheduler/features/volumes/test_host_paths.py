@@ -71,3 +71,11 @@ def test_protect_names_the_path_beforehand(reports):
     assert data.is_host_path_live == bool(reports)
     shown = ProtectionView(GetProtectionResponse(data=(data,)), (), {}, ProtectionChange())
     assert any("/srv/data on n1" in note for note in shown.list_notes())
+
+
+def test_a_retired_path_names_the_volume_with_its_last_writes():
+    """The server's jobs are not stopped for a move."""
+    snapshot, nodes = observe({"is_retired": True, "problem": "is retired"}, {"node_id": N2})
+    node = replace(nodes[N1], volume_keys={"kept": ("shop", "./data.diverged-1")})
+    [symptom] = list_host_path_symptoms(snapshot, {N1: node})
+    assert "shop/./data.diverged-1" in symptom.problem.message
