@@ -42,6 +42,7 @@ from dray.model import (
 from dray.names import ClusterId
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import NodeObservation
+from dray.scheduler.planning.wall_clock import WallClock
 from dray.scheduler.state.core.cluster import HEALTH_PENDING_REASON
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -288,7 +289,7 @@ async def test_a_rollout_under_monitoring_has_not_converged() -> None:
     ("health", "restarts", "is_converged", "problems"),
     [
         (Health.NONE, 0, True, ()),
-        (Health.NONE, 1, False, ()),
+        (Health.NONE, 1, True, ()),
         (Health.HEALTHY, 1, True, ()),
         (Health.STARTING, 0, False, (HEALTH_PENDING_REASON,)),
     ],
@@ -296,12 +297,13 @@ async def test_a_rollout_under_monitoring_has_not_converged() -> None:
 async def test_a_leader_clock_set_back_does_not_delay_convergence(
     health: Health, restarts: int, is_converged: bool, problems: tuple[str, ...]
 ) -> None:
-    """A task that started in the future by it has no age: one that never ended counts as well."""
+    """A task keeps its age of ten minutes, although the clock is now before its start."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
         await client.apply_project(project_of(a_service("web", replicas=1)))
         await made.assign({1: [a_task(1, a_slot(1))]})
-        ahead_unix_s = SystemClock().unix_s() + 3_600.0
+        ahead_unix_s = SystemClock().unix_s() + 3_000.0
+        made.observed = replace(made.observed, wall_clock=WallClock(-3_600.0))
         started = replace(running(a_task(1), health=health), started_unix_s=ahead_unix_s)
         made.report(replace(started, restarts=restarts))
         made.lead()

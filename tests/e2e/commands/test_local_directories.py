@@ -14,7 +14,10 @@ x-idle: &idle
   command: [sleep, "9999"]
   deploy: {placement: {constraints: [node.hostname == host2]}, update_config: {monitor: 0s}}
 services:
-  app: {<<: *idle, user: "2000", volumes: ["./data:/data", "./src:/src:ro", "./new:/new"]}
+  app:
+    <<: *idle
+    user: "2000"
+    volumes: ["./data:/data", "./src/large:/src/large:ro", "./new:/new"]
   web: {<<: *idle, volumes: ["./data/www:/www:ro"]}
 """
 
