@@ -23,7 +23,7 @@ from dray.cluster.directories import (
 )
 
 # What a umask gives to a checkout's files: a change to one of these is no decision of a user.
-_CHECKOUT_MODES: Final = frozenset({0o644, 0o664, 0o755, 0o775})
+_CHECKOUT_MODES: Final = frozenset({0o644, 0o664, 0o666, 0o755, 0o775})
 
 
 class Right(enum.IntEnum):
@@ -135,6 +135,7 @@ class _Merge:
         self._earlier = [self._own, self._last] if self._own else list(by_origin.values())
         self._partial = _index(interrupted) if interrupted else {}
         self._follows_own_attempt = interrupted is not None and interrupted.origin == new.origin
+        self._default_modes = _list_default_modes(new)
         self._result = MergePlan()
         self._removed: set[str] = set()
         self._written: dict[str, Entry] = {}
@@ -187,7 +188,7 @@ class _Merge:
     def _plan_existing(self, new: Entry, found: Present) -> None:
         present, own = found.entry, self._own.get(new.path)
         old = self._last.get(new.path, own)
-        wanted = _merge_attributes(new, old, own, present)
+        wanted = _merge_attributes(new, old, own, present, self._default_modes)
         # An owner or a mode that a container has set stays.
         shipped = [entry for entry in (old, own) if entry and found.right]
         adjusted = wanted
@@ -239,7 +240,16 @@ class _Merge:
         self._result.writes.append(entry)
 
 
-def _merge_attributes(new: Entry, old: Entry | None, own: Entry | None, present: Entry) -> Entry:
+def _list_default_modes(manifest: Manifest) -> frozenset[int]:
+    """Return the modes that a checkout's umask may have given; GitLab's is 0, and some are 077."""
+    root_mode = manifest.entries[0].mode
+    is_umask = any(entry.mode == root_mode & 0o666 for entry in manifest.entries[1:])
+    return _CHECKOUT_MODES | {root_mode, root_mode & 0o666} if is_umask else _CHECKOUT_MODES
+
+
+def _merge_attributes(
+    new: Entry, old: Entry | None, own: Entry | None, present: Entry, default_modes: frozenset[int]
+) -> Entry:
     """Return an entry with the volume's owner and mode, unless a user has changed them.
 
     Checkouts differ in both without any decision. `own` is what this one has shipped before.
@@ -252,7 +262,7 @@ def _merge_attributes(new: Entry, old: Entry | None, own: Entry | None, present:
     is_chowned = own is None or (own.uid, own.gid) != (new.uid, new.gid)
     if new.flags & EntryFlag.OWNER_CHOSEN and is_chowned:
         merged = merged._replace(uid=new.uid, gid=new.gid)
-    is_chosen = new.mode != own.mode if own else new.mode not in _CHECKOUT_MODES
+    is_chosen = new.mode != own.mode if own else new.mode not in default_modes
     is_chosen = is_chosen or (new.kind is EntryKind.FILE and bool((new.mode ^ old.mode) & 0o100))
     return merged._replace(mode=new.mode) if is_chosen else merged
 

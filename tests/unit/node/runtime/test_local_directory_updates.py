@@ -225,6 +225,16 @@ def test_a_default_file_mode_from_another_checkout_does_not_change_the_mode(rig)
         assert (rig.volume / "key").stat().st_mode & 0o777 == expected
 
 
+@pytest.mark.parametrize("umask", [0, 0o027, 0o077])
+def test_the_umask_of_another_checkout_changes_nothing(rig, umask):
+    """Production must become neither writable for all, nor unreadable."""
+    write(rig.local, {"a": "1"})
+    rig.up()
+    rig.local.chmod(0o777 & ~umask)
+    (rig.local / "a").chmod(0o666 & ~umask)
+    assert [rig.up(origin=origin).changed_count for origin in ("ci", "ci")] == [0, 0]
+
+
 def test_database_files_are_sent_only_on_request_and_never_overwritten(rig):
     """A later deployment without the flag does not remove it."""
     data = {"pg/PG_VERSION": "17", "pg/base/1": "x", "app.db": SQLITE, "app.db-wal": "log"}
