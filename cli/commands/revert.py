@@ -11,6 +11,8 @@ from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.base.targets import add_project_flags, parse_target, project_from_flags
 
 if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.model import ProjectSpec
     from dray.views import RevertProjectDataResponse, RevertProjectResponse
 
 
@@ -76,6 +78,18 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
         return await report_changes_and_wait(client, context, args, name.project, view)
 
 
+async def _revert_directories(client: Client, context: Context, before: ProjectSpec) -> None:
+    from dray.deploy.directories.shipping import update_reverted_volumes
+    from dray.errors import DrayError
+
+    try:
+        after = (await client.get_project(before.name, with_environment=False)).spec
+        await update_reverted_volumes(client, before, after or before, context.warn)
+    except DrayError as error:
+        error.message = f"the services are being reverted, but not all files: {error.message}"
+        raise
+
+
 async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.base.connection import open_client, print_warnings
     from dray.cli.terminal.confirm import require_confirmation
@@ -97,7 +111,10 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
                 client, context, project, lambda text: require_confirmation(args, context, text)
             )
         else:
+            before = (await client.get_project(project, with_environment=False)).spec
             reply = await client.revert_project(project)
+            if before is not None and any(volume.local for volume in before.volumes):
+                await _revert_directories(client, context, before)
         print_warnings(context, reply.header)
         kept = (
             f" ({', '.join(reply.kept_secrets[:_SECRETS_SHOWN_MAX])})" if reply.kept_secrets else ""

@@ -14,14 +14,14 @@ from collections.abc import (
 from typing import Final, Protocol
 
 from dray import views
-from dray.cluster.directories import encode_frame_header, select_contents
+from dray.cluster.directories import Manifest, encode_frame_header, select_contents
 from dray.compose.mounts.directory_plan import set_mount_versions
 from dray.deploy.directories.messages import (
     build_conflict_error,
     describe_new_volume,
     describe_update,
 )
-from dray.deploy.directories.scan import PIECE_BYTES, SourceFiles
+from dray.deploy.directories.scan import PIECE_BYTES, DiskSource, LocalVersion, SourceFiles
 from dray.deploy.directories.versions import Shipment
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import ProjectSpec, VolumeSpec
@@ -141,7 +141,9 @@ class Shipping:
                 # The volume has the version already if a new container was faster.
                 had_version = not (report.added or report.problem or report.changed_count)
                 done = checks.get(report.node, report) if had_version else report
-                self._print(describe_update(shipment, done, is_dry_run=False))
+                is_new_volume = shipment.label in self._checks and not checks
+                if report.problem or not is_new_volume:
+                    self._print(describe_update(shipment, done, is_dry_run=False))
 
         await _run_for_each(update, [item for item in self._shipments if item.volume in deployed])
 
@@ -222,6 +224,24 @@ class Shipping:
             if left_bytes:
                 raise FailedPrecondition(f"{path} has changed while it was sent", hint="try again")
         yield bytes(buffer)
+
+
+async def update_reverted_volumes(
+    calls: DirectoryCalls, before: ProjectSpec, after: ProjectSpec, warn: Callable[[str], None]
+) -> None:
+    """Bring the versions that a revert has restored into their volumes, and name the files.
+
+    Otherwise they would arrive unannounced, whenever a container next starts.
+    """
+    versions = {volume.key: volume.local for volume in before.volumes}
+    shipments = [
+        Shipment(volume.key, LocalVersion(Manifest(), b"", volume.local.digest), volume)
+        for volume in after.volumes
+        if volume.local and volume.local.digest and volume.local != versions.get(volume.key)
+    ]
+    for shipment in shipments:
+        warn(f"note: the files that `dray up` has sent to {shipment.label} are reverted too")
+    await Shipping(after.name, shipments, DiskSource(), warn).update(calls, after.volumes)
 
 
 async def _pull(pieces: Iterator[bytes]) -> AsyncIterator[bytes]:

@@ -16,6 +16,7 @@ from dray.scheduler.features.directories import feature
 from dray.scheduler.features.directories.distribution import copy_version
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import DataEntry, DataInventory, DataWriter, DirectoryClaim, ProjectFile
+from tests.contract.client.commands import run_command
 from tests.contract.client.directory_nodes import COMPOSE, NAME, two_nodes
 from tests.contract.client.running_tasks import set_wire_minor
 from tests.support.builders import node_id
@@ -45,6 +46,21 @@ async def test_up_fills_a_volume_on_any_node_and_then_sends_edits(tmp_path, numb
         assert (await rig.up())[0] == 0
         assert (await client.get_project("shop")).spec == edited
         assert not (await client.remove_project("shop", remove_volumes=True)).volumes
+
+
+@pytest.mark.parametrize("text", ["bad", "container"])
+async def test_a_revert_brings_the_earlier_files_back_at_once_or_fails(tmp_path, text):
+    """It names them, and leaves what a container has written."""
+    async with two_nodes(tmp_path) as (rig, client):
+        assert (await rig.up())[0] == 0
+        await rig.start(client, 2)
+        compose = COMPOSE.replace("image: web", "image: web, environment: {A: b}")
+        await rig.write({"laptop/conf/a": "bad", "laptop/compose.yaml": compose})
+        assert (await rig.up())[0] == 0
+        await rig.write({"volume/a": text})
+        status, _, messages = await run_command(rig.made, "revert", "-d", "-p", "shop")
+        assert "./conf/a" in messages
+        assert (status, (await rig.read())["a"]) == ((0, "1") if text == "bad" else (1, text))
 
 
 async def test_overwrite_replaces_only_the_named_file(tmp_path):
