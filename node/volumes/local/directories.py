@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import os
 import posixpath
-import shutil
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import replace
@@ -35,9 +34,10 @@ from dray.node.runtime.core.volumes import (
 from dray.node.runtime.interface import HIDDEN_VOLUME_PREFIX, RefusalKind, Refused, Runtime
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.volumes.directories import parse_userns_offset, resolve_volume_directory
+from dray.node.volumes.local.adopted_files import link_or_copy, refresh_unused_copy
 from dray.node.volumes.local.files import ensure_tree
 from dray.node.volumes.local.merge import VolumeDirectory
-from dray.node.volumes.local.store import Upload, VersionStore, flush_files
+from dray.node.volumes.local.store import Upload, VersionStore
 from dray.node.volumes.local.users import find_container_user
 from dray.node.volumes.pool.blocking import run_to_end
 from dray.node.volumes.pool.runtime import get_host_paths
@@ -119,6 +119,9 @@ class LocalDirectories:
         """Update a volume; only its first version is worth keeping a service down for."""
         assert volume.local is not None
         self._update_failures.pop(volume.name, None)
+        if volume.local.is_file:
+            record = self._locate_copy_record(project, volume)
+            await self._call(project, refresh_unused_copy, record)
         if not (digest := volume.local.digest):
             return
         if content := mount.files_digest:
@@ -250,7 +253,8 @@ class LocalDirectories:
             if is_file:
                 directory = await self._runtime.find_volume_directory(volume.name)
                 target = posixpath.join(directory, posixpath.basename(volume.key))
-                await self._call(project, _link_or_copy, path, target)
+                record = self._locate_copy_record(project, volume)
+                await self._call(project, link_or_copy, path, target, record)
             await self.host_paths.add(project, volume, path)
         except BaseException:  # an empty volume would pass for the data
             await run_to_end(self._runtime.remove_volume(volume.name))
@@ -268,6 +272,9 @@ class LocalDirectories:
             containers = await self._runtime.list_mounts() if has_trees else ()
             mounted = {path for container in containers for path in container.read_only_paths}
             await self._call(project, store.sweep, now_unix_s, mounted)
+
+    def _locate_copy_record(self, project: str, volume: VolumeSpec) -> Path:
+        return self._root / project / "unused-copies" / volume.name
 
     async def _check_owner(self, project: str, name: str) -> None:
         volumes = await self._runtime.list_volumes((LABEL_VOLUME_PROJECT, project))
@@ -325,13 +332,3 @@ def _read_frames(store: VersionStore, digest: str, wanted: bytes) -> Iterator[by
                     yield bytes(buffer)
                     buffer.clear()
     yield bytes(buffer)
-
-
-def _link_or_copy(source: str, target: str) -> None:
-    try:
-        os.link(os.path.realpath(source), target)
-    except OSError:  # another file system
-        shutil.copy2(source, target)
-        status = os.stat(source)
-        os.chown(target, status.st_uid, status.st_gid)
-        flush_files([Path(target)])

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import shutil
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -29,6 +30,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.node.features.directories import feature
+from dray.node.runtime.core.volumes import plan_volumes
 from dray.node.system.signals import cancel_and_discard
 from dray.node.volumes.local import directories
 from dray.scheduler.features.directories import feature as handlers
@@ -247,6 +249,7 @@ async def test_a_node_polls_only_once_it_has_a_directory(tmp_path, up, monkeypat
 async def test_an_empty_file_of_a_server_is_used_there(tmp_path, up):
     """`touch app.db` is the usual way to prepare the mount of a database."""
     async with two_nodes(tmp_path) as (rig, _):
+        rig.nodes[node_id(1)].runtime.find_volume_directory = AsyncMock(return_value=str(tmp_path))
         await rig.write({"server/site/app.db": ""})
         await up(rig, "server/site", "./app.db:/srv/app.db")
         [pin] = rig.made.first.mirror.snapshot.volume_pins.values()
@@ -326,3 +329,23 @@ async def test_a_task_waits_briefly_for_its_edits(tmp_path, monkeypatch, does_ar
         node, mounts = rig.nodes[node_id(1)], (Mount(MountKind.VOLUME, NAME, "/conf"),)
         assert await node.directories.prepare_mounts(mounts, parts, is_tenant=False) == mounts
         assert (await rig.read())["a"] == ("edited" if does_arrive else "1")
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_the_first_container_gets_a_current_copy_of_a_file(
+    tmp_path, up, monkeypatch, is_restored
+):
+    """Compose may write to the file in between. What a user has put into the volume stays."""
+    async with two_nodes(tmp_path) as (rig, client):
+        monkeypatch.setattr(os, "link", Mock(side_effect=OSError("another file system")))
+        node = rig.nodes[node_id(1)]
+        node.runtime.find_volume_directory = AsyncMock(return_value=str(tmp_path / "volume"))
+        await rig.write({"server/site/acme.json": "old", "volume/other": ""})
+        await up(rig, "server/site", "./acme.json:/acme.json")
+        await rig.write({"volume/acme.json": "restored"} if is_restored else {})
+        parts = ProjectParts("site", volumes=(await client.get_project("site")).spec.volumes)
+        mounts = plan_volumes([await get_mount(client)], parts, "cluster").mounts
+        for text in ("newer", "after the first start"):
+            await rig.write({"server/site/acme.json": text})
+            await node.directories.prepare_mounts(mounts, parts, is_tenant=False)
+            assert (await rig.read())["acme.json"] == ("restored" if is_restored else "newer")

@@ -1,0 +1,54 @@
+"""Puts a single file of the node into its volume. All functions block.
+
+Where a link is impossible, the file is copied. A deployment may then be refused while Compose goes
+on writing, so the copy is brought up to date when the first container needs it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+from dray.node.volumes.local.store import flush_files
+from dray.utils.atomic_files import write_file
+
+
+def link_or_copy(source: str, target: str, record: Path) -> None:
+    """Give a new volume its file; `record` remembers a copy that no container has used yet."""
+    record.unlink(missing_ok=True)
+    try:
+        os.link(os.path.realpath(source), target)
+    except OSError:  # another file system
+        version = _read_version(source)  # first, or a write during the copy is missed
+        _copy(source, target)
+        record.parent.mkdir(0o700, parents=True, exist_ok=True)
+        write_file(record, json.dumps([source, version, target, _read_version(target)]).encode())
+
+
+def refresh_unused_copy(record: Path) -> None:
+    """Copy a file again if it has changed and its copy has not; later calls do nothing."""
+    if not record.exists():
+        return
+    source, source_version, target, target_version = json.loads(record.read_bytes())
+    has_source_changed = _read_version(source) not in ([], source_version)
+    if has_source_changed and _read_version(target) == target_version:
+        _copy(source, target)
+    record.unlink()
+
+
+def _read_version(path: str) -> list[int]:
+    """Return what changes when a file is written or replaced; empty: there is no such file."""
+    status = os.stat(path) if os.path.isfile(path) else None
+    return [status.st_ino, status.st_size, status.st_mtime_ns] if status else []
+
+
+def _copy(source: str, target: str) -> None:
+    status, partial = os.stat(source), Path(target).with_name(".dray-copy")
+    partial.unlink(missing_ok=True)
+    shutil.copy2(source, partial)
+    os.chown(partial, status.st_uid, status.st_gid)
+    flush_files([partial])
+    partial.rename(target)
+    flush_files([partial.parent])
