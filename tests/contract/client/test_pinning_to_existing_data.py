@@ -268,7 +268,7 @@ async def test_apply_is_refused_while_a_compose_container_runs_the_database():
     tool = DataWriter("shop-backup-1", "shop", "backup", TARGET, is_running=True)
     async with three_nodes() as rig:
         rig.store(2, database(writers=(tool, old)))
-        assert "container shop-db-1 on n2" in await rig.deploy(dry_run=True)
+        assert "refused: container shop-db-1 on n2" in await rig.deploy(dry_run=True)
         with pytest.raises(FailedPrecondition, match="container shop-db-1 on n2"):
             await rig.deploy()
         rig.store(2, database(writers=(tool, replace(old, is_running=False))))
@@ -551,3 +551,12 @@ async def test_a_nodes_storage_lists_a_pinned_directory_once():
         rig.made.first.relays.scripts[node_id(2)] = [StorageAnswer(), StorageAnswer()]
         (directory,) = (await rig.client.list_storage("n2")).directories
         assert (directory.name, directory.mounted_by) == ("/srv/db", ("shop/db",))
+
+
+async def test_a_service_without_mounts_is_warned_of_composes_anonymous_volume():
+    """Only its image declares the volume."""
+    writer = DataWriter("shop-web-1", "shop", "web", "/uploads")
+    async with three_nodes() as rig:
+        rig.store(2, DataEntry("f" * 64, has_content=True, writers=(writer,)))
+        warnings = await rig.apply("services: {db: {image: postgres}, web: {image: web}}")
+        assert "web starts empty at /uploads" in warnings

@@ -90,7 +90,10 @@ class InventoryHandlers(Handlers):
             adoption = decide_adoption(made.snapshot_after, search, inventories, call.now_unix_s)
             if adoption.obstacles and not request.write.dry_run:
                 raise adoption.obstacles[0]
-            warnings.extend((*(error.message for error in adoption.obstacles), *adoption.warnings))
+            warnings.extend(
+                f"this would be refused: {error.message}" for error in adoption.obstacles
+            )
+            warnings.extend(adoption.warnings)
             return _add_found_pins(snapshot, made, list(adoption.pins.values()))
 
         commit = self._writer.commit_or_dry_run

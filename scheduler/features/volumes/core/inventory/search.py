@@ -153,6 +153,12 @@ def plan_search(before: Snapshot, after: Snapshot, project: str) -> DataSearch |
         and record.spec.dray.run is None
         and not (name in old and mount.mount in old[name].spec.task.container.mounts)
     ]
+    if new:  # the nodes are asked anyway, and any image may declare a volume
+        new += [
+            record
+            for name, record in sorted(services_of(after, project).items())
+            if name not in old and is_active(record) and not _may_have_data(record)
+        ]
     return DataSearch(project, uses, wanted, new, binds) if wanted or new or binds else None
 
 
