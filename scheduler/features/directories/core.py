@@ -156,6 +156,16 @@ def find_existing_data(
     return next((node for node in nodes if not allowed or node in allowed), "")
 
 
+def find_imported_file(snapshot: Snapshot, project: str, claim: DirectoryClaim) -> str:
+    """Return the node of a file that must stay a bind mount, since `--undo` would miss a copy."""
+    takeover, local = snapshot.takeovers.get(project), claim.volume.local
+    pin = snapshot.volume_pins.get(VolumeKey(project, claim.path))
+    if claim.is_required or takeover is None or pin is None or pin.is_removed:
+        return ""
+    is_file = local is not None and local.is_file
+    return pinned_node_name(snapshot, pin) if is_file and takeover.keeps_containers else ""
+
+
 def suits_new_volume(
     snapshot: Snapshot, project: str, node: NodeRecord, inventories: Sequence[DataInventory]
 ) -> bool:

@@ -40,6 +40,7 @@ from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.directories.core import (
     Version,
     find_existing_data,
+    find_imported_file,
     list_copies,
     rank_holders,
     suits_new_volume,
@@ -182,6 +183,8 @@ class DirectoryHandlers(RelayHandlers):
                     hint=f"if that is not needed, run `dray volume rm {label}`",
                 )
             return replace(report, node=node, host_path=pin.host_path)
+        if node := find_imported_file(snapshot, project, claim):
+            return DirectoryReport(node=node)
         if asked:
             check_may_join_place(snapshot, project, find_node(snapshot, asked).node_id, claim.path)
         if not (asked and (claim.is_required or claim.prefers_caller_node)):

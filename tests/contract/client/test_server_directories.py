@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from dray.clock import SystemClock
 from dray.cluster.directories import make_directory_volume_name
 from dray.compose.mounts.directory_plan import plan_directories
 from dray.compose.mounts.local_mounts import LocalMountSources
@@ -31,19 +32,29 @@ from dray.model import (
 )
 from dray.node.features.directories import feature
 from dray.node.runtime.core.volumes import plan_volumes
+from dray.node.runtime.docker.core.setups import parse_setup
 from dray.node.system.signals import cancel_and_discard
+from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.local import directories
 from dray.scheduler.features.directories import feature as handlers
 from dray.scheduler.features.directories.core import Version, list_mirror_users
 from dray.scheduler.features.directories.mirroring import MirroredDirectory
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import volume_key
+from dray.scheduler.store.core.keys import takeover_key, volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.scheduler.store.interface import Put
-from dray.views import DataEntry, DataInventory, DirectoryClaim
+from dray.views import (
+    ComposeContainer,
+    DataEntry,
+    DataInventory,
+    DataQuery,
+    DirectoryClaim,
+    Takeover,
+    TakeoverPhase,
+)
 from tests.contract.client.commands import run_command
 from tests.contract.client.directory_nodes import NAME, two_nodes
 from tests.support.builders import a_container, a_service, node_id, task_id
@@ -349,3 +360,38 @@ async def test_the_first_container_gets_a_current_copy_of_a_file(
             await rig.write({"server/site/acme.json": text})
             await node.directories.prepare_mounts(mounts, parts, is_tenant=False)
             assert (await rig.read())["acme.json"] == ("restored" if is_restored else "newer")
+
+
+async def test_up_is_refused_while_compose_runs_on_a_servers_file(tmp_path, up):
+    """The volume would have a copy without the commits in that container's journal."""
+    async with two_nodes(tmp_path) as (rig, _):
+        await rig.write({"server/site/app.db": "SQLite format 3\0"})
+        labels = {"com.docker.compose.project": "site", "com.docker.compose.service": "web"}
+        path, runtime = str(tmp_path / "server/site/app.db"), rig.nodes[node_id(1)].runtime
+        mount = {"Type": "bind", "Source": path, "Destination": "/srv/app.db", "RW": True}
+        details = {"Config": {"Labels": labels}, "State": {"Running": True}, "Mounts": [mount]}
+        runtime.find_volume_directory = AsyncMock(return_value=str(tmp_path))
+        runtime.list_compose_containers = AsyncMock(return_value=("c",))
+        runtime.read_setup = AsyncMock(return_value=parse_setup(details))
+        inventory = await DataInspector(runtime, SystemClock()).inspect(DataQuery((), "site"))
+        rig.made.first.relays.inventories[node_id(1)] = [inventory]
+        messages = await up(rig, "server/site", "./app.db:/srv/app.db", status=1)
+        assert "already runs under Compose" in messages
+        rig.made.first.relays.inventories[node_id(1)] = [DataInventory(problem="it is slow")]
+        messages = await up(rig, "server/site", "./app.db:/srv/app.db", "--dry-run")
+        assert "refused: it is unknown whether Compose still uses" in messages
+
+
+async def test_an_imported_file_stays_a_bind_mount_after_down(tmp_path, up):
+    """Otherwise `--undo` would start Compose without what was written to the copy."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({"server/site/app.db": "SQLite format 3\0"})
+        path, snapshot = str(tmp_path / "server/site/app.db"), rig.made.first.mirror.snapshot
+        pin = pin_volume_to_node(snapshot, VolumeKey("site", path), node_id(1), 5.0, is_made=True)
+        containers = (ComposeContainer("c", "site-web-1", "web"),)
+        takeover = Takeover("site", node_id(1), "n1", TakeoverPhase.DONE, containers)
+        await rig.made.write(Put(volume_key("site", path), encode(pin)))
+        await rig.made.write(Put(takeover_key("site"), encode(takeover)))
+        await up(rig, "server/site", "./app.db:/srv/app.db")
+        mount = await get_mount(client)
+        assert (mount.source, mount.read_only) == (path, False)

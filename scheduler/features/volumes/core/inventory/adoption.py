@@ -36,7 +36,10 @@ from dray.scheduler.features.volumes.core.inventory.search import (
     DataUse,
     is_database_mount,
 )
-from dray.scheduler.features.volumes.core.inventory.unchecked_nodes import find_reason_to_wait
+from dray.scheduler.features.volumes.core.inventory.unchecked_nodes import (
+    find_reason_to_wait,
+    find_unchecked_path,
+)
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import (
     pinned_node_name,
@@ -469,6 +472,10 @@ class _Decision:
             for mount in list_data_mounts(self._snapshot, record)
             if is_directory_key(mount.mount.source)
         }
+        for mount in mounts.values():
+            pin = self._snapshot.volume_pins.get(VolumeKey(project, mount.name))
+            if pin and (wait := find_unchecked_path(self._snapshot, pin, self._inventories)):
+                self._result.obstacles.append(wait)
         for path in sorted(name for name in self._entries if mounts and name.startswith("/")):
             for node_id, entry in self._list_copies(path).items():
                 for writer in (w for w in entry.writers if w.is_running and not w.is_task):

@@ -9,6 +9,7 @@ from dray.errors import Unavailable
 from dray.model import Availability, VolumeLoss
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.inventory.search import DataUse
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import DataInventory
 
@@ -46,4 +47,21 @@ def find_reason_to_wait(
         hint=f"try again when {node} responds. If it has no such data, run `dray node drain "
         f"{node}`, or set `deploy.placement.constraints: [node.hostname != {node}]`",
         context={"field": f"services.{spec.name}"},
+    )
+
+
+def find_unchecked_path(
+    snapshot: Snapshot, pin: VolumePin, inventories: Mapping[NodeId, DataInventory]
+) -> Unavailable | None:
+    """Return a retryable error if Compose may still run on a path that has become a volume."""
+    inventory = inventories.get(pin.node_id)
+    if inventory is None or not pin.host_path or pin.is_removed:
+        return None
+    is_unknown = inventory.problem and inventory.problem not in SEARCH_LIMITS
+    if not is_unknown or snapshot.nodes[pin.node_id].availability is not Availability.ACTIVE:
+        return None
+    return Unavailable(
+        f"it is unknown whether Compose still uses {pin.host_path} on {inventory.node}: "
+        f"{inventory.problem}",
+        hint=f"try again; if it does not, deploy after `dray node pause {inventory.node}`",
     )
