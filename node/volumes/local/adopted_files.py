@@ -1,7 +1,7 @@
 """Puts a single file of the node into its volume. All functions block.
 
-Where a link is impossible, the file is copied. A deployment may then be refused while Compose goes
-on writing, so the copy is brought up to date when the first container needs it.
+Where a link is impossible, the file is copied. The deployment may then fail, and Compose may run
+again, so the copy is brought up to date when the first container needs it.
 """
 
 from __future__ import annotations
@@ -9,18 +9,29 @@ from __future__ import annotations
 import json
 import os
 import shutil
+from collections.abc import Collection
 from pathlib import Path
 
+from dray.errors import FailedPrecondition
 from dray.node.volumes.local.store import flush_files
 from dray.utils.atomic_files import write_file
 
 
-def link_or_copy(source: str, target: str, record: Path) -> None:
-    """Give a new volume its file; `record` remembers a copy that no container has used yet."""
+def link_or_copy(source: str, target: str, record: Path, written_paths: Collection[str]) -> None:
+    """Give a new volume its file; `record` remembers a copy that no container has used yet.
+
+    Raises:
+        FailedPrecondition: It must be copied, and is among the paths that running containers write.
+    """
     record.unlink(missing_ok=True)
     try:
         os.link(os.path.realpath(source), target)
     except OSError:  # another file system
+        if source in written_paths or os.path.realpath(source) in written_paths:
+            raise FailedPrecondition(
+                f"a running container writes to {source}, so a copy would lack its latest data",
+                hint="`dray import compose` takes a running project over; or stop that container",
+            ) from None
         version = _read_version(source)  # first, or a write during the copy is missed
         _copy(source, target)
         record.parent.mkdir(0o700, parents=True, exist_ok=True)

@@ -254,7 +254,9 @@ class LocalDirectories:
                 directory = await self._runtime.find_volume_directory(volume.name)
                 target = posixpath.join(directory, posixpath.basename(volume.key))
                 record = self._locate_copy_record(project, volume)
-                await self._call(project, link_or_copy, path, target, record)
+                running = await self._runtime.list_mounts()
+                written = {source for item in running for source in item.writable_paths}
+                await self._call(project, link_or_copy, path, target, record, written)
             await self.host_paths.add(project, volume, path)
         except BaseException:  # an empty volume would pass for the data
             await run_to_end(self._runtime.remove_volume(volume.name))

@@ -395,3 +395,15 @@ async def test_an_imported_file_stays_a_bind_mount_after_down(tmp_path, up):
         await up(rig, "server/site", "./app.db:/srv/app.db")
         mount = await get_mount(client)
         assert (mount.source, mount.read_only) == (path, False)
+
+
+async def test_a_file_is_not_copied_while_a_container_writes_to_it(tmp_path, up, monkeypatch):
+    """The node refuses it, whichever project that container belongs to, and keeps no volume."""
+    async with two_nodes(tmp_path) as (rig, _):
+        monkeypatch.setattr(os, "link", Mock(side_effect=OSError("another file system")))
+        await rig.write({"server/site/app.db": "SQLite format 3\0"})
+        node, path = rig.nodes[node_id(1)], str(tmp_path / "server/site/app.db")
+        node.runtime.find_volume_directory = AsyncMock(return_value=str(tmp_path))
+        node.runtime.list_mounts = AsyncMock(return_value=[Mock(writable_paths=(path,))])
+        assert "a copy would lack" in await up(rig, "server/site", "./app.db:/a.db", status=1)
+        assert not (node.engine.volumes or rig.made.first.mirror.snapshot.volume_pins)
