@@ -221,7 +221,7 @@ def _remove_firewall_rules() -> None:
     from dray.utils.programs import run_program
 
     script = f"{read_steps()}\nset -e\nremove_all_rules\n"
-    result = run_program(("/bin/sh", "-c", script), timeout_s=_FIREWALL_TIMEOUT_S)
+    result = run_program(("sh", "-c", script), timeout_s=_FIREWALL_TIMEOUT_S)
     if result.status:
         raise FailedPrecondition(
             f"dray's firewall rules were not removed: {(result.text or result.errors).strip()}",

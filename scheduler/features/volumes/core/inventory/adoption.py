@@ -472,8 +472,8 @@ class _Decision:
             for mount in list_data_mounts(self._snapshot, record)
             if is_directory_key(mount.mount.source)
         }
-        for mount in mounts.values():
-            pin = self._snapshot.volume_pins.get(VolumeKey(project, mount.name))
+        for data in mounts.values():
+            pin = self._snapshot.volume_pins.get(VolumeKey(project, data.name))
             if pin and (wait := find_unchecked_path(self._snapshot, pin, self._inventories)):
                 self._result.obstacles.append(wait)
         for path in sorted(name for name in self._entries if mounts and name.startswith("/")):
