@@ -406,4 +406,5 @@ async def test_a_file_is_not_copied_while_a_container_writes_to_it(tmp_path, up,
         node.runtime.find_volume_directory = AsyncMock(return_value=str(tmp_path))
         node.runtime.list_mounts = AsyncMock(return_value=[Mock(writable_paths=(path,))])
         assert "a copy would lack" in await up(rig, "server/site", "./app.db:/a.db", status=1)
-        assert not (node.engine.volumes or rig.made.first.mirror.snapshot.volume_pins)
+        assert not node.engine.volumes
+        assert not rig.made.first.mirror.snapshot.volume_pins
