@@ -9,7 +9,10 @@ from typing import Final
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.volumes.copy_search import CopySearch
 from dray.scheduler.features.volumes.core import problems
-from dray.scheduler.features.volumes.core.host_paths import list_host_path_symptoms
+from dray.scheduler.features.volumes.core.host_paths import (
+    list_frozen_mirror_symptoms,
+    list_host_path_symptoms,
+)
 from dray.scheduler.features.volumes.core.inventory.findings import list_data_symptoms
 from dray.scheduler.features.volumes.core.inventory.layer_findings import list_layer_symptoms
 from dray.scheduler.features.volumes.core.inventory.unused_copies import list_unused_copy_symptoms
@@ -42,6 +45,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
         "databases in containers": partial(list_layer_symptoms, state.snapshot, nodes),
         "unused databases": partial(list_unused_copy_symptoms, state.snapshot),
         "host paths": partial(list_host_path_symptoms, state.snapshot, nodes),
+        "mirrors": partial(list_frozen_mirror_symptoms, state.snapshot),
         "operations": partial(problems.list_operation_symptoms, state.snapshot),
         "backups": partial(problems.list_backup_symptoms, state.snapshot, state.now_unix_s),
     }

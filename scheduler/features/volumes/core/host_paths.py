@@ -63,6 +63,25 @@ def list_host_path_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iter
             yield Symptom(f"host path on {node.name}", 0.0, problem)
 
 
+def list_frozen_mirror_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
+    """Yield the read-only directories whose server has left the cluster."""
+    frozen = {
+        (record.project, directory.key): directory
+        for record in snapshot.services.values()
+        for mount in record.spec.task.container.mounts
+        if (directory := mount.server_directory) and directory.node not in snapshot.node_names
+    }
+    for (project, key), directory in frozen.items():
+        subject, step = f"{project}/{key}", f"dray up --overwrite {key}"
+        message = (
+            f"{directory.path} is on {directory.node}, which has left the cluster, so containers "
+            "keep its last files. Copy the directory into a checkout, and deploy it from there"
+        )
+        problem = Problem("volume", subject, project, "", "", message, step)
+        headline = f"directory {subject} is no longer updated"
+        yield Symptom("mirror", 0.0, replace(problem, headline=headline, cause=message))
+
+
 def _list_diverged(nodes: NodeObservations, node_id: NodeId, report: HostPathReport) -> list[str]:
     """Return the volumes in which a node has kept what was written after the last snapshot."""
     names = (f"{project}/{key}" for project, key in nodes[node_id].volume_keys.values())

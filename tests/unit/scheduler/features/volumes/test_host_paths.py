@@ -7,9 +7,15 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.views.data_protection import ProtectionView
+from dray.model import Mount, MountKind, ServerDirectory
 from dray.scheduler.features.protection.core.coverage import describe_change
-from dray.scheduler.features.volumes.core.host_paths import list_commands, list_host_path_symptoms
+from dray.scheduler.features.volumes.core.host_paths import (
+    list_commands,
+    list_frozen_mirror_symptoms,
+    list_host_path_symptoms,
+)
 from dray.views import GetProtectionResponse, HostPathReport, ProtectionChange
+from tests.support.builders import a_container, a_service
 from tests.unit.scheduler.features.volumes.builders import (
     DATA,
     N1,
@@ -79,3 +85,13 @@ def test_a_retired_path_names_the_volume_with_its_last_writes():
     node = replace(nodes[N1], volume_keys={"kept": ("shop", "./data.diverged-1")})
     [symptom] = list_host_path_symptoms(snapshot, {N1: node})
     assert "shop/./data.diverged-1" in symptom.problem.message
+
+
+@pytest.mark.parametrize(("node", "subjects"), [("n1", []), ("gone", ["shop/./certs"])])
+def test_a_mirror_without_its_server_is_a_problem(node, subjects):
+    """Its certificate would expire in silence."""
+    directory = ServerDirectory(node, "/srv/certs", "./certs")
+    mount = Mount(MountKind.TMPFS, "", "/certs", True, server_directory=directory)
+    view = cluster(a_service("web", container=replace(a_container(), mounts=(mount,))))
+    view = with_store(view, node_names={"n1": N1})
+    assert [item.problem.subject for item in list_frozen_mirror_symptoms(view.snapshot)] == subjects
