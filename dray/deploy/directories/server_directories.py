@@ -44,7 +44,15 @@ async def check_server_directories(
         problem = _explain_unreadable(report)
         if has_other_files and not problem:
             problem = await asyncio.to_thread(_compare, files, path, report)
-        if not problem:
+        if not problem and is_on_this_host and has_other_files:
+            # It may belong to an earlier release directory, which a deploy tool will delete.
+            text = (
+                f"containers still read {directory.path}, which has the same files as "
+                f"{directory.key} here. Before you delete it, switch to copies with "
+                f"`dray up --overwrite {directory.key}`"
+            )
+            notices.append(Notice(NoticeKind.SERVER_DIRECTORY_KEPT, directory.key, text))
+        elif not problem:
             notices.append(describe_server_directory(directory, is_deployed=directory in deployed))
         elif directory not in deployed:
             if report.mirror is None:

@@ -142,7 +142,8 @@ async def test_another_checkout_replaces_a_servers_directory_only_when_asked(tmp
         assert await get_mount(client) == live
         for content, directory in (("2", "server/site"), ("3", "server/next/site")):
             await rig.write({"server/next/site/certs/pem": content})
-            await up(rig, "server/next/site", CERTS)
+            messages = await up(rig, "server/next/site", CERTS)
+            assert ("containers still read" in messages) == (content == "2")
             expected = ServerDirectory("n1", f"{tmp_path}/{directory}/certs", "./certs")
             assert (await get_mount(client)).server_directory == expected
 
