@@ -294,13 +294,28 @@ class Pool:
                 pass
             await call(image.allocate, partial, 0, size_bytes)
             await call(image.mount, partial, self.root)
-            await call(image.unmount, self.root)
+            try:
+                with log_failure(self.log, "pool metadata not enlarged", DrayError):
+                    await _enlarge_metadata(self.root)
+            finally:
+                await call(image.unmount, self.root)
             await call(partial.rename, self._image)
             await call(btrfs.sync_directory, self.directory)
             await call(btrfs.sync_directory, self.directory.parent)
         finally:
             await call(partial.unlink, missing_ok=True)
         self.log.info("storage pool created", file=str(self._image), size_bytes=size_bytes)
+
+
+async def _enlarge_metadata(root: Path) -> None:
+    """Move a new pool's metadata to a chunk of the usual size: a tenth, and at most 1 GiB.
+
+    `mkfs.btrfs` gives it 8 MiB, most of which the kernel reserves. If data takes all other chunks
+    first, no file can be created although space is free.
+    """
+    system_filter = ("--force", "-sprofiles=dup")  # matches nothing, so the system chunk stays
+    async with run_helper("btrfs", "-q", "balance", "start", "-m", *system_filter, str(root)):
+        pass
 
 
 def _remove_staging(path: Path) -> None:
