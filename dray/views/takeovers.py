@@ -316,12 +316,14 @@ class HostMount:
         not_copyable_reason: Why it is not, as the end of a sentence that begins with its path.
         is_empty: It is a directory with nothing but placeholders such as `.gitkeep`.
         can_be_linked: A volume can hold a hard link to it.
+        has_outside_links: It is a small directory, and only its links keep it from being copied.
     """
 
     files: tuple[HostMountFile, ...] = ()
     not_copyable_reason: str = ""
     is_empty: bool = False
     can_be_linked: bool = False
+    has_outside_links: bool = False
 
 
 @dataclass(frozen=True, slots=True, repr=False)

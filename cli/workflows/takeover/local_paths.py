@@ -164,7 +164,11 @@ class _NodePaths:
         if posixpath.normpath(path) in self._above_written:  # then one volume has both
             return MountSource(kind, not_copyable_reason="contains a path that is written to")
         if mount.not_copyable_reason:
-            return MountSource(kind, not_copyable_reason=mount.not_copyable_reason)
+            return MountSource(
+                kind,
+                not_copyable_reason=mount.not_copyable_reason,
+                has_outside_links=mount.has_outside_links,
+            )
         files = {f.path: LocalFile(f.content, f.mode, f.uid, f.gid) for f in mount.files}
         return MountSource(kind, files)
 

@@ -681,12 +681,15 @@ class HostMount(_message.Message):
     NOT_COPYABLE_REASON_FIELD_NUMBER: _builtins.int
     IS_EMPTY_FIELD_NUMBER: _builtins.int
     CAN_BE_LINKED_FIELD_NUMBER: _builtins.int
+    HAS_OUTSIDE_LINKS_FIELD_NUMBER: _builtins.int
     not_copyable_reason: _builtins.str
     """Why it is not, as the end of a sentence that begins with its path."""
     is_empty: _builtins.bool
     """It is a directory with nothing but placeholders such as `.gitkeep`."""
     can_be_linked: _builtins.bool
     """A volume can hold a hard link to it."""
+    has_outside_links: _builtins.bool
+    """It is a small directory, and only its links keep it from being copied."""
     @_builtins.property
     def files(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostMountFile]:
         """Its files, if it is small enough to be copied."""
@@ -698,10 +701,11 @@ class HostMount(_message.Message):
         not_copyable_reason: _builtins.str = ...,
         is_empty: _builtins.bool = ...,
         can_be_linked: _builtins.bool = ...,
+        has_outside_links: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["can_be_linked", b"can_be_linked", "files", b"files", "is_empty", b"is_empty", "not_copyable_reason", b"not_copyable_reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["can_be_linked", b"can_be_linked", "files", b"files", "has_outside_links", b"has_outside_links", "is_empty", b"is_empty", "not_copyable_reason", b"not_copyable_reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -44,6 +44,7 @@ def _read_mount(path: str, volumes_root: str) -> HostMount:
         os.fsencode(reason).decode(errors="replace"),
         source.kind is MountSourceKind.EMPTY_DIRECTORY,
         os.path.isdir(volumes_root) and _find_mount_id(path) == _find_mount_id(volumes_root),
+        source.has_outside_links,
     )
 
 

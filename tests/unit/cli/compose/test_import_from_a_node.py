@@ -49,8 +49,8 @@ class FakeCluster:
 
     channels = SimpleNamespace(hosts=(SimpleNamespace(host="192.0.2.1"),))
 
-    def __init__(self, volumes_root):
-        self._volumes_root = volumes_root
+    def __init__(self, volumes_root, has_mirrors=False):
+        self._volumes_root, self._has_mirrors = volumes_root, has_mirrors
 
     async def read_compose_file(self, node, path, bytes_max, *, is_mounted):
         """Read as the node does."""
@@ -68,7 +68,7 @@ class FakeCluster:
     async def locate_directories(self, project, claims=(), dry_run=False):
         """Grant every claim."""
         locations = tuple(DirectoryReport("n1", is_in_place=True) for _ in claims)
-        return LocateDirectoriesResponse(locations=locations)
+        return LocateDirectoriesResponse(locations=locations, has_mirrors=self._has_mirrors)
 
 
 def write_files(directory, files):
@@ -79,11 +79,11 @@ def write_files(directory, files):
     return str(directory)
 
 
-async def resolve(tmp_path, *, has_checkout, volumes_root):
+async def resolve(tmp_path, *, has_checkout, volumes_root, has_mirrors=False):
     """Return the server's directory, and what an import makes of the project."""
     there = await asyncio.to_thread(write_files, tmp_path / "server", SERVER)
     here = await asyncio.to_thread(write_files, tmp_path / "laptop", CHECKOUT)
-    client = FakeCluster(volumes_root)
+    client = FakeCluster(volumes_root, has_mirrors)
     running = ComposeProject("shop", "n1", there, (f"{there}/up/compose.yaml",), (), ("web",))
     node_files = NodeFiles(client, "n1")
     if has_checkout:
@@ -114,6 +114,14 @@ async def test_written_paths_stay_in_place_and_others_are_copied_from_the_node(
     assert (mounts["/state"].source, mounts["/state"].volume.subpath) == ("./etc", "state")
     assert mounts["/app.ini"].files_digest  # else the next `dray up` would replace the container
     assert not any(mount.kind is MountKind.BIND for mount in container.mounts)
+
+
+async def test_a_read_only_directory_with_links_that_lead_out_of_it_stays_the_servers(tmp_path):
+    """Like certbot's `live`. As a volume, it would turn a directory around it into a copy."""
+    await asyncio.to_thread(write_files, tmp_path / "server", SERVER)
+    await asyncio.to_thread((tmp_path / "server/conf/link").symlink_to, "../app.ini")
+    there, paths = await resolve(tmp_path, has_checkout=False, volumes_root="/", has_mirrors=True)
+    assert find_mount(paths.project, "/conf").server_directory.path == f"{there}/conf"
 
 
 @pytest.mark.parametrize("checkout", ["laptop", "server", "clone"])
