@@ -1,0 +1,1 @@
+"""Takes real applications through the same steps under Compose and under dray."""
