@@ -116,10 +116,10 @@ async def test_each_route_has_its_own_retry_timeout(
 @contextlib.contextmanager
 def hold_connections(address: str, port: int):
     """Leave SYNs unanswered, as a node does for a successor: the listener's backlog is full."""
-    with socket.create_server((address, port), backlog=0), socket.socket() as filler:
+    with socket.create_server((address, port), backlog=0) as listener, socket.socket() as filler:
         filler.setblocking(False)
         filler.connect_ex((address, port))
-        yield
+        yield listener
 
 
 @pytest.mark.parametrize("shared_from", [1, 100])
@@ -134,12 +134,13 @@ async def test_a_waiting_request_outlasts_a_reload(
         def count_queries() -> int:
             return proxy.dns.asked.total() + proxy.dns.asked_tcp
 
-        with hold_connections(ADDRESSES[0], port):
+        with hold_connections(ADDRESSES[0], port) as listener:
             response = asyncio.create_task(send_request(proxy.ports["http"], "http://b.test/"))
             await wait_until(count_queries)
             await reload_proxy(tmp_path)
             asked = count_queries()
             await wait_until(lambda: count_queries() >= asked + 8 or response.done())
-        async with Replica(ADDRESSES[0], port) as replica:
-            assert (await response).status == 200
+            # A node goes from holding to serving in one step, and refuses no connect in between.
+            async with Replica(ADDRESSES[0], port, listener=listener) as replica:
+                assert (await response).status == 200
     assert len(replica.requests) == 1

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -183,14 +184,15 @@ class Replica:
         is_stopped: It has crashed or stopped.
     """
 
-    def __init__(self, address: str, port: int) -> None:
-        self.address, self._port = address, port
+    def __init__(self, address: str, port: int, *, listener: socket.socket | None = None) -> None:
+        self.address, self._port, self._listener = address, port, listener
         self.requests: list[Message] = []
         self.stops_on_reuse = self.is_stopped = False
         self._connections: dict[asyncio.StreamWriter, asyncio.Task[None]] = {}
 
     async def __aenter__(self) -> Replica:
-        self._server = await asyncio.start_server(self._accept, self.address, self._port)
+        listener = self._listener or socket.create_server((self.address, self._port))
+        self._server = await asyncio.start_server(self._accept, sock=listener)
         return self
 
     async def __aexit__(self, *_: object) -> None:
