@@ -6,13 +6,12 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from functools import partial
 from platform import machine
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.clock import Clock
 from dray.daemon.log import Logger
-from dray.errors import DeadlineExceeded, DrayError, PeerMisbehaved, Unavailable
+from dray.errors import DrayError
 from dray.model import (
     Assignment,
     AttemptState,
@@ -25,13 +24,7 @@ from dray.model import (
 from dray.model.project import has_data
 from dray.names import ClusterId, NodeId, TaskId, job_of_run
 from dray.node.agent.connection_holder import ConnectionHolder
-from dray.node.agent.core.adoption import (
-    adopt_task,
-    explain_foreign_container,
-    find_newest_containers,
-    is_from_later_attempt,
-    rebase_monotonic_times,
-)
+from dray.node.agent.container_tracker import ContainerTracker
 from dray.node.agent.core.assignment import (
     AssignedTasks,
     AssignmentContext,
@@ -50,14 +43,13 @@ from dray.node.agent.core.published_endpoints import (
     is_restarting_soon,
 )
 from dray.node.agent.core.stop_gate import Stop, may_have_lost_successor
-from dray.node.agent.core.task import (
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.core.task_events import (
     ContainerExited,
     DesiredStateChanged,
-    HealthObserved,
     ImageSourceChanged,
     PreviousContainerStopped,
     TaskEvent,
-    TaskState,
     format_exit_reason,
 )
 from dray.node.agent.disk.data_directory import DataDirectory
@@ -96,11 +88,8 @@ from dray.node.interfaces import Discovery, NodeNetwork
 from dray.node.resources.memory_kills import MemoryKills
 from dray.node.runtime.interface import (
     Container,
-    ContainerState,
     PullProgress,
     Runtime,
-    RuntimeEvent,
-    RuntimeEventKind,
 )
 from dray.node.system.signals import ChangeSignal
 from dray.node.volumes.capture import PauseRegistry
@@ -108,22 +97,16 @@ from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.keeping import VolumeKeeping
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.local.mirrors import Mirrors
-from dray.utils.backoff import Backoff
 from dray.views import LogQuery
 
 ADOPTION_WAIT_S: Final = 3.0  # for the engine, before a new daemon publishes its stored tasks
-RESYNC_INTERVAL_S: Final = 30.0  # the engine's list is compared with ours: an event may be lost
-ENGINE_RETRY_INTERVAL_S: Final = 0.5
-HEALTH_RECHECK_INTERVAL_S: Final = 1.0  # while a backup's pause explains failed checks
 # How long an exit stays reported, so that no scheduling round misses it.
 EXIT_REPORT_HOLD_S: Final = 0.5
 # How long clients go on using an endpoint after all name servers and VIP tables have dropped it:
 # the TTL of their cached answers, and connections that are being made meanwhile.
 _CLIENT_DNS_CACHE_S: Final = RECORD_TTL_S + 0.5
-_ADOPTION_BACKOFF: Final = Backoff(first_s=0.2, max_s=5.0)
 _PUBLISH_DEBOUNCE_S: Final = 0.01
 _CACHED_SPECS_MAX: Final = 2_000  # revisions of services that are kept from one stream
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,8 +179,6 @@ class Agent:
         )
         self.data_directory = parts.disk.path
         self.pauses = PauseRegistry(parts.disk.path / "pauses", parts.clock, self._is_in_transition)
-        self._excused_container_ids: set[str] = set()  # unhealthy only because of a pause
-        self._container_excused = ChangeSignal()
         self.log_reader_counts = LogReaderCounts()
         self.log_archive = LogArchive(parts.disk.path, settings.log_retention, clock, parts.log)
         self._log_archiver = LogArchiver(self.log_archive, parts.runtime, parts.clock, parts.log)
@@ -233,9 +214,9 @@ class Agent:
         self._departed: dict[TaskId, AttemptSpec] = {}  # no longer assigned, and stopping
         self._runners: dict[TaskId, TaskRunner] = {}
         self._task_group: asyncio.TaskGroup | None = None
-        self._ignored_container_ids: set[str] = set()  # containers of no task, each logged once
-        # Whether each exited container may restart at once; the engine may not know of its exit.
-        self._may_restart_by_exited_id: dict[str, bool] = {}
+        self._containers = ContainerTracker(
+            self, parts.runtime, self._outage_monitor, self._wake_runner, clock, parts.log
+        )
         node = describe_node(settings.node_id, settings.node_name, machine())
         self._publisher = EndpointPublisher(parts.discovery, parts.network, settings.address, node)
         self._holder = ConnectionHolder(
@@ -589,7 +570,7 @@ class Agent:
         Args:
             may_return: It may start again at once, so clients without another endpoint wait for it.
         """
-        self._may_restart_by_exited_id[container_id] = may_return
+        self._containers.may_restart_by_exited_id[container_id] = may_return
         if may_return:  # for the others, only the exit code shows whether they failed
             self._outage_monitor.record_process_exit(container_id)
         self._publish_endpoints()
@@ -620,10 +601,8 @@ class Agent:
                     self._start_runner(task_id)
                     if state.has_attempt_ended and state.next_attempt_unix_s:  # while no daemon ran
                         self.on_attempt_ended(state)
-                group.create_task(self._follow_engine_events(), name="events")
+                self._containers.start(group)
                 group.create_task(self._publish_endpoints_on_change(), name="publication")
-                group.create_task(self._resync_periodically(), name="resync")
-                group.create_task(self._recheck_excused_containers(), name="excused health")
                 group.create_task(self._unhealthy_tasks.run(), name="unhealthy tasks")
                 group.create_task(self._monitor_ports(), name="ports")
                 group.create_task(self._allow_start_from_disk(), name="restart wait")
@@ -684,153 +663,11 @@ class Agent:
             self._runners[task_id].wake()
 
     async def _adopt_containers(self) -> None:
-        """Bring the tasks' states up to date with the engine's containers."""
-        assert self.cluster_id is not None
-        running = await self._call_with_retry(self._parts.runtime.list_running_health)
-        unchanged = self._list_unchanged_container_ids(running)
-        others = partial(self._parts.runtime.list_containers, but=unchanged)
-        newest = find_newest_containers(
-            self._filter_task_containers(await self._call_with_retry(others)), self.tasks.states
+        await self._containers.adopt_containers(
+            self._parts.network, self._write_leases, is_reboot=self._has_host_rebooted
         )
-        fenced_ids = await self._write_leases.filter_stopped(
-            [container.container_id for container in newest.values()]
-        )
-        now, hide_in_check = self.tasks.now(), self.steps.secrets.hide_in_check
-        for task_id in {*self.tasks.states, *newest}:
-            known = self.tasks.states.get(task_id)
-            container = newest.get(task_id)
-            if container is not None:
-                container = self._excuse_failed_checks(hide_in_check(container), known)
-            state: TaskState | None
-            is_same = (
-                known is not None and known.container_id in unchanged | self._ignored_container_ids
-            )
-            if known is not None and is_same and not is_from_later_attempt(container, known):
-                state = rebase_monotonic_times(known, now)
-            else:
-                state = adopt_task(
-                    known,
-                    container,
-                    self.tasks.get_restart_rules(task_id),
-                    now,
-                    is_reboot=self._has_host_rebooted,
-                    has_lapsed=self.singletons.has_lease_expired(task_id),
-                    is_fenced=container is not None and container.container_id in fenced_ids,
-                )
-            assert state is not None, task_id
-            if known is None:
-                self._add_unstored_task(state)
-            else:
-                self.tasks.replace_state(state)
-            if state.state is AttemptState.RUNNING:
-                self._outage_monitor.mark_running(state.container_id)
-            # The address of a finished task may be its successor's by now.
-            if state.address and state.container_id and not state.is_finished:
-                await self._parts.network.adopt_addresses(task_id, state.address, state.address6)
         self._has_host_rebooted = False
         await self._parts.content_files.prune_other_tasks(frozenset(self.tasks.states))
-        count = sum(bool(state.container_id) for state in self.tasks.states.values())
-        self._parts.log.info("containers adopted", count=count)
-
-    def _filter_task_containers(self, containers: Iterable[Container]) -> list[Container]:
-        """Return the containers that belong to tasks; log each of the others once."""
-        known = {state.container_id for state in self.tasks.states.values()}
-        task_containers = []
-        for container in containers:
-            reason = explain_foreign_container(container, known)
-            if not reason:
-                task_containers.append(container)
-            elif container.container_id not in self._ignored_container_ids:
-                self._ignored_container_ids.add(container.container_id)
-                self._parts.log.warning(
-                    "container ignored", container=container.name, reason=reason
-                )
-        return task_containers
-
-    def _list_unchanged_container_ids(self, running: Mapping[str, Health]) -> frozenset[str]:
-        """Return the containers that run with the health that their tasks' states have."""
-        return frozenset(
-            state.container_id
-            for state in self.tasks.states.values()
-            if state.state is AttemptState.RUNNING
-            and running.get(state.container_id) is state.health
-            and state.container_id not in self.tasks.paused_container_ids
-        )
-
-    def _add_unstored_task(self, state: TaskState) -> None:
-        """Add a task that was not stored; one that is not assigned is an orphan."""
-        self.tasks.add(state)
-        if self.assigned is None or not self.is_assigned(state.task_id):
-            self.tasks.orphan_ids |= {state.task_id}
-
-    async def _call_with_retry(self, call: Callable[[ClusterId], Awaitable[_T]]) -> _T:
-        """Call the engine, retrying with backoff while it is unreachable."""
-        assert self.cluster_id is not None
-        delay_s = _ADOPTION_BACKOFF.first_s
-        while True:
-            try:
-                return await call(self.cluster_id)
-            except (Unavailable, DeadlineExceeded) as error:
-                self._parts.log.warning("docker is unreachable", error=str(error))
-            await self._clock.sleep(delay_s)
-            delay_s = _ADOPTION_BACKOFF.step_after_s(delay_s)
-
-    # ---- events of the engine --------------------------------------------------------------------
-
-    async def _follow_engine_events(self) -> None:
-        while True:
-            try:
-                async with self._parts.runtime.events() as events:
-                    await self._reconcile_containers()
-                    async for event in events:
-                        await self._handle_engine_event(event)
-                return  # the runtime was closed
-            except (Unavailable, DeadlineExceeded):
-                # The engine is down, which the node reports separately.
-                await self._clock.sleep(ENGINE_RETRY_INTERVAL_S)
-
-    async def _handle_engine_event(self, event: RuntimeEvent) -> None:
-        try:
-            if event.kind is RuntimeEventKind.RECONNECTED:
-                await self._reconcile_containers()
-            elif (
-                event.kind is RuntimeEventKind.STARTED
-                and event.container_id in self._may_restart_by_exited_id
-            ):
-                # A user ran `docker restart`.
-                del self._may_restart_by_exited_id[event.container_id]
-                self._outage_monitor.mark_running(event.container_id)
-                self.tasks.changed.notify()
-                if event.identity is not None:
-                    self._wake_runner(event.identity.task_id)  # its next container is not needed
-            elif event.kind is RuntimeEventKind.HEALTH:
-                container = await self._parts.runtime.inspect(event.container_id)
-                if container is not None:
-                    self._apply_container_health(container)
-            elif event.kind is RuntimeEventKind.PAUSE_CHANGED:
-                container = await self._parts.runtime.inspect(event.container_id)
-                is_paused = container is not None and container.state is ContainerState.PAUSED
-                self.tasks.set_paused(event.container_id, is_paused=is_paused)
-        except (Unavailable, DeadlineExceeded):
-            return  # RECONNECTED follows
-        except PeerMisbehaved as error:
-            self._parts.log.warning("event ignored", error=str(error))
-
-    def _apply_container_health(self, container: Container) -> None:
-        if container.identity is None:
-            return
-        state = self.tasks.states.get(container.identity.task_id)
-        container = self._excuse_failed_checks(self.steps.secrets.hide_in_check(container), state)
-        if (
-            state is not None
-            and state.container_id == container.container_id
-            and container.state is ContainerState.RUNNING
-            and self.tasks.apply_event(
-                state.task_id, HealthObserved(container.health, container.check_failure)
-            ).state
-            is not state.state
-        ):
-            self._wake_runner(state.task_id)
 
     def _is_in_transition(self, container_id: str) -> bool:
         return any(
@@ -838,98 +675,6 @@ class Agent:
             and state.state in (AttemptState.STARTING, AttemptState.STOPPING)
             for state in self.tasks.states.values()
         )
-
-    def _excuse_failed_checks(self, container: Container, state: TaskState | None) -> Container:
-        """Return a container with its task's health, if its checks were paused or did not run."""
-        health = Health.STARTING if state is None or state.health is Health.NONE else state.health
-        # The engine lists five checks, so it may list none that ran.
-        is_unknown = container.health is Health.STARTING and health is not Health.STARTING
-        is_paused = health is not Health.UNHEALTHY and self.pauses.explains_failed_checks(container)
-        if not (is_unknown or is_paused):
-            return container
-        self._excused_container_ids.add(container.container_id)
-        self._container_excused.notify()
-        return replace(container, health=health, check_failure="")
-
-    async def _recheck_excused_containers(self) -> None:
-        """Poll excused containers: the engine sends no event if their checks go on failing."""
-        while True:
-            if not self._excused_container_ids:
-                await self._container_excused.wait(self._container_excused.version)
-            await self._clock.sleep(HEALTH_RECHECK_INTERVAL_S)
-            container_ids, self._excused_container_ids = self._excused_container_ids, set()
-            for container_id in sorted(container_ids):
-                with contextlib.suppress(DrayError):  # the periodic resync catches up
-                    container = await self._parts.runtime.inspect(container_id)
-                    if container is not None and container.state is ContainerState.RUNNING:
-                        self._apply_container_health(container)
-
-    async def _was_restarted(self, container_id: str) -> bool:
-        """Return whether a container whose process exited was started again by `docker restart`.
-
-        That the engine lists it as running proves nothing: it may not have handled the exit yet.
-        """
-        container = await self._parts.runtime.inspect(container_id)
-        return container is not None and any(
-            state.container_id == container_id and state.started_unix_s < container.started_unix_s
-            for state in self.tasks.states.values()
-        )
-
-    async def _reconcile_containers(self) -> None:
-        """Update the health of all tasks, and remove containers of outdated attempts."""
-        assert self.cluster_id is not None
-        running = await self._parts.runtime.list_running_health(self.cluster_id)
-        for container_id in self._may_restart_by_exited_id.keys() & running.keys():
-            if await self._was_restarted(container_id):
-                self._may_restart_by_exited_id.pop(container_id, None)
-                self._outage_monitor.mark_running(container_id)
-                self.tasks.changed.notify()
-        others = await self._parts.runtime.list_containers(
-            self.cluster_id, but=self._list_unchanged_container_ids(running)
-        )
-        for container in self._filter_task_containers(others):
-            self._apply_container_health(container)
-            is_paused = container.state is ContainerState.PAUSED
-            self.tasks.set_paused(container.container_id, is_paused=is_paused)
-            identity = container.identity
-            assert identity is not None, container
-            state = self.tasks.states.get(identity.task_id)
-            if state is None or identity.attempt >= state.attempt:
-                continue
-            if identity.attempt < state.attempt - 1:
-                self.steps.start_removal(container)
-            elif container.state is ContainerState.RUNNING:  # by `docker start`, after its end
-                work = self.get_attempt_spec(state)
-                await self.steps.stop_revived_container(work, container.container_id)
-
-    async def _resync_periodically(self) -> None:
-        while True:
-            await self._clock.sleep(RESYNC_INTERVAL_S)
-            try:
-                await self._reconcile_if_drifted()
-            except (Unavailable, DeadlineExceeded) as error:
-                self._parts.log.warning("docker is unreachable", error=str(error))
-
-    async def _reconcile_if_drifted(self) -> None:
-        """Compare the engine's list with the tasks' states; inspect only where they differ."""
-        assert self.cluster_id is not None
-        before = self.tasks.states.values()
-        known = {task.container_id: task for task in before if task.state is AttemptState.RUNNING}
-        running = await self._parts.runtime.list_running_health(self.cluster_id)
-        for container_id in known.keys() - running.keys():
-            # Its runner inspects the container again.
-            self._wake_runner(known[container_id].task_id)
-        has_drifted = (
-            running.keys() - known.keys() - self._ignored_container_ids
-            or running.keys()
-            & (self._may_restart_by_exited_id.keys() | self.tasks.paused_container_ids)
-            or any(
-                task.health is not running.get(container_id, task.health)
-                for container_id, task in known.items()
-            )
-        )
-        if has_drifted:
-            await self._reconcile_containers()
 
     # ---- publication of endpoints ----------------------------------------------------------------
 
@@ -952,9 +697,9 @@ class Agent:
             return
         states = tuple(self.tasks.states.values())
         known = {state.container_id for state in states}
-        self._may_restart_by_exited_id = {
+        self._containers.may_restart_by_exited_id = {
             ended_id: may_restart
-            for ended_id, may_restart in self._may_restart_by_exited_id.items()
+            for ended_id, may_restart in self._containers.may_restart_by_exited_id.items()
             if ended_id in known
         }
         serving = tuple(
@@ -974,11 +719,11 @@ class Agent:
             return replace(state, health=Health.STARTING) if may_run else None
         if not has_endpoint(state):
             return state if is_restarting_soon(state) else None
-        if state.container_id not in self._may_restart_by_exited_id:
+        if state.container_id not in self._containers.may_restart_by_exited_id:
             is_paused = state.container_id in self.tasks.paused_container_ids
             return replace(state, health=Health.STARTING) if is_paused else state
         will_restart = (
-            self._may_restart_by_exited_id[state.container_id]
+            self._containers.may_restart_by_exited_id[state.container_id]
             and state.state is AttemptState.RUNNING
         )
         return replace(state, health=Health.STARTING) if will_restart else None

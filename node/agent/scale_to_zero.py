@@ -17,7 +17,8 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.model import AttemptState
 from dray.names import TaskId
-from dray.node.agent.core.task import BecameIdle, ConnectionArrived, TaskState
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.core.task_events import BecameIdle, ConnectionArrived
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.interfaces import NodeNetwork
 from dray.node.runtime.interface import Runtime

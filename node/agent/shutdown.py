@@ -12,7 +12,8 @@ from dray.errors import DeadlineExceeded
 from dray.model import AttemptState, ServiceKey, TaskSpecEntry
 from dray.names import TaskId
 from dray.node.agent.core.stop_gate import StopCause, decide_stop
-from dray.node.agent.core.task import HostShuttingDown, TaskState
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.core.task_events import HostShuttingDown
 from dray.node.agent.tasks.lifecycle import stop_container
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import Container, ContainerState, Runtime

@@ -19,7 +19,8 @@ from dray.node.agent.core.restart_queue import (
     ticket_fact_name,
 )
 from dray.node.agent.core.stop_gate import Keep, decide_unhealthy_stop
-from dray.node.agent.core.task import RestartReviewed, TaskState
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.core.task_events import RestartReviewed
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.interfaces import Discovery
 

@@ -1,7 +1,7 @@
 """Defines the container runtime interface, through which the agent uses Docker.
 
 `DockerRuntime` and `FakeRuntime` implement it; `tests/contract/runtime` runs the same tests on
-both. It knows containers, not tasks: the state machine in `node/agent/core/task.py` decides which
+both. It knows containers, not tasks: the state machine in `node/agent/core` decides which
 attempt comes next.
 
 There are two kinds of failure. A refusal that concerns one container (no such image, address taken,

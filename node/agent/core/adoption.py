@@ -16,15 +16,14 @@ from dray.model import AttemptState, Health
 from dray.names import TaskId, is_id
 from dray.node.agent.core.container_request import format_attempt_container_name
 from dray.node.agent.core.stop_gate import RestartRules
-from dray.node.agent.core.task import (
-    START_DEADLINE_S,
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.core.task_events import (
     ClockReading,
     ContainerExited,
     ContainerGone,
     HealthObserved,
-    TaskState,
-    apply_event,
 )
+from dray.node.agent.core.task_transitions import START_DEADLINE_S, apply_event
 from dray.node.runtime.interface import Container, ContainerState
 
 LABEL_NUMBER_MAX: Final = 2**31 - 1  # of an attempt or a slot: an int32 in reports to the leader

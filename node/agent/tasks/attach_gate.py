@@ -11,7 +11,7 @@ from dray.clock import Clock
 from dray.errors import FailedPrecondition
 from dray.names import TaskId
 from dray.node.agent.core.stop_gate import REASON_BY_CAUSE, StopCause
-from dray.node.agent.core.task import ContainerExited, StepFailed, StepRejected
+from dray.node.agent.core.task_events import ContainerExited, StepFailed, StepRejected
 from dray.node.runtime.core.exits import KILLED_EXIT_CODE
 from dray.node.runtime.interface import RefusalKind, Refused
 from dray.node.system.signals import wait_at_most

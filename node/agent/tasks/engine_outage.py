@@ -15,7 +15,7 @@ from dray.cluster.node_messages import REBOOTED_REASON
 from dray.errors import DrayError
 from dray.model import AttemptState, Health
 from dray.names import TaskId
-from dray.node.agent.core.task import ContainerStopped
+from dray.node.agent.core.task_events import ContainerStopped
 from dray.node.agent.tasks.task_table import ReportOverride, TaskTable
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal

@@ -14,16 +14,13 @@ from dray.model import AttemptState
 from dray.names import TaskId
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.stop_gate import StopCause, decide_stop
-from dray.node.agent.core.task import (
-    Command,
-    CommandKind,
+from dray.node.agent.core.task import Command, CommandKind, TaskState, next_command
+from dray.node.agent.core.task_events import (
     StartDeadlineExceeded,
     StepFailed,
     StepRejected,
     TaskEvent,
-    TaskState,
     WaitElapsed,
-    next_command,
 )
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.agent.tasks.task_table import TaskTable

@@ -39,7 +39,8 @@ from dray.node.agent.core.container_request import (
     resolve_non_cluster_network,
 )
 from dray.node.agent.core.stop_gate import RestartRules, Stop, StopCause, decide_stop
-from dray.node.agent.core.task import (
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.core.task_events import (
     ClockReading,
     ContainerCreated,
     ContainerExited,
@@ -51,7 +52,8 @@ from dray.node.agent.core.task import (
     StepFailed,
     StepRejected,
     TaskEvent,
-    TaskState,
+)
+from dray.node.agent.core.task_transitions import (
     predict_restart_delay_s,
     would_restart_at_once_on_any_exit,
 )

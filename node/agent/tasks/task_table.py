@@ -34,14 +34,9 @@ from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.port_check import may_need_ports
 from dray.node.agent.core.stop_gate import AWAITS_SUCCESSOR_REASON, RestartRules
-from dray.node.agent.core.task import (
-    REASON_LENGTH_MAX,
-    ClockReading,
-    TaskEvent,
-    TaskState,
-    apply_event,
-    build_attempt_report,
-)
+from dray.node.agent.core.task import TaskState, build_attempt_report
+from dray.node.agent.core.task_events import REASON_LENGTH_MAX, ClockReading, TaskEvent
+from dray.node.agent.core.task_transitions import apply_event
 from dray.node.agent.disk.disk_format import pack_task, pack_tasks
 from dray.node.system.signals import ChangeSignal
 from dray.views import TaskTarget

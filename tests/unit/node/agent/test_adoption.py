@@ -10,7 +10,8 @@ from dray.model import AttemptState, Health, RestartPolicy, SlotKey
 from dray.names import ClusterId, TaskId
 from dray.node.agent.core.adoption import adopt_task, find_newest_containers
 from dray.node.agent.core.stop_gate import RestartRules
-from dray.node.agent.core.task import ClockReading, CommandKind, TaskState, next_command
+from dray.node.agent.core.task import CommandKind, TaskState, next_command
+from dray.node.agent.core.task_events import ClockReading
 from dray.node.runtime.interface import Container, ContainerIdentity, ContainerState
 
 S, C = AttemptState, ContainerState

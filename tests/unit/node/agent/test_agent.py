@@ -684,7 +684,7 @@ async def test_polling_detects_changes_whose_events_were_lost(
     rig: FakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An end and a change of health that the engine never tells are found by looking."""
-    monkeypatch.setattr("dray.node.agent.agent.RESYNC_INTERVAL_S", 0.05)
+    monkeypatch.setattr("dray.node.agent.container_tracker.RESYNC_INTERVAL_S", 0.05)
     async with rig.daemon():
         await rig.assign(a_task(1), a_task(2))
         await rig.reached(S.RUNNING)

@@ -13,7 +13,8 @@ from dray.errors import Unavailable
 from dray.model import AttemptState, MemberService, ProjectParts, ServiceKey
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.agent.core.stop_gate import StopCause
-from dray.node.agent.core.task import ContainerStopped, TaskEvent, TaskState
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.core.task_events import ContainerStopped, TaskEvent
 from dray.node.agent.logs.sources import LogReaderCounts
 from dray.node.agent.null_adapters import SingleDockerNetwork
 from dray.node.agent.tasks.contents import ContentFileStore

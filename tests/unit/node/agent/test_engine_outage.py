@@ -92,7 +92,7 @@ async def test_a_recorded_process_exit_is_cleared_only_by_a_newer_container_star
         report = await crash_under_hung_engine(rig)
         rig.engine.containers[report.container_id].started_unix_s += is_restarted
         rig.engine.come_back()
-        await agent._reconcile_containers()
+        await agent._containers._reconcile_containers()
         assert (report.container_id in agent.tasks.report_overrides) is not is_restarted
 
 

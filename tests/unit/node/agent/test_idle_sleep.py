@@ -15,14 +15,13 @@ from dray.daemon.log import get_logger
 from dray.model import AttemptState
 from dray.node.agent.core.published_endpoints import is_restarting_soon
 from dray.node.agent.core.stop_gate import StopCause
-from dray.node.agent.core.task import (
+from dray.node.agent.core.task import TaskState, next_command
+from dray.node.agent.core.task_events import (
     ContainerCreated,
     ContainerStarted,
     ContainerStopped,
     ImageReady,
-    TaskState,
     WaitElapsed,
-    next_command,
 )
 from dray.node.agent.null_adapters import SingleDockerNetwork
 from dray.node.agent.scale_to_zero import (

@@ -6,7 +6,7 @@ import pytest
 
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
-from dray.node.agent.core.task import ContainerExited, StepFailed, StepRejected
+from dray.node.agent.core.task_events import ContainerExited, StepFailed, StepRejected
 from dray.node.agent.tasks import attach_gate
 from tests.support.clusters.node_agent import task_id
 

@@ -19,12 +19,10 @@ from dray.model import (
 from dray.names import TaskId
 from dray.node.agent.core.restarts import EXIT_HISTORY_MAX, RESTART_DELAY_MAX_S, RESTART_DELAY_MIN_S
 from dray.node.agent.core.stop_gate import RestartRules, StopCause
-from dray.node.agent.core.task import (
-    PULL_TRIES_MAX,
-    START_DEADLINE_S,
+from dray.node.agent.core.task import CommandKind, TaskState, build_attempt_report, next_command
+from dray.node.agent.core.task_events import (
     BecameIdle,
     ClockReading,
-    CommandKind,
     ConnectionArrived,
     ContainerCreated,
     ContainerExited,
@@ -41,12 +39,9 @@ from dray.node.agent.core.task import (
     StepFailed,
     StepRejected,
     TaskEvent,
-    TaskState,
     WaitElapsed,
-    apply_event,
-    build_attempt_report,
-    next_command,
 )
+from dray.node.agent.core.task_transitions import PULL_TRIES_MAX, START_DEADLINE_S, apply_event
 from dray.node.features.monitoring.core.containers import list_restart_samples
 from dray.node.runtime.interface import RefusalKind, Refused
 

@@ -22,7 +22,8 @@ from dray.model import (
 )
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.restart_queue import FAILED_TURN_S, TURN_TIMEOUT_S
-from dray.node.agent.core.task import HealthObserved, TaskState
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.core.task_events import HealthObserved
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.agent.unhealthy_tasks import POLL_INTERVAL_S, SETTLE_S, UnhealthyTaskController
 from tests.support.clusters.node_agent import CLUSTER, EPOCH, NODE, a_task, an_entry, task_id

@@ -31,7 +31,21 @@ from dray.model import (
     ServiceExtensions,
     ServiceSpec,
 )
-from dray.node.agent.core import task as machine
+from dray.node.agent.core.stop_gate import RestartRules
+from dray.node.agent.core.task import TaskState, build_attempt_report
+from dray.node.agent.core.task_events import (
+    ClockReading,
+    ContainerCreated,
+    ContainerExited,
+    ContainerStarted,
+    ContainerStopped,
+    HealthObserved,
+    ImageReady,
+    RestartReviewed,
+    TaskEvent,
+    WaitElapsed,
+)
+from dray.node.agent.core.task_transitions import apply_event
 from dray.scheduler.planning.reconcile import (
     ActionReason,
     ForgetTask,
@@ -63,7 +77,7 @@ from tests.support.builders import (
 )
 
 ALWAYS = RestartPolicy(RestartCondition.ANY)
-CRASH = (machine.ContainerExited(1),)
+CRASH = (ContainerExited(1),)
 WELL = "it runs as it should"
 
 
@@ -72,36 +86,36 @@ class Worker:
 
     def __init__(self, spec: ServiceSpec | None = None, policy: RestartPolicy = ALWAYS) -> None:
         self.record = a_record(spec)
-        self.rules = machine.RestartRules(policy)
+        self.rules = RestartRules(policy)
         self.node = NodeObservation(NodeCondition.READY, 0.0, an_info())
-        self.task = machine.TaskState(task_id(1), a_slot())
+        self.task = TaskState(task_id(1), a_slot())
         self.now_s = 1_000_000.0
         self.earlier: tuple[AttemptReport, ...] = ()
         self._start()
 
-    def apply(self, *events: machine.TaskEvent) -> None:
+    def apply(self, *events: TaskEvent) -> None:
         """Give the node's state machine some events."""
         for event in events:
-            now = machine.ClockReading(self.now_s, self.now_s)
-            self.task = machine.apply_event(self.task, event, self.rules, now)
+            now = ClockReading(self.now_s, self.now_s)
+            self.task = apply_event(self.task, event, self.rules, now)
 
     def _start(self) -> None:
-        self.apply(machine.WaitElapsed(), machine.ImageReady(""), machine.ContainerCreated("id"))
-        self.apply(machine.ContainerStarted(self.now_s, Health.HEALTHY))
+        self.apply(WaitElapsed(), ImageReady(""), ContainerCreated("id"))
+        self.apply(ContainerStarted(self.now_s, Health.HEALTHY))
 
-    def crash(self, *runs_s: float, by: tuple[machine.TaskEvent, ...] = CRASH) -> None:
+    def crash(self, *runs_s: float, by: tuple[TaskEvent, ...] = CRASH) -> None:
         """End a container after each of these times, and start the next one."""
         for ran_s in runs_s:
             self.now_s += ran_s
             self.apply(*by)
-            self.earlier = (machine.build_attempt_report(self.task), *self.earlier)
-            self.apply(machine.WaitElapsed())
+            self.earlier = (build_attempt_report(self.task), *self.earlier)
+            self.apply(WaitElapsed())
             self._start()
 
     def state(self) -> ClusterState:
         """Return what the leader answers from."""
         snapshot = a_snapshot([self.record], {1: [a_task(1)]})
-        reports = {task_id(1): machine.build_attempt_report(self.task)}
+        reports = {task_id(1): build_attempt_report(self.task)}
         observed = ObservedState({node_id(1): self.node}, reports)
         memory = LeaderState(observed, earlier_attempts={task_id(1): self.earlier})
         return ClusterState(snapshot, TaskIndex(snapshot), memory, self.now_s)
@@ -124,21 +138,21 @@ class Worker:
     ("end", "cause"),
     [
         (CRASH, "it keeps crashing: it failed with exit code 1"),
-        ((machine.ContainerExited(137, oom_killed=True),), "out of memory"),
+        ((ContainerExited(137, oom_killed=True),), "out of memory"),
         (
             (
-                machine.HealthObserved(Health.UNHEALTHY),
-                machine.RestartReviewed(()),
-                machine.ContainerStopped(),
+                HealthObserved(Health.UNHEALTHY),
+                RestartReviewed(()),
+                ContainerStopped(),
             ),
             "health check failed",
         ),
-        ((machine.ContainerExited(0),), 'write restart: "no"'),
+        ((ContainerExited(0),), 'write restart: "no"'),
     ],
 )
 @pytest.mark.parametrize("policy", [ALWAYS, replace(ALWAYS, window_s=5.0)])
 def test_a_slow_crash_loop_shows_in_ps_explain_and_the_service_state(
-    end: tuple[machine.TaskEvent, ...], cause: str, policy: RestartPolicy
+    end: tuple[TaskEvent, ...], cause: str, policy: RestartPolicy
 ) -> None:
     """Also while its container runs and is healthy; scripts still see the state "running"."""
     worker = Worker(policy=policy)
@@ -194,7 +208,7 @@ def test_explain_says_when_a_stable_task_follows_a_crash_loop(runs_s, verdict):
     worker = Worker()
     worker.crash(*runs_s)
     worker.now_s += 15
-    report = machine.build_attempt_report(worker.task)
+    report = build_attempt_report(worker.task)
     restarting = RestartExplanation(worker.task.slot, report.task_id, attempts=(report,))
     reply = ExplainServiceResponse(service=worker.service(), restarting=(restarting,))
     assert ExplainView(reply).lines()[-1] == verdict
@@ -203,8 +217,8 @@ def test_explain_says_when_a_stable_task_follows_a_crash_loop(runs_s, verdict):
 def test_planned_exits_and_reboots_are_no_crashes() -> None:
     """A worker may exit with 0 every few minutes."""
     recycled, rebooted = Worker(), Worker()
-    recycled.crash(120, 120, 120, by=(machine.ContainerExited(0),))
-    rebooted.crash(12, 12, 12, by=(machine.ContainerExited(255, is_reboot=True),))
+    recycled.crash(120, 120, 120, by=(ContainerExited(0),))
+    rebooted.crash(12, 12, 12, by=(ContainerExited(255, is_reboot=True),))
     assert WELL in recycled.explain()
     assert WELL in rebooted.explain()
     assert (recycled.ps()["RESTARTS"], rebooted.ps()["RESTARTS"]) == ("3", "0")
@@ -242,7 +256,7 @@ def test_up_converges_with_a_warning_if_a_task_restarted_before_staying_up() -> 
 def test_a_crash_loop_of_exit_code_0_emits_one_event() -> None:
     """Also one of exits with 0, which are no failures by themselves."""
     worker = Worker()
-    worker.crash(12, 12, 12, by=(machine.ContainerExited(0),))
+    worker.crash(12, 12, 12, by=(ContainerExited(0),))
     troubles = TaskFailureEvents()
     events = [
         event.message
