@@ -99,6 +99,11 @@ def list_sets(snapshot: Snapshot, project: str | None = None) -> list[MemberSet]
     return list(dict.fromkeys(item for name in projects for item in index.get_sets(name).values()))
 
 
+def list_project_records(snapshot: Snapshot, project: str) -> Sequence[ServiceRecord]:
+    """Return the newest revisions of a project's services, from the index of the sets."""
+    return _get_index(snapshot).records_by_project.get(project, ())
+
+
 def has_replicating_peers(snapshot: Snapshot, key: ServiceKey) -> bool:
     """Return whether a task that starts empty can expect its data back from others.
 
@@ -112,13 +117,15 @@ def has_replicating_peers(snapshot: Snapshot, key: ServiceKey) -> bool:
         return False
     if _count_members(record) > 1:
         return True
+    if not _has_cluster_option(record.spec):
+        return False
     name, image = _strip_number(key.service), get_image_name(record.spec.task.container)
     alike = (
         _strip_number(other.spec.name) == name
         and get_image_name(other.spec.task.container) == image
         for other in _get_index(snapshot).records_by_project[key.project]
     )
-    return _has_cluster_option(record.spec) and sum(alike) >= _QUORUM_MEMBERS_MIN
+    return sum(alike) >= _QUORUM_MEMBERS_MIN
 
 
 def list_member_pins(snapshot: Snapshot, member: SlotKey) -> list[VolumePin]:
