@@ -35,7 +35,7 @@ HISTORY: Final = "history.jsonl"
 RECOVERY_TIMEOUT_S: Final = 120.0
 REPORT_INTERVAL_S: Final = 2.0
 EVENTS_ATTEMPTS_MAX: Final = 3
-_FAILOVER_EVENT: Final = re.compile(r"failed over from (\S+) to \S+; at most (\S+) of writes")
+FAILOVER_EVENT: Final = re.compile(r"failed over from (\S+) to \S+; at most (\S+) of writes")
 
 
 def run_seed(
@@ -146,7 +146,7 @@ def _await_recovery(cluster: Cluster, recorder: Recorder, start: float) -> Run:
 
 def _record_failovers(cluster: Cluster, recorder: Recorder) -> None:
     events = cluster.dray("events", "--tail", "1000").stdout
-    for host, loss in _FAILOVER_EVENT.findall(events):
+    for host, loss in FAILOVER_EVENT.findall(events):
         recorder.add(Failover(host, parse_duration(loss)))
 
 

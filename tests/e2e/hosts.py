@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -34,18 +34,21 @@ class Machines:
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
+        self.program: Sequence[str] = DRAY
         self._running: list[Process] = []
 
-    def run(self, host: Host, **variables: str) -> None:
+    def run(self, host: Host, **variables: str) -> Process:
         """Run the daemons that the host has settings for, now and later."""
         setting = ("env", *(f"{name}={value}" for name, value in variables.items()))
         with (self.lab.directory / f"{host.name}.run.log").open("ab") as log:
-            self._running.append(host.popen([*setting, *DRAY, "run"], stdout=log, stderr=log))
+            supervisor = host.popen([*setting, *self.program, "run"], stdout=log, stderr=log)
+        self._running.append(supervisor)
+        return supervisor
 
     def dray(self, host: Host, *arguments: str, check: bool = True, **variables: str) -> str:
         """Run a command as root of a host; return what it printed."""
         done = host.exec(
-            [*DRAY, *arguments],
+            [*self.program, *arguments],
             timeout_s=COMMAND_LIMIT_S,
             check=False,
             environment={"HOME": "/run", **variables},
@@ -60,7 +63,12 @@ class Machines:
         return asked_of(host, *arguments, environment={"HOME": "/run"})
 
     def form(
-        self, managers: int, home: str = "/run/.config", *, is_encrypted: bool = False
+        self,
+        managers: int,
+        home: str = "/run/.config",
+        *,
+        is_encrypted: bool = False,
+        hosts: Sequence[Host] = (),
     ) -> tuple[str, str]:
         """Make a cluster of all hosts, the first of them managers.
 
@@ -68,11 +76,12 @@ class Machines:
             managers: How many.
             home: The folder in which the first user's access is saved.
             is_encrypted: Keep the default of `dray init`; wireguard-go costs CPU time.
+            hosts: Use only these hosts.
 
         Returns:
             The tokens of workers and of managers.
         """
-        first, *others = self.lab.hosts
+        first, *others = hosts or self.lab.hosts
         flags = ("--advertise", first.address, *(() if is_encrypted else ("--no-encryption",)))
         told = self.dray(first, "init", *flags, XDG_CONFIG_HOME=home)
         assert not is_encrypted or self.json(first, "network", "status")["encrypted"]
