@@ -1,0 +1,1 @@
+add_user redis 999 /data

@@ -1,0 +1,4 @@
+#!/bin/sh
+set -e
+chown -R radicale:radicale /data
+exec run-as radicale "$@"
