@@ -56,6 +56,10 @@ class ReplicaAction(enum.Enum):
     """Removes the writable copy; it is kept as another volume unless it equals the snapshot."""
     ASSIGN_LEASES = 11
     """Replaces the node's leases."""
+    DELAY_SHUTDOWN = 12
+    """The node's handover is in progress; the volumes are those that it still has."""
+    ALLOW_SHUTDOWN = 13
+    """The node's handover has ended; the volumes are those that stay."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -148,6 +148,8 @@ class NodeInfo:
         missing_capabilities: The optional programs and kernel features that it lacks.
         sends_directly: It takes a `TransferGrant`; older releases do not.
         inspects_layers: It responds to a `LayerQuery`; older releases do not.
+        is_shutting_down: Its host shuts down, and it asks for its replicated volumes to be handed
+            over.
     """
 
     node_id: NodeId
@@ -169,6 +171,7 @@ class NodeInfo:
     missing_capabilities: tuple[str, ...] = ()
     sends_directly: bool = False
     inspects_layers: bool = False
+    is_shutting_down: bool = False
 
     @property
     def knows_placeholders(self) -> bool:

@@ -44,6 +44,7 @@ from dray.node.session.relays import Relay, RelayServer
 from dray.node.session.reports import ReportLoop, SendToLeader, StatusReporter
 from dray.node.session.stream import Session, SessionDependencies
 from dray.node.transfer.transport import Transport
+from dray.node.volumes.handover import Handover
 from dray.node.volumes.journals.keeper import JOURNALS_DIRECTORY, JournalKeeper
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.local.mirrors import Mirrors
@@ -100,6 +101,7 @@ class Node:
         self.cluster_id = config.record.cluster_id
         self.is_stopping_containers = False
         self.awaits_last_snapshots = False
+        self.handover = Handover(clock)
         self._prober = Prober()
         self._os_ids: tuple[str, ...] = ()
         self._missing_capabilities: tuple[str, ...] = ()
@@ -213,6 +215,7 @@ class Node:
         return replace(
             info,
             awaits_last_snapshots=self.awaits_last_snapshots,
+            is_shutting_down=self.handover.is_requested,
             os_ids=self._os_ids,
             sends_directly=True,
             inspects_layers=True,

@@ -7,7 +7,7 @@ import contextlib
 import enum
 import os
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Final
 
 from dray.errors import DrayError
@@ -16,7 +16,7 @@ from dray.utils.processes import run_process
 from dray.utils.programs import DEVNULL
 from dray.utils.timeouts import cancel_and_wait
 
-LAST_SNAPSHOTS_REQUEST_TIMEOUT_S: Final = 10.0
+REQUEST_TIMEOUT_S: Final = 10.0
 
 SYSTEMCTL_TIMEOUT_S: Final = 10.0
 EXTEND_INTERVAL_S: Final = 10.0
@@ -38,28 +38,43 @@ async def shut_down(node: Node, is_upgrading: Callable[[], Awaitable[bool]]) -> 
 
 
 async def _stop_containers(node: Node, stop: HostShutdownKind) -> None:
-    """Stop all containers until the host boots, and send their last writes to replicas."""
+    """Hand over what can move, stop the other containers, and replicate their last writes."""
     node.log.info("the host is shutting down: stopping its containers", reason=stop.name)
     node.is_stopping_containers = True
     async with extend_stop_timeout():
+        await _run_with_timeout(_request_handover(node))
+        if node.handover.is_requested and not await node.handover.wait():
+            node.log.warning("no leader has completed the handover of the replicated volumes")
         try:
             await node.agent.stop_all_containers()
         except DrayError as error:
             node.log.warning("not all containers were stopped", error=str(error))
-        # Not awaited to its end: a stalled disk would delay even its cancellation.
-        request = asyncio.create_task(_request_last_snapshots(node), name="last snapshots")
-        await asyncio.wait({request}, timeout=LAST_SNAPSHOTS_REQUEST_TIMEOUT_S)
-        request.cancel()
+        await _run_with_timeout(_request_last_snapshots(node))
         if stop is HostShutdownKind.RESTART:
             await node.session.announce_reboot()
         if behind := await node.replicas.last_snapshots.wait():
             node.log.warning("replicas may lack the last writes", volume=", ".join(behind))
 
 
+async def _run_with_timeout(request: Coroutine[None, None, None]) -> None:
+    """Do not await a request's cancellation, since a stalled disk would delay even that."""
+    task = asyncio.create_task(request, name="shutdown request")
+    await asyncio.wait({task}, timeout=REQUEST_TIMEOUT_S)
+    task.cancel()
+
+
+async def _request_handover(node: Node) -> None:
+    """Have the leader move the node's replicated volumes; it reads that in the next Hello."""
+    with contextlib.suppress(DrayError):  # a broken pool sends nothing
+        if await node.replicas.list_replicated():
+            node.handover.is_requested = True
+            await node.session.reconnect()
+
+
 async def _request_last_snapshots(node: Node) -> None:
     """Have the leader replicate the node's volumes now; it reads that in the next Hello."""
     with contextlib.suppress(DrayError):  # a broken pool sends nothing
-        if names := await node.replicas.list_replicated():
+        if names := node.handover.select_remaining(await node.replicas.list_replicated()):
             node.replicas.last_snapshots.begin(names)
             node.awaits_last_snapshots = True
             await node.session.reconnect()

@@ -51,6 +51,10 @@ class _ReplicaActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Replica
     """Removes the writable copy; it is kept as another volume unless it equals the snapshot."""
     REPLICA_ACTION_ASSIGN_LEASES: _ReplicaAction.ValueType  # 11
     """Replaces the node's leases."""
+    REPLICA_ACTION_DELAY_SHUTDOWN: _ReplicaAction.ValueType  # 12
+    """The node's handover is in progress; the volumes are those that it still has."""
+    REPLICA_ACTION_ALLOW_SHUTDOWN: _ReplicaAction.ValueType  # 13
+    """The node's handover has ended; the volumes are those that stay."""
 
 class ReplicaAction(_ReplicaAction, metaclass=_ReplicaActionEnumTypeWrapper):
     """python module: dray.cluster.replication
@@ -83,6 +87,10 @@ REPLICA_ACTION_DEMOTE: ReplicaAction.ValueType  # 10
 """Removes the writable copy; it is kept as another volume unless it equals the snapshot."""
 REPLICA_ACTION_ASSIGN_LEASES: ReplicaAction.ValueType  # 11
 """Replaces the node's leases."""
+REPLICA_ACTION_DELAY_SHUTDOWN: ReplicaAction.ValueType  # 12
+"""The node's handover is in progress; the volumes are those that it still has."""
+REPLICA_ACTION_ALLOW_SHUTDOWN: ReplicaAction.ValueType  # 13
+"""The node's handover has ended; the volumes are those that stay."""
 Global___ReplicaAction: _TypeAlias = ReplicaAction  # noqa: Y015
 
 @_typing.final

@@ -1599,6 +1599,7 @@ class NodeInfo(_message.Message):
     MISSING_CAPABILITIES_FIELD_NUMBER: _builtins.int
     SENDS_DIRECTLY_FIELD_NUMBER: _builtins.int
     INSPECTS_LAYERS_FIELD_NUMBER: _builtins.int
+    IS_SHUTTING_DOWN_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
     """Permanent id, made at the node's first start."""
     name: _builtins.str
@@ -1629,6 +1630,8 @@ class NodeInfo(_message.Message):
     """It takes a `TransferGrant`; older releases do not."""
     inspects_layers: _builtins.bool
     """It responds to a `LayerQuery`; older releases do not."""
+    is_shutting_down: _builtins.bool
+    """Its host shuts down, and it asks for its replicated volumes to be handed over."""
     @_builtins.property
     def platform(self) -> Global___Platform:
         """Its platform."""
@@ -1679,10 +1682,11 @@ class NodeInfo(_message.Message):
         missing_capabilities: _abc.Iterable[_builtins.str] | None = ...,
         sends_directly: _builtins.bool = ...,
         inspects_layers: _builtins.bool = ...,
+        is_shutting_down: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "platform", b"platform"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "authority_id", b"authority_id", "awaits_last_snapshots", b"awaits_last_snapshots", "boot_id", b"boot_id", "capacity", b"capacity", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "gossip_port", b"gossip_port", "inspects_layers", b"inspects_layers", "labels", b"labels", "life", b"life", "missing_capabilities", b"missing_capabilities", "name", b"name", "node_id", b"node_id", "os_ids", b"os_ids", "platform", b"platform", "sends_directly", b"sends_directly", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "authority_id", b"authority_id", "awaits_last_snapshots", b"awaits_last_snapshots", "boot_id", b"boot_id", "capacity", b"capacity", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "gossip_port", b"gossip_port", "inspects_layers", b"inspects_layers", "is_shutting_down", b"is_shutting_down", "labels", b"labels", "life", b"life", "missing_capabilities", b"missing_capabilities", "name", b"name", "node_id", b"node_id", "os_ids", b"os_ids", "platform", b"platform", "sends_directly", b"sends_directly", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -33,6 +33,7 @@ from dray.node.features.volumes.backups.tunnel import (
 )
 from dray.node.runtime.interface import HELPER_VOLUME_PATH
 from dray.node.session.relays import Relay, RelayInput
+from dray.node.volumes.handover import HANDOVER_ACTIONS
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.inventory.layer_watcher import LayerWatcher
 from dray.node.volumes.standing import SnapshotStream, StandingRounds
@@ -303,6 +304,9 @@ class _ReplicaRelay:
             await self._input.put(message)
 
     async def _execute(self, command: ReplicaCommand) -> ReplicaReport:
+        if command.action in HANDOVER_ACTIONS:
+            self._node.handover.note_command(command)
+            return ReplicaReport()
         if command.action is not ReplicaAction.ASSIGN_LEASES:
             with (
                 self._node.replicas.last_snapshots.observe(command),

@@ -124,7 +124,7 @@ class ReplicaStore:
         """Execute a command, and return the state of its volumes. Any command may be repeated.
 
         Args:
-            command: Any but ASSIGN_LEASES.
+            command: Any but those about leases or a shutdown.
             cluster_id: For the labels of created volumes.
             opened_boottime_s: RECEIVE: the snapshot was taken after this time.
             read: RECEIVE: returns the stream, which raises if it is cut.
@@ -164,8 +164,12 @@ class ReplicaStore:
                 kept_keys = await self._clone(command, cluster_id)
             case ReplicaAction.DEMOTE:
                 kept_keys = await self._demote(command, cluster_id) if has_pool else []
-            case ReplicaAction.ASSIGN_LEASES:
-                raise InvalidRequest("the storage pool holds no leases")
+            case (
+                ReplicaAction.ASSIGN_LEASES
+                | ReplicaAction.DELAY_SHUTDOWN
+                | ReplicaAction.ALLOW_SHUTDOWN
+            ):
+                raise InvalidRequest("the command is not one for the storage pool")
             case _:
                 assert_never(command.action)
         volumes = await self._inspect(command.volumes)

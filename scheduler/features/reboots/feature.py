@@ -69,7 +69,7 @@ class RebootService(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             conditions = check_may_start(snapshot, LongOperation.REBOOT)
             reboot = machine.start_reboot(nodes, outages, facts, request.timeout_s, call)
-            names = tuple(node.name for node in machine.order_nodes(nodes))
+            names = tuple(node.name for node in machine.order_nodes(nodes, facts))
             shown = tuple(outages[:OUTAGES_SHOWN_MAX])
             reply = StartRebootResponse(
                 reboot=reboot, nodes=names, outages=shown, paused_services=paused

@@ -15,6 +15,7 @@ from dray.errors import DrayError
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core import leases, promotion
 from dray.scheduler.features.volumes.core.facts import key_of
+from dray.scheduler.features.volumes.core.handovers import is_handover_due
 from dray.scheduler.features.volumes.core.health import (
     GRACE_S,
     HolderHealth,
@@ -24,7 +25,6 @@ from dray.scheduler.features.volumes.core.health import (
 )
 from dray.scheduler.features.volumes.core.holders import choose_holders
 from dray.scheduler.features.volumes.core.intents import (
-    choose_destination,
     explain_failed_conversion,
     explain_premature_conversion,
     is_conversion_by_default,
@@ -33,10 +33,8 @@ from dray.scheduler.features.volumes.core.intents import (
 from dray.scheduler.features.volumes.core.operations import (
     READING_KINDS,
     Kind,
-    Postponed,
-    VolumeBusy,
-    raise_if_failed,
 )
+from dray.scheduler.features.volumes.handovers import DRAIN, REBALANCING, SHUTDOWN, Handovers
 from dray.scheduler.features.volumes.lease_sync import LeaseSync
 from dray.scheduler.features.volumes.node_cleanup import NodeCleanup
 from dray.scheduler.features.volumes.rounds import find_due_time, run_round
@@ -44,7 +42,7 @@ from dray.scheduler.features.volumes.runner import Runner
 from dray.scheduler.features.volumes.start_checks import find_start_obstacle
 from dray.scheduler.features.volumes.steps.replicas import inspect_replicas
 from dray.scheduler.features.volumes.term import Change
-from dray.scheduler.planning.replication.drains import explain_immovable, list_drain_targets
+from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import ServiceImage, VolumeGroup, list_group_images
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.volume_records import VolumeOperation
@@ -54,8 +52,6 @@ POLL_INTERVAL_S: Final = 0.5
 IDLE_POLL_INTERVAL_S: Final = 2.0  # while the cluster has no replicated volume
 RECONNECT_GRACE_S: Final = 5.0  # of a term: until then, a silent witness or holder is not replaced
 RETRY_INTERVAL_S: Final = 5.0
-# Of an operation that failed after it had stopped services.
-BACKOFF_AFTER_STOP: Final = Backoff(first_s=60.0, max_s=3_600.0)
 REFUSALS_UNTIL_REPLACED: Final = 4
 IMAGE_CHECK_INTERVAL_S: Final = 900.0  # a user may have pruned the holder's images
 IMAGE_RETRY_INTERVAL_MAX_S: Final = 300.0
@@ -69,6 +65,7 @@ _RUNNING_MAX: Final = {
     "state": 16,
     "urgent": 32,
     "operation": 32,
+    "shutdown": 32,
     "conversion by default": 1,  # one change of the defaults must not pause the whole cluster
 }
 
@@ -83,6 +80,7 @@ class ReplicationLoop:
         self._began_s = term.clock.monotonic_s()
         self._lease_sync = lease_sync
         self._cleanup = NodeCleanup(term)
+        self._handovers = Handovers(runner)
         self._running: dict[tuple[str, Hashable], asyncio.Task[None]] = {}
         self._has_seen_groups = False
         self._is_converting = False  # also in an operation of an earlier term
@@ -154,6 +152,8 @@ class ReplicationLoop:
             self._start("leases", node_id, partial(self._lease_sync.sync, node_id))
         for node_id in self._cleanup.list_due_nodes(view, node_ids):
             self._start("clean-up", node_id, partial(self._cleanup.clean_up, node_id))
+        for node_id in filter(view.is_shutting_down, node_ids):
+            self._start("shutdown", node_id, partial(self._handovers.attend_shutdown, node_id))
 
     # ---- holders, leases and problems
 
@@ -312,6 +312,8 @@ class ReplicationLoop:
         health, running = self._term.health_of(group), _find_operation(group)
         keys = [volume.key for volume in group.volumes]
         pins = (volume.pin for volume in group.volumes)
+        is_reading = running is not None and running.kind in READING_KINDS
+        is_free = running is None or (is_reading and view.is_shutting_down(group.node_id))
         if unowned := [key_of(p) for p in pins if p.is_reverting and not p.running_operation]:
             intent = VolumeOperation(kind=Kind.REVERT)  # a leader of 8a848b55 has stored it
             self._start("urgent", group.key, partial(self._runner.start, unowned, intent))
@@ -319,7 +321,7 @@ class ReplicationLoop:
             if running is None or running.kind in READING_KINDS:
                 intent = VolumeOperation(kind=Kind.FAILOVER, is_automatic=True)
                 self._start("urgent", group.key, partial(self._runner.start, keys, intent))
-        elif running is None and view.is_connected(group.node_id):
+        elif is_free and view.is_connected(group.node_id):
             activity, work = self._choose_operation(view, group)
             if work is None:
                 health.operation, health.operation_problem = "", ""
@@ -328,7 +330,9 @@ class ReplicationLoop:
                 or self._clock.monotonic_s() >= health.operation_due_at_s
             ):
                 health.operation, health.operation_due_at_s = activity, 0.0
-                if not _needs_conversion(group) or not is_conversion_by_default(group):
+                if activity in (DRAIN, SHUTDOWN):
+                    self._start("operation", (group.key.project, group.node_id), work)
+                elif not _needs_conversion(group) or not is_conversion_by_default(group):
                     self._start("operation", group.key, work)
                 elif not self._is_converting:
                     self._start("conversion by default", group.key, work)
@@ -343,12 +347,11 @@ class ReplicationLoop:
             # An apply that allows another attempt changes the name, and so ends the back-off.
             name = "converting again" if explain_failed_conversion(group) else "converting"
             return name, partial(self._convert, group)
-        if view.is_drained(group.node_id):
-            if group.holders and not list_drain_targets(view.snapshot, group):
-                return "", None
-            return "leaving its drained node", partial(self._move, group, None)
+        if is_handover_due(view, group):
+            name = SHUTDOWN if view.is_shutting_down(group.node_id) else DRAIN
+            return name, partial(self._handovers.hand_over, group.key.project, group.node_id, name)
         if target := promotion.find_rebalancing_target(view, group):
-            return "rebalancing", partial(self._move, group, target)
+            return REBALANCING, partial(self._handovers.rebalance, group, target)
         return "", None
 
     async def _operate(self, group: VolumeGroup, intent: VolumeOperation) -> VolumeOperation:
@@ -369,23 +372,6 @@ class ReplicationLoop:
         if explain_failed_conversion(self._term.refresh(self._term.view(), group)):
             health.operation = "converting again"
             health.operation_due_at_s = self._clock.monotonic_s() + GRACE_S
-
-    async def _move(self, group: VolumeGroup, node_id: NodeId | None) -> None:
-        """Move a group to a node; None: off its drained one. A failure becomes its problem."""
-        health, delay_s = self._term.health_of(group), RETRY_INTERVAL_S
-        try:
-            target = choose_destination(self._term.view(), group, node_id, health.synced)
-            ended = await self._operate(group, VolumeOperation(kind=Kind.MOVE, node_id=target))
-            if ended.error and (ended.has_held or ended.is_cancelled):
-                delay_s = BACKOFF_AFTER_STOP.step_after_s(health.delay_after_stop_s)
-                health.delay_after_stop_s = delay_s
-            raise_if_failed(ended)
-        except (Postponed, VolumeBusy):
-            health.operation_problem = ""
-        except DrayError as error:
-            outcome = "it was not rebalanced" if node_id else "it stays on its drained node"
-            health.operation_problem = f"{outcome}: {error}"
-        health.operation_due_at_s = self._clock.monotonic_s() + delay_s
 
 
 def _find_operation(group: VolumeGroup) -> VolumeOperation | None:

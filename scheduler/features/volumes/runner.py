@@ -62,21 +62,38 @@ class Runner:
             VolumeBusy: One of them has another operation.
             DrayError: It may or may not have been stored.
         """
-        operation_id = self.term.environment.random_bytes(12).hex()
-        record = replace(operation, operation_id=operation_id)
+        (operation_id,) = await self.start_together([(keys, operation)], report)
+        return operation_id
+
+    async def start_together(
+        self,
+        intents: Sequence[tuple[Collection[VolumeKey], VolumeOperation]],
+        report: Report | None = None,
+        *,
+        is_urgent: bool = False,
+    ) -> list[str]:
+        """Store operations on separate volumes in one commit; see `start` and `begin`."""
+        ids = [self.term.environment.random_bytes(12).hex() for _ in intents]
         if report is not None:
-            self._add_report(operation_id, report)
+            self._add_report(ids[0], report)
 
         def build(view: ReplicationView) -> PinChange:
-            if not all(key in view.snapshot.volume_pins for key in keys):
-                raise FailedPrecondition("the volume was removed meanwhile")
-            stored = (view.snapshot.volume_pins[key].operation for key in keys)
-            if all(other and other.operation_id == operation_id for other in stored):
-                return [], ()  # a slow commit was sent again, and has conflicted with itself
-            return operations.begin(view.snapshot, keys, record), ()
+            snapshot, changed = view.snapshot, dict[VolumeKey, VolumePin]()
+            for operation_id, (keys, operation) in zip(ids, intents, strict=True):
+                if not all(key in snapshot.volume_pins for key in keys):
+                    raise FailedPrecondition("the volume was removed meanwhile")
+                stored = (snapshot.volume_pins[key].operation for key in keys)
+                if all(other and other.operation_id == operation_id for other in stored):
+                    return [], ()  # a slow commit was sent again, and has conflicted with itself
+                record = replace(operation, operation_id=operation_id)
+                for pin in operations.begin(snapshot, keys, record, is_urgent=is_urgent):
+                    # An interrupted backup may include the volumes of an earlier intent.
+                    if key_of(pin) in keys or key_of(pin) not in changed:
+                        changed[key_of(pin)] = pin
+            return list(changed.values()), ()
 
         await self.term.commit_pins(build)
-        return operation_id
+        return ids
 
     def report_of(self, operation_id: str) -> Report:
         """Return what an operation has reported in this term."""

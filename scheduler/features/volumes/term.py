@@ -62,6 +62,7 @@ class Term:
     Attributes:
         round_locks: By group and holder; held while a snapshot is sent.
         promotion_counts: The promotions that were attempted on each node.
+        caught_up_moves: The ids of the moves that are ready to stop their services.
     """
 
     def __init__(
@@ -78,6 +79,7 @@ class Term:
             asyncio.Lock
         )
         self.promotion_counts: Counter[NodeId] = Counter()
+        self.caught_up_moves: set[str] = set()
         self._health: dict[tuple[VolumeKey, str], GroupHealth] = {}
         self.fence = fence
         self._write_lock = asyncio.Lock()

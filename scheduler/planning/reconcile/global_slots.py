@@ -60,7 +60,7 @@ def _should_have_task(
     context: PlanningContext, record: ServiceRecord, node_id: NodeId, *, has_task: bool
 ) -> bool:
     """Return whether a node should have a task; an unknown node keeps what it has."""
-    if context.is_down(node_id) or context.is_drained(node_id):
+    if context.is_down(node_id) or context.must_be_emptied(node_id):
         return False
     observed = context.node_observation(node_id)
     if observed is None or observed.info is None:
@@ -78,7 +78,7 @@ def global_stop_reason(context: PlanningContext, items: list[AssignedTask]) -> A
         return ActionReason.NODE_REMOVED
     if context.is_down(node_id):
         return ActionReason.NODE_DOWN
-    if context.is_drained(node_id):
+    if context.must_be_emptied(node_id):
         return ActionReason.NODE_DRAINED
     return ActionReason.NODE_UNSUITABLE
 
@@ -97,7 +97,7 @@ def should_wait_for_node_return(
         failover_unix_s is not None
         and not item.task.stop
         and context.is_registered(item.node_id)
-        and not context.is_drained(item.node_id)
+        and not context.must_be_emptied(item.node_id)
         and context.are_revisions_equivalent(
             key, item.task.service_revision, target_record.revision
         )

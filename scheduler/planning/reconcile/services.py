@@ -40,6 +40,7 @@ from dray.scheduler.planning.reconcile.data.anonymous_pins import (
     list_database_waits,
     update_anonymous_pins,
 )
+from dray.scheduler.planning.reconcile.data.handovers import follows_handover
 from dray.scheduler.planning.reconcile.data.layer_databases import find_move_obstacle
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
@@ -671,6 +672,13 @@ def _slots_that_must_stay(
         if path and context.is_drained(item.node_id):
             stay |= {item.task.slot.slot}
             plan.add_note(key, reasons.AnonymousDatabaseStays(path))
+        if (
+            node_state is not None
+            and node_state.is_shutting_down
+            and not context.must_be_emptied(item.node_id)
+            and not follows_handover(context.snapshot, item.node_id, node_state, item.task.slot)
+        ):
+            stay |= {item.task.slot.slot}
     if base.has_shared_data and _is_stuck_without_network_mount(context, key, spec, held):
         stay = frozenset(wanted)
         plan.add_note(key, reasons.NetworkMountMissing())

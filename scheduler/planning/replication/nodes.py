@@ -79,6 +79,11 @@ class ReplicationView:
         is_asked = record is not None and record.availability is Availability.DRAIN
         return is_asked or (node is not None and node.is_leaving)
 
+    def is_shutting_down(self, node_id: NodeId) -> bool:
+        """Return whether a node waits for a handover, because its host shuts down."""
+        node = self.observed.nodes.get(node_id)
+        return node is not None and node.is_shutting_down
+
     def explain_gap(self, node_id: NodeId, use: Use) -> str:
         """Return the programs or kernel features that a node lacks for a use; empty: none known."""
         node = self.observed.nodes.get(node_id)

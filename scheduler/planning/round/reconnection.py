@@ -129,6 +129,7 @@ def _needs_attention(record: NodeRecord, node: NodeObservation | None) -> bool:
         and (
             node.condition not in _RECONNECTING_CONDITIONS
             or node.is_leaving
+            or node.is_shutting_down
             or node.has_singleton_lease_expired
             or bool(list_blocking_faults(node) or node.unreadable_report_error)
         )

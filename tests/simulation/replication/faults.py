@@ -19,6 +19,13 @@ async def cut_power(world: World, node: SimNode, duration_s: float) -> None:
     node.power_on()
 
 
+async def reboot(world: World, node: SimNode, duration_s: float) -> None:
+    """Shut a node down with a handover, and switch it on again."""
+    await node.shut_down()
+    await asyncio.sleep(duration_s)
+    node.power_on()
+
+
 async def kill_daemon(world: World, node: SimNode, duration_s: float) -> None:
     """Stop a node's daemon, but not its fence or its writer."""
     node.kill_daemon()
@@ -141,7 +148,7 @@ async def change_file(world: World, node: SimNode, duration_s: float) -> None:
 FAULTS = (
     *(cut_power, cut_power, isolate, isolate, cut_some_links, split_network, kill_daemon),
     *(block_port, fill_pool, drain, drain, change_leader, change_leader, stop_store),
-    *(move, move, lose_and_recover, change_file),
+    *(move, move, lose_and_recover, change_file, reboot),
 )
 
 

@@ -152,7 +152,7 @@ class SimLeader:
         old, now_s = self.observed.nodes.get(node.node_id), self.world.loop.time()
         if node.leader is self:
             self._connected_at_s[node.node_id] = now_s
-            report = (node.life, *node.pool.volumes)
+            report = (node.life, node.handover, *node.pool.volumes)
             if self._reports.get(node.node_id) == report:
                 return
             since_s = old.condition_since_unix_s if node.node_id in self._reports else 0.0
@@ -160,7 +160,7 @@ class SimLeader:
             new = NodeObservation(
                 NodeCondition.READY,
                 since_s or self._clock.unix_s(),
-                an_info(node.number, life=node.life),
+                replace(an_info(node.number, life=node.life), is_shutting_down=bool(node.handover)),
                 volumes=frozenset(node.pool.volumes),
                 has_reported_all_volumes=True,
             )
@@ -221,7 +221,12 @@ class SimLeader:
             task = a_task(
                 self.world.data.revision, a_slot(1, "db"), epoch=self.epoch, revision=revision
             )
-            return (task,) if condition is NodeCondition.READY else ()
+            is_ready = condition is NodeCondition.READY
+            return (
+                (task,)
+                if is_ready and not self.observed.nodes[node.node_id].is_shutting_down
+                else ()
+            )
         (task,) = assignment.tasks
         if is_home and not task.stop:
             return (task,)

@@ -9,8 +9,11 @@ from dray.cluster.replication import LeaseAssignment, ReplicaReport
 from dray.model import Assignment
 from dray.names import ID_BYTES, NodeId, id_text
 from dray.node.fence.core import NONCE_BYTES, DurableState, LeaseKeeper
+from dray.node.volumes.handover import Handover
 from tests.simulation.replication.peers import SimPeer
 from tests.simulation.replication.pool import Pool
+from tests.simulation.scheduler.faulty_store import Gate
+from tests.simulation.scheduler.virtual_time_loop import LoopClock
 from tests.support.builders import PROJECT
 
 if TYPE_CHECKING:
@@ -44,6 +47,7 @@ class SimNode:
         self.damages_copies = False
         self.life = 0
         self.peer: SimPeer | None = None
+        self.handover: Handover | None = None  # while its host shuts down
         self.is_port_blocked = False
         self.leader: SimLeader | None = None
         self.assignment: Assignment | None = None
@@ -71,6 +75,16 @@ class SimNode:
         self.keeper = None
         self.kill_daemon()
 
+    async def shut_down(self) -> None:
+        """Ask for a handover and switch off afterwards, unless the daemon ends meanwhile."""
+        if self.has_daemon and self.handover is None:
+            self.handover = handover = Handover(LoopClock(self.world.loop, Gate()))
+            self.leader = None  # it reconnects
+            is_allowed = await handover.wait()
+            if self.handover is handover:
+                self.world.trace(self.name, "shuts down; allowed:", is_allowed)
+                self.power_off()
+
     def start_daemon(self) -> None:
         """Start the daemon, if the node has power."""
         if self.keeper is not None and not self.has_daemon:
@@ -79,7 +93,7 @@ class SimNode:
 
     def kill_daemon(self) -> None:
         """End the daemon, its stream and its relays."""
-        self.has_daemon, self.leader = False, None
+        self.has_daemon, self.leader, self.handover = False, None, None
         if self.peer is not None:
             self.peer.stop()
 

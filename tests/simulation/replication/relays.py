@@ -11,6 +11,7 @@ from dray.cluster.node_messages import OpenRelay
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
 from dray.errors import DrayError, Unavailable
 from dray.names import NodeId
+from dray.node.volumes.handover import HANDOVER_ACTIONS
 from tests.simulation.replication import node_storage_commands
 
 if TYPE_CHECKING:
@@ -99,7 +100,7 @@ class SimRelay:
         except DrayError as error:
             self._world.trace(self._node.name, "refuses", command and command.action.name, error)
             self._end(error)
-        if not command or command.action is not ReplicaAction.ASSIGN_LEASES:
+        if not command or command.action not in (ReplicaAction.ASSIGN_LEASES, *HANDOVER_ACTIONS):
             self._world.on_command()
 
     def _serve(self, _: None) -> None:
@@ -109,6 +110,13 @@ class SimRelay:
 
     def _execute(self, command: ReplicaCommand) -> None:
         node = self._node
+        if command.action in HANDOVER_ACTIONS:
+            if node.handover is None:  # a node of 70e288b2 never asks, and could not decode it
+                self._world.checker.fail(f"unknown command: {node.name} asked for no handover")
+            else:
+                node.handover.note_command(command)
+            self._output.put_nowait(ReplicaReport())
+            return
         if command.action is ReplicaAction.ASSIGN_LEASES:
             version = (command.leases.epoch, command.leases.revision)
             node.peer.rounds.assign(command.standing_grants, *version)

@@ -41,6 +41,7 @@ class RebootFacts:
         unserved: Those of `Reboot.services` that lack a serving task.
         is_rebalanced: The rebalancing that the reboot has started has ended.
         obstacles: The operations that have begun since the reboot did, and exclude it.
+        drain_targets: By node, the holders of each group of volumes that its drain would move.
     """
 
     cluster: ClusterFacts
@@ -51,6 +52,7 @@ class RebootFacts:
     unserved: tuple[str, ...] = ()
     is_rebalanced: bool = False
     obstacles: tuple[str, ...] = ()
+    drain_targets: Mapping[NodeId, Sequence[Set[NodeId]]] = field(default_factory=dict)
 
     def find_node(self, node_id: NodeId) -> NodeFacts | None:
         """Return a node; None if it has been removed."""
@@ -81,9 +83,18 @@ class RebootStep:
     starts_rebalancing: bool = False
 
 
-def order_nodes(nodes: Iterable[NodeFacts]) -> list[NodeFacts]:
-    """Return the workers first and the leader last, which needs a single election."""
-    return sorted(nodes, key=lambda node: (node.is_leader, node.is_manager))
+def order_nodes(nodes: Sequence[NodeFacts], facts: RebootFacts) -> list[NodeFacts]:
+    """Return the nodes in the order of their reboots.
+
+    A node follows the nodes with its replicas, so that its volumes move only once. Apart from that,
+    workers come first and the leader last, which needs a single election.
+    """
+    pending = {node.node_id for node in nodes}
+
+    def count_repeated_moves(node: NodeFacts) -> int:
+        return sum(holders <= pending for holders in facts.drain_targets.get(node.node_id, ()))
+
+    return sorted(nodes, key=lambda n: (count_repeated_moves(n), n.is_leader, n.is_manager))
 
 
 def select_outages(risks: Iterable[Risk], moved: Set[ServiceKey] = frozenset()) -> list[Risk]:
@@ -136,7 +147,7 @@ def start_reboot(
     return Reboot(
         call.request_id,
         RebootPhase.CHECKING,
-        tuple(node.node_id for node in order_nodes(nodes)),
+        tuple(node.node_id for node in order_nodes(nodes, facts)),
         accepted_outages=tuple(accepted[:ACCEPTED_OUTAGES_MAX]),
         timeout_s=timeout_s or TIMEOUT_DEFAULT_S,
         by=call.user,
@@ -218,7 +229,7 @@ def _finish_node(reboot: Reboot) -> Reboot:
 
 def _begin_next_node(reboot: Reboot, facts: RebootFacts) -> RebootStep:
     wanted = set(reboot.pending_node_ids)
-    pending = order_nodes(node for node in facts.cluster.nodes if node.node_id in wanted)
+    pending = order_nodes([node for node in facts.cluster.nodes if node.node_id in wanted], facts)
     if not pending:
         after = replace(reboot, phase=RebootPhase.REBALANCING, pending_node_ids=(), waiting="")
         return RebootStep(after, starts_rebalancing=True)

@@ -11,7 +11,11 @@ from dray.scheduler.features.reboots.core.machine import RebootFacts
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.replication.drains import list_movable_volumes
+from dray.scheduler.planning.replication.drains import (
+    explain_immovable,
+    list_drain_targets,
+    list_movable_volumes,
+)
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import CheckDrainResponse
@@ -43,7 +47,17 @@ def build_facts(
         tuple(_list_unserved(context, reboot.services if reboot else ())),
         has_ended or is_replaced,
         tuple(other.message for other in obstacles if other.kind is not LongOperation.REBOOT),
+        _map_drain_targets(snapshot),
     )
+
+
+def _map_drain_targets(snapshot: Snapshot) -> dict[NodeId, list[set[NodeId]]]:
+    targets: dict[NodeId, list[set[NodeId]]] = {}
+    for group in list_groups(snapshot):
+        holders = set(list_drain_targets(snapshot, group))
+        if holders and group.running_services and not explain_immovable(group):
+            targets.setdefault(group.node_id, []).append(holders)
+    return targets
 
 
 def list_moved_with_data(snapshot: Snapshot, node_ids: Set[NodeId]) -> set[ServiceKey]:

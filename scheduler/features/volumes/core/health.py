@@ -17,7 +17,11 @@ from dray.cluster.replication import (
 )
 from dray.model import EventKind, EventLevel
 from dray.names import NodeId
-from dray.scheduler.features.volumes.core.leases import is_armed, measure_stopped_s
+from dray.scheduler.features.volumes.core.leases import (
+    count_needed_managers,
+    is_armed,
+    measure_stopped_s,
+)
 from dray.scheduler.features.volumes.core.promotion import (
     choose_takeover,
     explain_blocked_failover,
@@ -321,9 +325,7 @@ def explain_lost_quorum(view: ReplicationView, node_id: NodeId) -> str:
         return f"{view.name_of(node_id)} is the only manager"
     others = [key for key in managers if key != node_id]
     absent = sorted(view.name_of(key) for key in others if not view.is_connected(key))
-    # An external etcd keeps its quorum, and then any one scheduler can lead.
-    is_etcd_managed = any(record.store_signer for record in view.snapshot.schedulers.values())
-    if len(others) - len(absent) >= (len(managers) // 2 + 1 if is_etcd_managed else 1):
+    if len(others) - len(absent) >= count_needed_managers(view.snapshot):
         return ""
     cause = f"{', '.join(absent)} does not respond" if absent else "add a third one"
     return f"the managers have no quorum without {view.name_of(node_id)}; {cause}"

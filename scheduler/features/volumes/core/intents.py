@@ -32,7 +32,17 @@ def choose_destination(
     requested: NodeId | None,
     synced: Collection[NodeId] = (),
 ) -> NodeId:
-    """Return the node that a group can move to; holders in `synced` are preferred.
+    """Return the best of `list_destinations`."""
+    return list_destinations(view, group, requested, synced)[0]
+
+
+def list_destinations(
+    view: ReplicationView,
+    group: VolumeGroup,
+    requested: NodeId | None,
+    synced: Collection[NodeId] = (),
+) -> list[NodeId]:
+    """Return the nodes that a group can move to; holders in `synced` come first.
 
     Raises:
         FailedPrecondition: There is none, or it is not the requested one.
@@ -52,15 +62,15 @@ def choose_destination(
         raise FailedPrecondition(f"{group.display_name} is on {view.name_of(requested)} already")
     if reason := explain_immovable(group):
         raise FailedPrecondition(f"{group.display_name} cannot move: {reason}")
-    refuse_if_busy(view, group)
+    if not view.is_shutting_down(group.node_id):  # a shutdown interrupts jobs and updates anyway
+        refuse_if_busy(view, group)
     if refusal := find_layer_refusal(view.snapshot, view.observed.nodes, group.keys):
         raise refusal
     holders = list_drain_targets(view.snapshot, group) or group.holders
     candidates = [requested] if requested else sorted(holders, key=lambda n: n not in synced)
     reasons = {node_id: view.explain_unsuitable(group, node_id) for node_id in candidates}
-    for node_id, reason in reasons.items():
-        if not reason:
-            return node_id
+    if suitable := [node_id for node_id, reason in reasons.items() if not reason]:
+        return suitable
     cause = "; ".join(reasons.values()) or "it has no replica"
     raise FailedPrecondition(f"{group.display_name} cannot move: {cause}")
 

@@ -56,7 +56,7 @@ def choose_witnesses(
     """
     nodes = view.snapshot.nodes
     managers = {node_id for node_id, record in nodes.items() if record.is_manager}
-    if not group.loss_max_s or explain_immovable(group) or managers == {group.node_id}:
+    if not _could_fail_over(view, group, holders):
         return ()
     leases = group.volumes[0].state.leases
     present = leases[-1].witnesses if leases else ()
@@ -82,6 +82,28 @@ def choose_witnesses(
         spare = (node for node in present if node not in chosen and node not in refusing)
         chosen += list(filter(view.is_connected, spare))[:1]
     return tuple(sorted(chosen))
+
+
+def _could_fail_over(
+    view: ReplicationView, group: VolumeGroup, holders: Collection[NodeId]
+) -> bool:
+    """Return whether a group could fail over if all other nodes were up.
+
+    Otherwise a lease would protect nothing, and would stop the writer when a witness is lost.
+    """
+    if not group.loss_max_s or explain_immovable(group):
+        return False
+    managers = [node_id for node_id, record in view.snapshot.nodes.items() if record.is_manager]
+    if group.node_id in managers and len(managers) - 1 < count_needed_managers(view.snapshot):
+        return False
+    return any(not view.explain_ineligible(group, node_id) for node_id in holders)
+
+
+def count_needed_managers(snapshot: Snapshot) -> int:
+    """Return how many managers a leader needs; with an external etcd, any one can lead."""
+    is_etcd_managed = any(record.store_signer for record in snapshot.schedulers.values())
+    manager_count = sum(record.is_manager for record in snapshot.nodes.values())
+    return manager_count // 2 + 1 if is_etcd_managed else 1
 
 
 def with_witnesses(

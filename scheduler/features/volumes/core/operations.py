@@ -205,11 +205,16 @@ def raise_if_failed(operation: VolumeOperation) -> None:
 
 
 def begin(
-    snapshot: Snapshot, keys: Collection[VolumeKey], operation: VolumeOperation
+    snapshot: Snapshot,
+    keys: Collection[VolumeKey],
+    operation: VolumeOperation,
+    *,
+    is_urgent: bool = False,
 ) -> list[VolumePin]:
     """Return the pins that start an operation, and end those that it interrupts.
 
-    A volume that is yet to be created gets a placeholder on the operation's node.
+    A volume that is yet to be created gets a placeholder on the operation's node. An urgent
+    operation interrupts any backup or verification.
 
     Raises:
         VolumeBusy: One of the volumes has another operation.
@@ -229,7 +234,8 @@ def begin(
         if running is None and pin.is_held and operation.kind != Kind.REVERT:
             raise _build_busy_error(snapshot, pin)  # by a leader of 8a848b55
         if running is not None:
-            if not _may_interrupt(operation, running):
+            gives_way = is_urgent and running.kind in READING_KINDS
+            if not (gives_way or _may_interrupt(operation, running)):
                 raise _build_busy_error(snapshot, pin)
             cause = f"the {running.kind} was interrupted by a {name_kind(operation)}"
             ended = abort(running, DrayError(cause, code=ErrorCode.ABORTED))

@@ -19,9 +19,10 @@ from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.names import NodeId
 from dray.scheduler.features.volumes.attempt import Attempt
 from dray.scheduler.features.volumes.core import leases, promotion
+from dray.scheduler.features.volumes.core.handovers import is_handover_due, list_preparing_moves
 from dray.scheduler.features.volumes.core.health import HolderHealth
 from dray.scheduler.features.volumes.core.intents import choose_destination
-from dray.scheduler.features.volumes.core.operations import Kind
+from dray.scheduler.features.volumes.core.operations import Kind, Postponed
 from dray.scheduler.features.volumes.core.promotion import Takeover
 from dray.scheduler.features.volumes.core.snapshots import find_replica
 from dray.scheduler.features.volumes.layer_checks import require_no_layer_database
@@ -42,6 +43,7 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 
 CATCH_UP_ROUNDS_MAX: Final = 5
 CAUGHT_UP_ROUND_S: Final = 2.0  # after a round this short, the services stop for the last one
+_SIBLING_POLL_INTERVAL_S: Final = 0.1
 _INSPECT_TIMEOUT_S: Final = 5.0
 _TAKEOVERS_MAX: Final = 32  # at once; it bounds the leader's relays
 
@@ -90,20 +92,35 @@ async def pull_images(attempt: Attempt) -> None:
 
 
 async def catch_up(attempt: Attempt) -> None:
-    """Send snapshots while the services run, until the difference is small."""
-    clock = attempt.term.clock
+    """Send snapshots while the services run, until the difference is small.
+
+    The leader's moves of one project wait for each other here, so that the project pauses once.
+    """
+    term, clock, operation = attempt.term, attempt.term.clock, attempt.operation
     for _ in range(CATCH_UP_ROUNDS_MAX):
         began_s = clock.monotonic_s()
         await _send_snapshot(attempt)
         if clock.monotonic_s() - began_s < CAUGHT_UP_ROUND_S:
             break
-    await require_no_layer_database(attempt)
 
     def check(view: ReplicationView) -> PinChange:
-        choose_destination(view, attempt.find_group(view), attempt.node_id)
+        group = attempt.find_group(view)
+        is_due = is_handover_due(view, group) or promotion.find_rebalancing_target(view, group)
+        if operation.is_automatic and not is_due:
+            raise Postponed(f"{group.display_name} no longer has to move")
+        choose_destination(view, group, attempt.node_id)
         return (), ()
 
-    await attempt.finish(check)
+    term.caught_up_moves.add(operation.operation_id)
+    try:
+        while operation.is_automatic and (
+            list_preparing_moves(term.view().snapshot, attempt.pins[0]) - term.caught_up_moves
+        ):
+            await clock.sleep(_SIBLING_POLL_INTERVAL_S)
+        await require_no_layer_database(attempt)
+        await attempt.finish(check)
+    finally:
+        term.caught_up_moves.discard(operation.operation_id)
 
 
 async def send_last_changes(attempt: Attempt) -> None:

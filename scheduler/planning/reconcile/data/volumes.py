@@ -567,7 +567,7 @@ def _unavailable_volume_notes(
             if replication.problem:  # otherwise it is about to move
                 label = volume_display_name(context.snapshot, pin)
                 yield StatusNote(subject, reasons.VolumeCannotMove(label, replication.problem))
-        elif context.is_drained(pin.node_id):
+        elif context.must_be_emptied(pin.node_id):
             name = context.node_name(pin.node_id)
             label = volume_display_name(context.snapshot, pin)
             yield StatusNote(subject, reasons.VolumeBlocksDrain(service.service, label, name))

@@ -117,6 +117,12 @@ class NodeObservation:
     )
     unused_volumes: frozenset[str] = frozenset()
 
+    @property
+    def is_shutting_down(self) -> bool:
+        """Whether it is still connected, and hands its volumes over because its host shuts down."""
+        is_ready = self.condition is NodeCondition.READY
+        return self.info is not None and self.info.is_shutting_down and is_ready
+
 
 @dataclass(frozen=True, slots=True)
 class ObservedState:

@@ -181,7 +181,12 @@ class PlanningContext:
         return node is not None and node.condition is NodeCondition.ISOLATED
 
     def is_drained(self, node_id: NodeId) -> bool:
-        """Return whether a node must be emptied: it is being drained, or is leaving."""
+        """Return whether tasks leave a node: it must be emptied, or its host shuts down."""
+        node = self.node_observation(node_id)
+        return (node is not None and node.is_shutting_down) or self.must_be_emptied(node_id)
+
+    def must_be_emptied(self, node_id: NodeId) -> bool:
+        """Return whether a user has drained a node, or it is leaving the cluster."""
         record, node = self.snapshot.nodes.get(node_id), self.node_observation(node_id)
         is_asked = record is not None and record.availability is Availability.DRAIN
         return is_asked or (node is not None and node.is_leaving)
@@ -383,6 +388,8 @@ def not_ready_reason(snapshot: Snapshot, observed: ObservedState, node_id: NodeI
         return _REASON_BY_CONDITION[node.condition]
     if node.is_leaving:
         return "it is leaving the cluster"
+    if node.is_shutting_down:
+        return "its host is shutting down"
     if node.unreadable_report_error:
         return "the leader cannot read its reports"
     if has_corrupt_assignment(snapshot, node_id):

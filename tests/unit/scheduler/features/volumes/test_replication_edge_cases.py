@@ -95,7 +95,7 @@ def test_replica_placement_prefers_another_zone_over_a_lower_load() -> None:
     view = cluster(service(), zones="aaabc")
     assert holders_of(view, {node_id(4): 2, node_id(5): 1}) == ["n5"]
     group = list_groups(view.snapshot)[0]
-    assert choose_witnesses(view, group, (), (), ()) == (node_id(4), node_id(5))
+    assert choose_witnesses(view, group, (node_id(4),), (), ()) == (node_id(4), node_id(5))
 
 
 def test_volume_replicas_go_only_to_nodes_that_satisfy_the_placement_constraints() -> None:

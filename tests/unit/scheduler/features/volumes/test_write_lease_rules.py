@@ -85,7 +85,7 @@ def build_view(present=(), *, zones="aaaaaa", managers=(), conditions=None, copi
     return ReplicationView(snapshot, ObservedState(observed), 1_000.0)
 
 
-def choose(present=(), *, holders=(), unreachable=(), refusing=(), **options):
+def choose(present=(), *, holders=range(2, 7), unreachable=(), refusing=(), **options):
     """Return the witnesses that the volume should have."""
     view = build_view(present, **options)
     (group,) = list_groups(view.snapshot)
