@@ -187,8 +187,8 @@ class ProjectParts:
             has created them.
         tenant_volumes: Keys of the volumes that a tenant has named: the node refuses one from
             outside the cluster.
-        held_services: Services with tasks on this node whose new connections wait for a stopped
-            task's successor.
+        held_services: Services whose new connections wait for the successor of a task that this
+            node has stopped.
         imported_hostnames: The host names that slots keep from an import, by "SERVICE.SLOT".
     """
 

@@ -28,7 +28,7 @@ class StandIn:
 
     Attributes:
         settings: Those of its service, for when the node has no other task of it.
-        assigned_at_s: When some node last had a task of the service.
+        assigned_at_s: When the service last had a task on some node, or was held by the leader.
     """
 
     endpoint: Endpoint
@@ -64,12 +64,13 @@ def review_stand_in(
         state.slot == slot and state.is_wanted and (state.has_attempt_ended or state.attempt > 1)
         for state in states
     )
-    is_replaced = is_service_ready(view, service) or _has_endpoint(view, slot, draining=False)
+    is_replaced = is_service_ready(view, service) or _has_successor(view, slot)
     if has_failed or is_replaced or now_s - stand_in.began_at_s > HOLD_TIMEOUT_S:
         return None
+    if service.service in assigned.get_project_parts(service.project).held_services:
+        return replace(stand_in, assigned_at_s=now_s)
     if any(task.slot.service_key == service for task in assigned.assignment.tasks):
-        is_held = service.service in assigned.get_project_parts(service.project).held_services
-        return replace(stand_in, assigned_at_s=now_s) if is_held else None
+        return None  # the service was stopped or removed
     # A node publishes a service without endpoints from the assignment until the container starts.
     others = view.endpoints_by_node(service).items()
     if any(node_id != stand_in.node_id and not node.endpoints for node_id, node in others):
@@ -83,17 +84,18 @@ def has_waiting_clients(state: TaskState, view: FactView, *, sleeps: bool, is_he
         return False
     if state.attempt > 1:
         return sleeps
-    return (
-        is_held
-        and not is_service_ready(view, state.slot.service_key)
-        and _has_endpoint(view, state.slot, draining=True)
-    )
+    service = state.slot.service_key
+    if not is_held or is_service_ready(view, service):
+        return False
+    # The stand-in's node may have shut down by now.
+    endpoints = (other.endpoint for other in view.endpoints(service))
+    return any(endpoint.slot == state.slot and endpoint.draining for endpoint in endpoints)
 
 
-def _has_endpoint(view: FactView, slot: SlotKey, *, draining: bool) -> bool:
+def _has_successor(view: FactView, slot: SlotKey) -> bool:
     return any(
         other.endpoint.slot == slot
-        and other.endpoint.draining is draining
+        and not other.endpoint.draining
         and classify_endpoint(other)[0] < EndpointStatus.ON_DEAD_NODE
         for other in view.endpoints(slot.service_key)
     )

@@ -37,7 +37,7 @@ from dray.model import (
     keeps_data,
 )
 from dray.names import NodeId
-from dray.scheduler.nodes.core.held_services import list_held_services
+from dray.scheduler.nodes.core.held_services import index_paused_projects, list_held_services
 from dray.scheduler.nodes.core.volume_owners import is_lent_by_admin, may_adopt
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
     list_anonymous_volumes,
@@ -63,6 +63,7 @@ class PushCache:
         self.snapshot = snapshot
         self._revisions: dict[_RevisionKey, tuple[ServiceRecord, TaskSpecEntry] | None] = {}
         self._parts: dict[tuple[str, tuple[_RevisionKey, ...]], ProjectParts] = {}
+        self._paused_projects: dict[NodeId, set[str]] | None = None
 
     def find_revision(self, key: _RevisionKey) -> tuple[ServiceRecord, TaskSpecEntry] | None:
         """Return a revision as it is stored and as nodes get it; None: it is not stored."""
@@ -82,12 +83,27 @@ class PushCache:
         if parts is None:
             records = [record for record, _ in filter(None, map(self.find_revision, keys))]
             parts = _project_parts(self.snapshot, assignment, project, records)
-            parts = replace(parts, held_services=list_held_services(self.snapshot, parts))
+            names = (address.service for address in parts.service_addresses)
+            parts = replace(parts, held_services=list_held_services(self.snapshot, project, names))
             if takeover := self.snapshot.takeovers.get(project):
                 parts = replace(parts, imported_hostnames=takeover.hostnames)
             if not parts.volumes:  # only those depend on the node and on its slots
                 self._parts[project, keys] = parts
         return parts
+
+    def add_paused_services(
+        self, node_id: NodeId, projects: Iterable[ProjectParts]
+    ) -> tuple[ProjectParts, ...]:
+        """Return a node's projects, with the held services whose tasks it may have given up."""
+        if self._paused_projects is None:
+            self._paused_projects = index_paused_projects(self.snapshot)
+        by_name = {parts.project: parts for parts in projects}
+        for name in self._paused_projects.get(node_id, ()):
+            record = self.snapshot.projects.get(name)
+            services = (counter.service for counter in record.counters) if record else ()
+            if held := list_held_services(self.snapshot, name, services):
+                by_name[name] = replace(by_name.get(name, ProjectParts(name)), held_services=held)
+        return tuple(by_name[name] for name in sorted(by_name))
 
 
 def build_assignment_push(
@@ -115,7 +131,9 @@ def build_assignment_push(
         cache.build_parts(assignment, project, tuple(own))
         for project, own in groupby(keys, itemgetter(0))
     )
-    return AssignmentPush(replace(assignment, specs=specs), projects)
+    return AssignmentPush(
+        replace(assignment, specs=specs), cache.add_paused_services(node_id, projects)
+    )
 
 
 def _with_in_place_changes(snapshot: Snapshot, record: ServiceRecord) -> ServiceRecord:

@@ -32,7 +32,9 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.system.signals import cancel_and_discard
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
-from dray.scheduler.store.core.records import ProjectRecord
+from dray.scheduler.store.core.records import ProjectRecord, RevisionCounter, VolumeCopy, VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeOperation
 from tests.support.builders import a_record, a_service, a_slot, a_snapshot, a_task, node_id, task_id
 from tests.support.clusters.dns import HOME, WEB, World, an_asker, an_endpoint
 from tests.support.clusters.node_agent import CLUSTER, EPOCH, NODE
@@ -134,7 +136,7 @@ async def test_the_held_endpoint_stays_until_a_successor_on_another_node_is_publ
     """The name resolves even while no node has a task."""
     async with running_node() as node:
         await node.stop()
-        node.assign(0)
+        node.assign(0, is_held=False)
         await node.advance()
         assert node.world.addresses("web", an_asker()) == [VIP]
         node.world.publish("b", WEB, vip=VIP)
@@ -148,10 +150,11 @@ async def test_the_held_endpoint_stays_until_a_successor_on_another_node_is_publ
     [
         ({"number": 2, "is_held": False}, 0),
         ({"number": 2, "state": AttemptState.REJECTED}, 0),
-        ({"number": 0}, ASSIGNMENT_TIMEOUT_S),
+        ({"number": 0}, HOLD_TIMEOUT_S),
+        ({"number": 0, "is_held": False}, ASSIGNMENT_TIMEOUT_S),
         ({"number": 2}, HOLD_TIMEOUT_S),
     ],
-    ids=["stopped", "failed", "unplaced", "late"],
+    ids=["stopped", "failed", "stuck move", "unplaced", "late"],
 )
 async def test_without_a_successor_the_placeholder_endpoint_is_withdrawn(successor, seconds):
     """A service without endpoints refuses connections."""
@@ -204,3 +207,26 @@ def test_an_assignment_lists_the_vip_services_whose_connections_are_held(spec, v
     snapshot = replace(snapshot, projects={"shop": ProjectRecord(ProjectSpec("shop"))})
     push = build_assignment_push(snapshot, node_id(1))
     assert push.projects[0].held_services == held
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+async def test_connections_are_held_while_no_node_has_the_task_of_a_moving_volume(has_moved):
+    """They are refused again once the service is removed."""
+    pin = VolumePin("shop", "data", node_id(1), operation=VolumeOperation(has_held=True))
+    if has_moved:
+        pin = replace(pin, node_id=node_id(2), stale_copies=(VolumeCopy(node_id(1)),))
+    project = ProjectRecord(ProjectSpec("shop"), counters=(RevisionCounter("web", 1),))
+    moving = replace(
+        a_snapshot([replace(a_record(), vip=VIP)], {1: [], 3: []}),
+        projects={"shop": project},
+        volume_pins={VolumeKey("shop", "data"): pin},
+    )
+    assert build_assignment_push(moving, node_id(3)).projects == ()
+    async with running_node() as node:
+        await node.stop()
+        node.assign(0)
+        for snapshot, endpoints in ((moving, [OLD]), (replace(moving, services={}), [])):
+            push = build_assignment_push(snapshot, node_id(1))
+            projects = {parts.project: parts for parts in push.projects}
+            node.assigned = AssignedTasks(push.assignment, projects)
+            assert await node.advance(2 * ASSIGNMENT_TIMEOUT_S) == endpoints
