@@ -7,7 +7,6 @@ that writes for this node's tasks may go on during that scan.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Final
@@ -28,6 +27,7 @@ from dray.node.core.gossiped_ports import unpack_ports
 from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint
 from dray.node.gossip.core.facts.packing import service_fact_name
 from dray.node.interfaces import NetworkConfig, NetworkPeer
+from dray.node.network.connection_closer import ConnectionCloser
 from dray.node.network.core import plan
 from dray.node.network.core.attachments import AttachedTask
 from dray.node.network.core.ipam import gateway_address_of
@@ -42,16 +42,12 @@ from dray.node.network.core.table.load_balancing import (
 )
 from dray.node.network.core.table.moved_members import MovedMembers
 from dray.node.network.core.table.ruleset import HOST_PORTS_SET
-from dray.node.network.core.table.service_table import ServiceTable
+from dray.node.network.core.table.service_table import ServiceTable, ServiceUpdate
 from dray.node.network.core.table.state import NftEntries, NftEntry, NftTableState
 from dray.node.network.linux.bridge_ports import HairpinModeTracker
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import PortClaim, PortClaims
 
-# A conntrack scan takes 10 ms to seconds and holds up gossip's changes. So after each scan,
-# removed endpoints are batched for a while: well below the minimum quarantine of an address.
-CONNTRACK_TIME_SHARE_MAX: Final = 0.02
-CONNTRACK_DELAY_MAX_S: Final = 1.0
 _PEERS_OWNER: Final = "peers"
 _MOVED_OWNER: Final = "moved"
 _HOST_PORTS_OWNER: Final = "host ports"
@@ -78,7 +74,7 @@ class LoadBalancerTable:
         self.moved_members = moved_members or MovedMembers()
         self._firewall = firewall
         self._port_claims = claims
-        self._clock = clock or SystemClock()
+        self._closer = ConnectionCloser(firewall, clock or SystemClock())
         self._node_id: NodeId = config.node_id
         self._table = NftTableState(plan.build_address_layout(config))
         self._services: dict[ServiceKey, ServiceTable] = {}
@@ -88,8 +84,6 @@ class LoadBalancerTable:
         self._view: FactView | None = None
         self._services_that_lost_ports: set[ServiceKey] = set()  # lost a port to a live service
         self._changed_services: set[ServiceKey] = set()  # since their entries were made
-        self._addresses_to_flush: set[str] = set()  # addresses whose connections must be closed
-        self._next_scan_at_s = -math.inf
         self._new_udp_ports: set[range] = set()  # published since the last write
         self._udp_error = ""
         self._previous_table: PreviousTable | None = None
@@ -140,7 +134,7 @@ class LoadBalancerTable:
         inside = filter(
             self._table.layout.is_cluster_address, self._previous_table.backend_addresses()
         )
-        self._addresses_to_flush |= frozenset(inside) - served
+        self._closer.ended |= frozenset(inside) - served
         self._previous_table = None
         self._table.set_owner_entries(_PREVIOUS_TABLE_OWNER, {})
         self._changed_services.update(self.moved_members.services.values())
@@ -167,7 +161,7 @@ class LoadBalancerTable:
     @property
     def next_conntrack_scan_at_s(self) -> float:
         """When `close_ended_connections` is next due (monotonic); infinite if never."""
-        return self._next_scan_at_s if self._addresses_to_flush else math.inf
+        return self._closer.due_at_s
 
     def set_task(self, task_id: TaskId, task: AttachedTask | None) -> None:
         """Replace one of the node's tasks, or remove it; not written yet."""
@@ -322,7 +316,7 @@ class LoadBalancerTable:
 
     def is_closing_connections_of(self, address: str) -> bool:
         """Return whether the next or the running scan closes the connections of an address."""
-        return address in self._addresses_to_flush
+        return address in self._closer.ended
 
     def close_ended_connections(self) -> None:
         """Close the connections of removed endpoints; call it after a write that succeeded.
@@ -332,14 +326,7 @@ class LoadBalancerTable:
         Raises:
             DrayError: Not all were closed; they stay due.
         """
-        addresses, begin_s = frozenset(self._addresses_to_flush), self._clock.monotonic_s()
-        self._next_scan_at_s = begin_s + CONNTRACK_DELAY_MAX_S  # if it fails
-        self._firewall.delete_conntrack_entries(addresses)
-        self._addresses_to_flush -= addresses
-        end_s = self._clock.monotonic_s()
-        self._next_scan_at_s = end_s + min(
-            CONNTRACK_DELAY_MAX_S, (end_s - begin_s) / CONNTRACK_TIME_SHARE_MAX
-        )
+        self._closer.close()
 
     def _recompute_changed_entries(self) -> None:
         """Recompute the entries of everything that changed since the last write."""
@@ -404,10 +391,17 @@ class LoadBalancerTable:
             self.moved_members.update(key, views, networks)
         host_ports = self._ready_host_ports(key, service)
         table.set_owner_entries(f"host {name}", build_host_port_entries(host_ports))
-        self._addresses_to_flush.update(update.ended_addresses)
-        self._addresses_to_flush -= service.flow_addresses & self._addresses_to_flush  # are back
+        self._note_ended_connections(service, update)
         served = ports if table.has_entries(f"service {name}") else ()
         self._track_udp_ports(key, (*served, *(port for port, _ in host_ports)))
+
+    def _note_ended_connections(self, service: ServiceTable, update: ServiceUpdate) -> None:
+        closer = self._closer
+        closer.silent.difference_update(update.no_longer_silent)
+        closer.silent.update(update.newly_silent)
+        closer.returned |= service.flow_addresses & set(update.no_longer_silent)
+        closer.ended.update(update.ended_addresses, update.no_longer_silent)
+        closer.ended -= service.flow_addresses & closer.ended  # they are back
 
     def _recompute_backends(
         self, key: ServiceKey, owner: str, facts: ServiceFacts, ports: tuple[NodePort, ...]

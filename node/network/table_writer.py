@@ -235,6 +235,7 @@ class TableWriter:
             try:
                 if self._clock.monotonic_s() >= balancer.next_conntrack_scan_at_s:
                     await self._scan_worker.run(balancer.close_ended_connections)
+                    self._faults.replace_faults("conntrack", ())
             except DrayError as error:
                 problem = f"connections to endpoints that are gone cannot be closed: {error}"
                 self._faults.replace_faults("conntrack", (problem,))

@@ -35,6 +35,7 @@ from dray.node.network.core.table.load_balancing import (
     build_network_membership_entries,
     build_service_entries,
     ingress_mode_ports,
+    list_silent_addresses,
 )
 from dray.node.network.core.table.ruleset import SHARED_PLACES_MAX
 from dray.node.network.core.table.service_table import ServiceTable
@@ -198,6 +199,7 @@ def test_incrementally_updated_nftables_state_equals_a_full_rebuild(seed):
     has_lists = seed % 12 != 2
     (balancer, firewall), flows, networks = start_balancer(has_lists=has_lists), frozenset(), ()
     sets = ["known", "statics", *map(network_set_name, "ab")]
+    silent = frozenset()
     for step in range(STEPS):
         if step % 20 == 0:
             networks = cluster.rng.choice([("a",), ("b",), ("a", "b")])
@@ -215,7 +217,8 @@ def test_incrementally_updated_nftables_state_equals_a_full_rebuild(seed):
         firewall.ended.clear()
         balancer.close_ended_connections()
         before, flows = flows, addresses_to_keep_in_conntrack(view.endpoints(WEB), LAYOUT)
-        assert firewall.ended == before - flows, step
+        was_silent, silent = silent, list_silent_addresses(view.endpoints(WEB), LAYOUT)
+        assert firewall.ended == (before | (was_silent - silent)) - flows, step
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -1,4 +1,4 @@
-"""Writes dray's nftables table and deletes conntrack entries.
+"""Writes dray's nftables table, deletes conntrack entries and sends TCP probes.
 
 The methods block and are called one at a time.
 """
@@ -36,6 +36,7 @@ from dray.node.network.core.table.ruleset import (
     conntrack_timeout_commands,
 )
 from dray.node.network.core.table.state import NftTableState
+from dray.node.network.core.tcp_probes import TcpProbe
 from dray.node.network.linux.netlink_dump import RECEIVE_BYTES_MAX, dump_table
 from dray.node.network.linux.nft import NETLINK_NETFILTER, NftClient
 
@@ -45,6 +46,12 @@ _TCP_STATES: Final = (
     "close", "retrans", "unack",
 )  # fmt: skip
 _SYSCTL_NAMES_BY_STATE: Final = {"retrans": "max_retrans", "unack": "unacknowledged"}
+_NETFILTER_SYSCTLS: Final = Path("/proc/sys/net/netfilter")
+# A connection to a VIP needs its conntrack entry, which by default expires 60 s after one side has
+# finished sending. Much longer, and vanished clients of published ports could fill the table.
+HALF_CLOSED_TIMEOUT_MIN_S: Final = 3_600
+_SO_SNDBUFFORCE: Final = 32
+_PROBE_BUFFER_BYTES: Final = 32 << 20  # probes to absent neighbours occupy it for seconds
 
 NETLINK_TIMEOUT_S: Final = 30.0
 # The socket's buffer has room for an error about each deletion.
@@ -132,6 +139,7 @@ class Firewall:
         """
         self._nft.replace_table(f"ip {NFT_TABLE_NAME}", tables.render_rebuild_transaction())
         tables.mark_written()
+        _raise_half_closed_timeout()
         with contextlib.suppress(CommandFailed):  # not all kernels have such timeouts
             self._nft.run_transaction(
                 "\n".join(conntrack_timeout_commands(tables.layout, _read_conntrack_timeouts_s()))
@@ -163,16 +171,39 @@ class Firewall:
         else:
             tables.mark_written()
 
-    def delete_conntrack_entries(self, addresses: Collection[str]) -> None:
+    def delete_conntrack_entries(
+        self, addresses: Collection[str], *, silent: Collection[str], returned: Collection[str]
+    ) -> list[TcpProbe]:
         """End all connections to and from these addresses, so that clients connect again.
 
         Those from them too: the next container with an address must not inherit what its
-        predecessor was allowed. Call it after the table no longer leads there.
+        predecessor was allowed. Call it after the table no longer leads there. See
+        `ConntrackFilter` for the other arguments, and for the probes that it returns.
 
         Raises:
             DrayError: Not all were ended.
         """
-        delete_flows(ConntrackFilter(addresses))
+        selection = ConntrackFilter(addresses, silent=silent, returned=returned)
+        delete_flows(selection)
+        return selection.probes
+
+    def send_probes(self, probes: Collection[TcpProbe]) -> None:
+        """Send each probe once.
+
+        Raises:
+            Unavailable: The daemon may not send raw packets.
+        """
+        try:
+            sender = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
+        except OSError as error:
+            raise Unavailable(f"a raw socket cannot be opened: {error.strerror}") from error
+        with sender:
+            sender.setblocking(False)
+            with contextlib.suppress(OSError):  # in a user namespace, the default size must do
+                sender.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _PROBE_BUFFER_BYTES)
+            for probe in probes:
+                with contextlib.suppress(OSError):  # the same as a lost packet: it is repeated
+                    sender.sendto(probe.encode(), (socket.inet_ntoa(probe.destination), 0))
 
     def delete_udp_conntrack_entries(self, ports: Collection[int]) -> None:
         """End the UDP flows to newly published ports of the node.
@@ -200,11 +231,18 @@ class Firewall:
         return parse_nft_chains(listing, f"ip {NFT_TABLE_NAME}")
 
 
+def _raise_half_closed_timeout() -> None:
+    setting = _NETFILTER_SYSCTLS / "nf_conntrack_tcp_timeout_close_wait"
+    with contextlib.suppress(OSError):  # where it is read-only, everything else still works
+        if int(setting.read_text()) < HALF_CLOSED_TIMEOUT_MIN_S:
+            setting.write_text(str(HALF_CLOSED_TIMEOUT_MIN_S))
+
+
 def _read_conntrack_timeouts_s() -> dict[str, int]:
     """Return the host's timeouts of TCP connections, seconds by state."""
-    directory = Path("/proc/sys/net/netfilter")
     files = {
-        state: directory / f"nf_conntrack_tcp_timeout_{_SYSCTL_NAMES_BY_STATE.get(state, state)}"
+        state: _NETFILTER_SYSCTLS
+        / f"nf_conntrack_tcp_timeout_{_SYSCTL_NAMES_BY_STATE.get(state, state)}"
         for state in _TCP_STATES
     }
     return {state: int(file.read_text()) for state, file in files.items()}

@@ -183,7 +183,7 @@ def build_host_port_entries(held: Iterable[tuple[NodePort, str]]) -> NftEntries:
 
 def build_network_membership_entries(
     facts: ServiceFacts | None,
-    views: Iterable[EndpointView],
+    views: Sequence[EndpointView],
     networks: Collection[str],
     layout: AddressLayout,
 ) -> NftEntries:
@@ -209,7 +209,7 @@ def build_network_membership_entries(
         if not endpoint.address or view.member_state is MemberState.LEFT:
             continue
         is_inside = layout.is_cluster_address(endpoint.address)
-        if is_inside:
+        if is_inside and not _is_lost(view, views):
             entries[NftEntry("known", endpoint.address)] = ""
         if is_member(endpoint) and layout.is_local_address(endpoint.address):
             entries[NftEntry(SET_MEMBERS_SET, endpoint.address)] = ""
@@ -220,6 +220,23 @@ def build_network_membership_entries(
                 if vip and ":" not in vip:
                     entries[NftEntry(network_set_name(network), vip)] = ""
     return entries
+
+
+def _is_lost(view: EndpointView, views: Iterable[EndpointView]) -> bool:
+    """Return whether an endpoint's node is silent, and another task of its slot is ready."""
+    return classify_endpoint(view)[0] is EndpointStatus.ON_DEAD_NODE and has_ready_endpoint(
+        other for other in views if other.endpoint.slot == view.endpoint.slot
+    )
+
+
+def list_silent_addresses(views: Sequence[EndpointView], layout: AddressLayout) -> frozenset[str]:
+    """Return the addresses of the containers on silent nodes whose task is not replaced."""
+    return frozenset(
+        view.endpoint.address
+        for view in views
+        if classify_endpoint(view)[0] is EndpointStatus.ON_DEAD_NODE and not _is_lost(view, views)
+        if view.endpoint.address and layout.is_cluster_address(view.endpoint.address)
+    )
 
 
 def addresses_to_keep_in_conntrack(

@@ -33,6 +33,7 @@ from typing import Final
 
 from dray.cluster.ports import TUNNEL_PORT
 from dray.node.network.core.ipam import PROXY_TARGET_RANGE, gateway_address_of
+from dray.node.network.core.tcp_probes import PROBE_MATCH
 
 NFT_TABLE_NAME: Final = "dray"
 BRIDGE_NAME: Final = "dray0"
@@ -60,6 +61,13 @@ LIST_PREFIX: Final = "list_"
 AFFINITY_BUCKETS: Final = 64  # buckets of clients of a service with session affinity
 # The same on all nodes, so that they pick the same endpoint.
 AFFINITY_HASH_SEED: Final = 0x64726179
+
+# A lost container cannot reset its connections, so this node does, once it has stopped tracking
+# them. New connections pass: gossip may not have reported their destination yet.
+_RESET_LOST_RULE: Final = (
+    f'oifname "{TUNNEL_NAME}" ct state new tcp flags & syn == 0 '
+    "ip daddr != @known ip daddr != @gateways goto deny"
+)
 
 # By family: type of the key, the packet's key, type of the value, a match that must come first.
 DNAT_MAP_FAMILIES: Final = {
@@ -207,6 +215,7 @@ def _filter_chains(layout: AddressLayout) -> list[str]:
         "type filter hook forward priority -5; policy accept;",
         "ct state established,related accept",  # first, as most packets match it
         f'oifname "{BRIDGE_NAME}" goto inbound',
+        _RESET_LOST_RULE,
         # With the node's address as source it would pass for a packet of this node's tunnel.
         f"udp dport {TUNNEL_PORT} ip daddr @peers drop",
         f'iifname "{BRIDGE_NAME}" goto outbound',
@@ -227,6 +236,7 @@ def _filter_chains(layout: AddressLayout) -> list[str]:
         # A container that reaches a neighbour through a VIP must not be told to bypass it.
         f'oifname "{BRIDGE_NAME}" icmp type redirect drop',
         f"ip daddr {PROXY_TARGET_RANGE} goto deny",  # a published port without endpoints
+        _RESET_LOST_RULE,
         "}",
     ]
 
@@ -267,6 +277,7 @@ def _raw_chains(layout: AddressLayout) -> list[str]:
         "chain raw_out {",
         "type filter hook output priority -300; policy accept;",
         f"udp dport {TUNNEL_PORT} notrack",
+        f"{PROBE_MATCH} notrack",  # or the host's firewall may drop it as invalid
         "}",
     ]
 

@@ -25,6 +25,7 @@ from dray.node.network.core.table.load_balancing import (
     build_service_entries,
     fill_places,
     list_frontends,
+    list_silent_addresses,
     reassign_affinity_buckets,
 )
 from dray.node.network.core.table.ranges import RANGE_FAMILY
@@ -53,10 +54,14 @@ class ServiceUpdate(NamedTuple):
     Attributes:
         memberships: Changes of the sets of networks and of known addresses.
         ended_addresses: Containers whose connections must be closed.
+        newly_silent: Additions to `list_silent_addresses`.
+        no_longer_silent: Removals from it: these containers are back, replaced or gone.
     """
 
     memberships: NftChanges
     ended_addresses: Sequence[str]
+    newly_silent: Sequence[str]
+    no_longer_silent: Sequence[str]
 
 
 class ServiceTable:
@@ -68,6 +73,7 @@ class ServiceTable:
         self._traits = DerivedSet(_list_traits)
         self._memberships = DerivedSet(_list_memberships)
         self._flows = DerivedSet(_list_flow_addresses)
+        self._silent = DerivedSet(list_silent_addresses)
         self._usable = DerivedSet(_list_usable_addresses)
         self._usable_change: tuple[list[str], list[str]] = ([], [])
         self._tier = _Tier(EndpointStatus.EXCLUDED)
@@ -131,7 +137,9 @@ class ServiceTable:
         shared = networks.intersection(self._networks)
         context = (ServiceFacts(ServiceRevision(0), vip), shared, layout)
         removed, added = self._memberships.follow(slots, context)
-        return ServiceUpdate({**dict.fromkeys(removed), **dict.fromkeys(added, "")}, ended)
+        memberships = {**dict.fromkeys(removed), **dict.fromkeys(added, "")}
+        no_longer_silent, newly_silent = self._silent.follow(slots, layout)
+        return ServiceUpdate(memberships, ended, newly_silent, no_longer_silent)
 
     def build_backends(
         self, facts: ServiceFacts, ports: Sequence[NodePort], layout: AddressLayout

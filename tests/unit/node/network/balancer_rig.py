@@ -106,9 +106,10 @@ class WrittenFirewall(Firewall):
         else:
             tables.mark_written()
 
-    def delete_conntrack_entries(self, addresses: Collection[str]) -> None:
+    def delete_conntrack_entries(self, addresses: Collection[str], **_) -> list:
         """Note whose connections are ended."""
         self.ended |= set(addresses)
+        return []
 
     def served(self, vip: str = VIP) -> list[str]:
         """Return where connections to a service's own address go."""

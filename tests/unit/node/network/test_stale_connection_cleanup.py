@@ -16,7 +16,7 @@ from dray.model import FactView
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig
 from dray.node.network import table_writer
-from dray.node.network.balancer import CONNTRACK_DELAY_MAX_S
+from dray.node.network.connection_closer import CONNTRACK_DELAY_MAX_S
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux.bridge_ports import HairpinModeTracker
 from dray.node.network.linux.port_claims import PortClaims
@@ -66,12 +66,13 @@ class Node(WrittenFirewall):
         self._views: asyncio.Queue[FactView] = asyncio.Queue()
         self._version = 0
 
-    def delete_conntrack_entries(self, addresses: Collection[str]) -> None:
+    def delete_conntrack_entries(self, addresses: Collection[str], **_) -> list:
         """Take as long as on a busy machine."""
         if self.is_broken:
             raise Unavailable("no netlink")
         self.clock.blocked_s += 0.1
         self.searches.append(set(addresses))
+        return []
 
     async def run(self, call: Callable[[], object]) -> object:
         """Do a worker's call in place."""
