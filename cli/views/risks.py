@@ -13,6 +13,8 @@ from dray.views.text import join_truncated, pluralize
 if TYPE_CHECKING:
     from dray.views import ListRisksResponse, Risk
 
+PROJECTS_SHOWN_MAX = 10  # those that depend on the most nodes
+
 
 @dataclass(frozen=True, slots=True)
 class RisksView:
@@ -47,13 +49,22 @@ class RisksView:
         yield from (
             f"assumed for {r.effect} ({r.fix})" for r in risks if r.severity == "assumption"
         )
+        for item in self.reply.projects[:PROJECTS_SHOWN_MAX]:
+            count, names = pluralize(len(item.nodes), "node"), join_truncated(item.nodes, 5)
+            yield f"{item.project} depends on {count}: {names}"
         if self.reply.omitted:
             yield f"{self.reply.omitted} more are not listed: choose a project with -p"
 
     def to_json(self) -> object:
         """Return an object."""
         risks = [asdict(risk) | {"services": list(risk.services)} for risk in self.reply.risks]
-        return {"is_safe": self.reply.is_safe, "risks": risks, "omitted": self.reply.omitted}
+        nodes = {item.project: list(item.nodes) for item in self.reply.projects}
+        return {
+            "is_safe": self.reply.is_safe,
+            "risks": risks,
+            "omitted": self.reply.omitted,
+            "project_nodes": nodes,
+        }
 
 
 def _describe_proviso(reply: ListRisksResponse) -> str:

@@ -174,6 +174,7 @@ from .replicas import SnapshotProjectResponse as SnapshotProjectResponse
 from .replicas import TransferVolumeResponse as TransferVolumeResponse
 from .risks import CheckDrainResponse as CheckDrainResponse
 from .risks import ListRisksResponse as ListRisksResponse
+from .risks import ProjectNodes as ProjectNodes
 from .risks import Risk as Risk
 from .scaling import ScalingWish as ScalingWish
 from .scaling import ServiceScaling as ServiceScaling

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = ["CheckDrainResponse", "ListRisksResponse", "Risk"]
+__all__ = ["CheckDrainResponse", "ListRisksResponse", "ProjectNodes", "Risk"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +37,19 @@ class Risk:
 
 
 @dataclass(frozen=True, slots=True)
+class ProjectNodes:
+    """The nodes that a project depends on: the loss of any of them stops one of its services.
+
+    Attributes:
+        project: The project's name.
+        nodes: The names of the nodes, sorted.
+    """
+
+    project: str = ""
+    nodes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class ListRisksResponse:
     """The risks of the cluster.
 
@@ -46,6 +59,8 @@ class ListRisksResponse:
         is_safe: There are only assumptions and interruptions.
         omitted: The number of further risks.
         age_s: The age of the prediction; 0: it is new.
+        projects: The projects that depend on some node, at most 5,000; those with the most nodes
+            first.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -53,6 +68,7 @@ class ListRisksResponse:
     is_safe: bool = False
     omitted: int = 0
     age_s: float = 0.0
+    projects: tuple[ProjectNodes, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -121,7 +121,8 @@ class DryRunPlanner:
                 slots_by_node[move.from_node, move.service].pop(),
                 names.get(move.from_node, ""),
                 names.get(move.to_node, ""),
-                f"{reason}; pauses it to move its volumes" if move.service in with_data else reason,
+                ("joins its project" if move.is_gathering else reason)
+                + ("; pauses it to move its volumes" if move.service in with_data else ""),
             )
             for move in plan.moves
         )

@@ -1,17 +1,20 @@
 """Times planning rounds at 500 nodes, beside those of another checkout.
 
-    python -m benchmarks.scheduler.placement.round_time [OTHER_CHECKOUT]
+    python -m benchmarks.scheduler.placement.round_time [--count] [OTHER_CHECKOUT]
 
-1,000 services have 10,000 tasks. The other checkout needs its `.venv`; the two take turns.
+1,000 services in 100 projects have 10,000 tasks, and half of them have one replica. The other
+checkout needs its `.venv`; the two take turns. `--count` counts thousands of function calls
+instead of milliseconds, for a machine whose times are noisy.
 """
 
 from __future__ import annotations
 
+import argparse
+import cProfile
 import gc
 import json
 import os
 import subprocess
-import sys
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -49,15 +52,14 @@ def build_cluster(reserved):
         a_service(f"s{n}", replicas=(1, 19)[n % 2], reservations=reserved)
         for n in range(SERVICE_COUNT + 10)
     ]
+    records = [replace(a_record(spec), project=f"p{n // 10}") for n, spec in enumerate(specs)]
     slots = [
-        replace(a_slot(n + 1), service=spec.name)
-        for spec in specs[:SERVICE_COUNT]
-        for n in range(spec.mode.replicas)
+        replace(a_slot(n + 1), project=record.project, service=record.spec.name)
+        for record in records[:SERVICE_COUNT]
+        for n in range(record.spec.mode.replicas)
     ]
     tasks = [a_task(10**6 + n, slot) for n, slot in enumerate(slots)]
-    snapshot = a_snapshot(
-        list(map(a_record, specs)), {n + 1: tasks[n::NODE_COUNT] for n in range(NODE_COUNT)}
-    )
+    snapshot = a_snapshot(records, {n + 1: tasks[n::NODE_COUNT] for n in range(NODE_COUNT)})
     if hasattr(snapshot, "usage"):  # the other checkout may be older
         from dray.scheduler.store.core.usage_records import DailyPeak, UsageRecord
 
@@ -73,21 +75,27 @@ def build_cluster(reserved):
     return snapshot, ObservedState(nodes, attempts)
 
 
-def time_round(snapshot, observed, services, before=None):
+def time_round(snapshot, observed, services, before=None, *, counts_calls=False):
     """Return a round's CPU time in ms; without the reports from before, it is a leader's first."""
     columns, scope = ClusterViewBuilder(), PlanScope(TaskIndex(snapshot), frozenset(services))
     if before:
         columns.current_view(snapshot, before)
     gc.collect()
+    profile = cProfile.Profile()
+    if counts_calls:
+        profile.enable()
     start_s = time.process_time()
     planned = plan_round(
         snapshot, observed, columns, epoch=EPOCH, now_unix_s=1_000, ids=CountingIds(), scope=scope
     )
     assert list(step_batches(snapshot, planned.steps, EPOCH))
+    if counts_calls:
+        profile.disable()
+        return sum(entry.callcount for entry in profile.getstats()) / 1000
     return 1000 * (time.process_time() - start_s)
 
 
-def measure():
+def measure(counts_calls):
     """Return the time of each kind of round."""
     gc.disable()
     times = {}
@@ -107,13 +115,16 @@ def measure():
             "failover": (snapshot, lost, affected, observed),
             "new leader": (snapshot, lost, keys),
         }
-        times |= {f"{kind}, {name}": time_round(*inputs) for kind, inputs in rounds.items()}
+        times |= {
+            f"{kind}, {name}": time_round(*inputs, counts_calls=counts_calls)
+            for kind, inputs in rounds.items()
+        }
     return times
 
 
-def run_in(checkout):
+def run_in(checkout, flags):
     """Run this file with a checkout's code."""
-    command = [checkout / ".venv/bin/python", "-P", Path(__file__).resolve()]
+    command = [checkout / ".venv/bin/python", "-P", Path(__file__).resolve(), *flags]
     environment = {**os.environ, "PYTHONPATH": str(checkout)}
     return json.loads(
         subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout
@@ -122,13 +133,19 @@ def run_in(checkout):
 
 def main():
     """Print the times, or their medians and ratios."""
-    if len(sys.argv) == 1:
-        print(json.dumps(measure()))
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("checkout", nargs="?", type=Path)
+    parser.add_argument("--count", action="store_true")
+    arguments = parser.parse_args()
+    if arguments.checkout is None:
+        print(json.dumps(measure(arguments.count)))
         return
-    turns = [(run_in(Path.cwd()), run_in(Path(sys.argv[1]).resolve())) for _ in range(TURNS)]
+    flags, unit, turn_count = (["--count"], "k", 1) if arguments.count else ([], "ms", TURNS)
+    checkouts = Path.cwd(), arguments.checkout.resolve()
+    turns = [[run_in(checkout, flags) for checkout in checkouts] for _ in range(turn_count)]
     for name in turns[0][0]:
         own, other = (median(turn[side][name] for turn in turns) for side in (0, 1))
-        print(f"{name:30} {own:8.1f} ms {other:8.1f} ms {own / other:5.2f} x")
+        print(f"{name:30} {own:8.1f} {unit} {other:8.1f} {unit} {own / other:5.2f} x")
 
 
 if __name__ == "__main__":

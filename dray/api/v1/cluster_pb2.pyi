@@ -14258,6 +14258,7 @@ class ListRisksResponse(_message.Message):
     IS_SAFE_FIELD_NUMBER: _builtins.int
     OMITTED_FIELD_NUMBER: _builtins.int
     AGE_S_FIELD_NUMBER: _builtins.int
+    PROJECTS_FIELD_NUMBER: _builtins.int
     is_safe: _builtins.bool
     """There are only assumptions and interruptions."""
     omitted: _builtins.int
@@ -14272,6 +14273,10 @@ class ListRisksResponse(_message.Message):
     def risks(self) -> _containers.RepeatedCompositeFieldContainer[Global___Risk]:
         """The worst first, at most 5,000."""
 
+    @_builtins.property
+    def projects(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProjectNodes]:
+        """The projects that depend on some node, at most 5,000; those with the most nodes first."""
+
     def __init__(
         self,
         *,
@@ -14280,14 +14285,43 @@ class ListRisksResponse(_message.Message):
         is_safe: _builtins.bool = ...,
         omitted: _builtins.int = ...,
         age_s: _builtins.float = ...,
+        projects: _abc.Iterable[Global___ProjectNodes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "header", b"header", "is_safe", b"is_safe", "omitted", b"omitted", "risks", b"risks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "header", b"header", "is_safe", b"is_safe", "omitted", b"omitted", "projects", b"projects", "risks", b"risks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListRisksResponse: _TypeAlias = ListRisksResponse  # noqa: Y015
+
+@_typing.final
+class ProjectNodes(_message.Message):
+    """The nodes that a project depends on: the loss of any of them stops one of its services."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project's name."""
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the nodes, sorted."""
+
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["nodes", b"nodes", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProjectNodes: _TypeAlias = ProjectNodes  # noqa: Y015
 
 @_typing.final
 class CheckDrainRequest(_message.Message):

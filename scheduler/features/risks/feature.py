@@ -27,7 +27,11 @@ from dray.scheduler.features.risks.core.effects import (
     UNKNOWN,
 )
 from dray.scheduler.features.risks.core.losses import Baseline
-from dray.scheduler.features.risks.core.prediction import list_failure_domains, predict_risks
+from dray.scheduler.features.risks.core.prediction import (
+    list_failure_domains,
+    list_project_nodes,
+    predict_risks,
+)
 from dray.scheduler.features.risks.core.rehearsal import Steps, rehearse_deployment
 from dray.scheduler.features.risks.survey import gather_facts
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -73,13 +77,15 @@ class RiskHandlers(Handlers):
         def is_wanted(project: str) -> bool:
             return request.project in ("", project) and (not tenant or tenant.has_project(project))
 
-        risks, age_s = None, 0.0
+        risks, age_s, project_nodes = None, 0.0, []
         if not request.is_quick or state.task_index.task_count <= QUICK_TASKS_MAX:
             with contextlib.suppress(TimeoutError):
                 timeout_s = QUICK_TIMEOUT_S if request.is_quick else TIMEOUT_S
                 async with asyncio.timeout(timeout_s), self._admission:
                     base = await self._survey(self._build_context(state), is_wanted)
                     risks = await self._run(predict_risks(base))
+                    if not request.is_quick:
+                        project_nodes = await asyncio.to_thread(list_project_nodes, base)
         if risks is not None:
             self._cached = self._cached if request.project or tenant else (now_s, risks)
         elif request.is_quick and self._cached and now_s - self._cached[0] < CACHE_TTL_S:
@@ -94,6 +100,7 @@ class RiskHandlers(Handlers):
             is_safe=not any(map(_is_lasting, risks)),
             omitted=max(0, len(risks) - RISKS_MAX),
             age_s=age_s,
+            projects=tuple(item for item in project_nodes if is_wanted(item.project))[:RISKS_MAX],
         )
         if request.is_quick:
             return HandlerResult(reply, state)

@@ -43,7 +43,13 @@ from dray.scheduler.features.volumes.start_checks import find_start_obstacle
 from dray.scheduler.features.volumes.steps.replicas import inspect_replicas
 from dray.scheduler.features.volumes.term import Change
 from dray.scheduler.planning.replication.drains import explain_immovable
-from dray.scheduler.planning.replication.groups import ServiceImage, VolumeGroup, list_group_images
+from dray.scheduler.planning.replication.groups import (
+    ServiceImage,
+    VolumeGroup,
+    list_companions,
+    list_group_images,
+    list_registry_images,
+)
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.utils.backoff import Backoff
@@ -279,7 +285,8 @@ class ReplicationLoop:
     def _start_image_checks(self, view: ReplicationView, group: VolumeGroup) -> None:
         """Keep the images on the holders: the lost node may be the only other one with them."""
         health, images = self._term.health_of(group), list_group_images(view.snapshot, group)
-        revisions = tuple(view.snapshot.services[key].revision for key in group.running_services)
+        services = (*group.running_services, *list_companions(view.snapshot, group))
+        revisions = tuple(view.snapshot.services[key].revision for key in services)
         for node_id in filter(view.is_connected, health.synced):
             check = health.image_checks.get(node_id, ImageCheck())
             is_changed = (images, revisions) != (check.images, check.revisions)
@@ -304,6 +311,11 @@ class ReplicationLoop:
         health.image_checks[node_id] = ImageCheck(
             images, failure, failures, due_at_s, bool(obstacle), revisions
         )
+        # The volumes can fail over without their companions, so a failed pull is no obstacle.
+        snapshot = self._term.view().snapshot
+        for image in list_registry_images(snapshot, group, list_companions(snapshot, group)):
+            if image not in images:
+                await self._term.images.pull(node_id, (image,))
 
     # ---- operations
 

@@ -195,6 +195,19 @@ def place_group(placement_state: PlacementState, group: TaskGroup) -> GroupPlace
     return result
 
 
+def place_on_row(state: PlacementState, group: TaskGroup, row: int) -> GroupPlacement | None:
+    """Place a group's only task on a row; None if the task may not run there."""
+    request = state.request_for(group)
+    if not state.is_feasible(request, row):
+        return None
+    has_affinities = request.affinities or state.anti_affinity_services
+    has_limits = request.required_host_ports or group.spec.placement.replicas_per_node_max
+    if not (has_affinities or has_limits) and group.room_rule is RoomRule.ANY:
+        return _reserve_for_one_task(state, group, request, row)
+    placed = place_group(state, replace(group, pinned_to=state.view.nodes[row].node_id))
+    return placed if placed.node_rows else None
+
+
 @lru_cache(maxsize=4096)
 def _list_passes(
     phases: tuple[_ReplicaLimits, ...], weakest: RoomRule, *, is_guess: bool
@@ -315,7 +328,7 @@ def _choose_single_row(
         row = placement_state.view.row_by_node_id.get(group.pinned_to)
         if row is None or request.spec.placement.replicas_per_node_max:
             return None
-        return row if placement_state.node_ranks(request)[row] < INFEASIBLE_RANK else None
+        return row if placement_state.is_feasible(request, row) else None
     return placement_state.best_node_row(
         request, _rows_at_replica_limit(placement_state, group, request, phase)
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import count
 from typing import Final, TypeAlias
 
 from dray.model import AffinityTarget, ResourceReservations, ServiceKey
@@ -30,7 +31,8 @@ def placement_order(view: PlacementView, groups: Sequence[TaskGroup]) -> list[in
     Higher priority first; then a service before those with a required affinity to it; then the
     largest reservations, measured against an average node. Unreserved tasks with data come before
     the others, then the largest needs; then input order. The groups of a gang, or of a co-location
-    group, stay together at the position of their first member.
+    group, stay together at the position of their first member. So do the members of a project's
+    group, so that no other project takes the room that was planned for them.
     """
     if len(groups) <= 1:
         return list(range(len(groups)))
@@ -46,6 +48,8 @@ def placement_order(view: PlacementView, groups: Sequence[TaskGroup]) -> list[in
         for group in groups
     ]
     positions = list(zip(keys, range(len(groups)), strict=True))
+    if any(group.project_tie for group in groups):
+        positions = _keep_projects_together(groups, positions)
     colocated = _share_position_by_name(
         positions, ["" if g.colocation_group is None else g.colocation_group.name for g in groups]
     )
@@ -53,6 +57,26 @@ def placement_order(view: PlacementView, groups: Sequence[TaskGroup]) -> list[in
     return sorted(
         range(len(groups)), key=lambda index: (in_gang[index], colocated[index], positions[index])
     )
+
+
+def _keep_projects_together(
+    groups: Sequence[TaskGroup], positions: list[_SortPosition]
+) -> list[_SortPosition]:
+    """Return positions in which a project's members count as one task with their summed needs.
+
+    Members with different priorities, affinities or reservations keep the order that these give.
+    """
+    units: dict[object, list[int]] = {}
+    for key, index in sorted(positions):
+        tie = groups[index].project_tie
+        units.setdefault((tie, key[:3]) if tie else index, []).append(index)
+    result, turns = list(positions), count()
+    for unit in units.values():
+        priority, depth, size, is_free, _ = positions[unit[0]][0]
+        need = sum([positions[index][0][-1] for index in unit])
+        for index in unit:
+            result[index] = (priority, depth, size, is_free, need), next(turns)
+    return result
 
 
 def _order_unreserved(group: TaskGroup) -> tuple[bool, int]:

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
-from dray.model import ServiceKey, ServiceSpec
+from dray.model import PackingPolicy, ServiceKey, ServiceSpec
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cache import CachedColumns
@@ -40,6 +40,7 @@ from dray.scheduler.planning.placement.columns.room import (
     RoomRule,
     score_load,
 )
+from dray.scheduler.planning.placement.needs import Need
 from dray.scheduler.planning.placement.node import (
     TASK_COUNT_COLUMN,
     HostPortRange,
@@ -447,6 +448,8 @@ class PlacementState:
         allocations: The placed tasks, in order, for undoing.
         eviction_counts: Numbers of tasks that are to end in this round, by row and service.
         data_rows: The rows with unreplicated data, by project; None: no group has needed them yet.
+        layouts: The planned row of each member of a project's group, by project.
+        member_rows: The rows that such members have got in this round.
     """
 
     def __init__(self, view: PlacementView, groups: Iterable[TaskGroup] = ()) -> None:
@@ -472,19 +475,27 @@ class PlacementState:
         self.allocations: list[Allocation] = []
         self.eviction_counts: dict[tuple[int, ServiceKey], int] = {}
         self.data_rows: dict[str, set[int]] | None = None
+        self.layouts: dict[str, dict[ServiceKey, int]] = {}
+        self.member_rows: dict[ServiceKey, int] = {}
         self._changed_rows: list[int] = []
         self._ranking_by_key: dict[Hashable, NodeRanking] = {}
         self._ranking_by_request_id: dict[int, NodeRanking] = {}  # for the requests cached below
         self._request_by_spec: dict[Hashable, TaskRequest] = {}
 
     def request_for(self, group: TaskGroup) -> TaskRequest:
-        """Return the requests of a group's tasks, cached across views."""
-        key = (id(group.spec), group.project_policy, group.need)
+        """Return the requests of a group's tasks."""
+        return self.get_request(group.spec, group.need, group.project_policy)
+
+    def get_request(
+        self, spec: ServiceSpec, need: Need | None, policy: PackingPolicy = PackingPolicy.INHERIT
+    ) -> TaskRequest:
+        """Return the requests of a service's tasks, cached across views."""
+        key = (id(spec), policy, need)
         request = self._request_by_spec.get(key)
         if request is None:  # the request keeps the spec alive, so its id is not reused
             request = self.view.cache.task_requests.get(key)
             if request is None:
-                request = build_request(self.view, group.spec, group.project_policy, group.need)
+                request = build_request(self.view, spec, policy, need)
                 self.view.cache.cache_request(key, request)
             self._request_by_spec[key] = request
         return request
@@ -500,6 +511,16 @@ class PlacementState:
         if len(rows):
             self.capacity_table.update_ranks(kind, rows)
         return kind.ranks
+
+    def is_feasible(self, request: TaskRequest, row: int) -> bool:
+        """Return whether one more task may run on a row, without ranking the other rows."""
+        kind, table = self._ranking_for(request), self.capacity_table
+        if kind.is_stale[row]:
+            rows = np.array([row], dtype=np.intp)
+            if request.scoring is not Scoring.PACK:
+                return bool(kind.allowed_nodes[row] and table.fits_one_task(request, rows)[0])
+            table.update_ranks(kind, rows)  # an allocation reuses the value that this computes
+        return bool(kind.ranks[row] < INFEASIBLE_RANK)
 
     def best_node_row(
         self, request: TaskRequest, barred: NDArray[np.intp] | None = None

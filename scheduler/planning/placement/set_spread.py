@@ -12,14 +12,14 @@ from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.request import TaskGroup
 from dray.scheduler.planning.placement.fill import GroupPlacement, place_group, zone_by_node
 from dray.scheduler.planning.placement.placement_state import PlacementState
-from dray.scheduler.planning.placement.project_data import place_with_project_data
+from dray.scheduler.planning.placement.project_nodes import place_with_project
 from dray.scheduler.planning.placement.result import NodeChoice
 
 
 def place_apart(state: PlacementState, group: TaskGroup) -> GroupPlacement:
     """Place as many tasks of a group as fit, away from its peers if it has any."""
     if not group.peers or group.pinned_to is not None:
-        return place_with_project_data(state, group)
+        return place_with_project(state, group)
     request, counts = state.request_for(group), _count_members(state, group)
     has_preferences = group.spec.placement.spread_over or request.affinities
     zones = None if has_preferences else zone_by_node(state)

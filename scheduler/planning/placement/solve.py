@@ -25,6 +25,8 @@ Guarantees, whatever the input:
   spread and the preferences above, and refuses nothing but optional moves.
 - Gangs: all slots of a gang's groups are placed, or none.
 - Co-location groups: their tasks go to one node, if possible one that fits all (`colocation.py`).
+- Projects: a single replica stays on its node, or joins its project's group, if there is room
+  (`project_nodes.py`).
 
 It packs reserved tasks by the score of `score.py`, and gives others the least loaded node, unless
 their policy says otherwise. Requests that no node can meet (devices that are not GPUs or are named
@@ -51,7 +53,7 @@ from dray.scheduler.planning.placement.fill import GroupPlacement
 from dray.scheduler.planning.placement.order import placement_order
 from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.scheduler.planning.placement.preempt import EvictionBudgets, FindAllowance, plan_evictions
-from dray.scheduler.planning.placement.project_data import record_new_data
+from dray.scheduler.planning.placement.project_nodes import record_placement
 from dray.scheduler.planning.placement.result import (
     Eviction,
     PlacedGroup,
@@ -110,6 +112,7 @@ class Placer:
         if len(groups) == 1 and len(groups[0].slots) == 1 and groups[0].colocation_group is None:
             filled = self._place_on_allowed_nodes(groups[0])
             if filled.node_rows:
+                record_placement(self._placement_state, groups[0], filled.node_rows)
                 return PlacementResult(
                     (self._build_placed_group(groups[0], filled),), group_order=(0,)
                 )
@@ -154,7 +157,7 @@ class Placer:
                 continue
             pinned[index] = group
             filled[index] = self._place_on_allowed_nodes(group)
-            record_new_data(self._placement_state, group, filled[index].node_rows)
+            record_placement(self._placement_state, group, filled[index].node_rows)
             if len(filled[index].node_rows) < len(group.slots):
                 unplaced[index] = self._explain_unplaced(group, len(filled[index].node_rows))
         refused = [index for index in members if index in unplaced]

@@ -28,11 +28,13 @@ from dray.scheduler.planning.placement import (
     update_placement_view,
 )
 from dray.scheduler.planning.placement.conditions import parse_service_reference
+from dray.scheduler.planning.rebalance.projects import find_returning_members, list_running_ties
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.budget import Disruption, DisruptionBudget, build_budget
 from dray.scheduler.planning.reconcile.data.host_groups import get_host_ties
 from dray.scheduler.planning.reconcile.data.layer_databases import list_reported_layers
 from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_peer_nodes
+from dray.scheduler.planning.reconcile.data.project_groups import find_project_group
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
@@ -90,13 +92,21 @@ def plan_allowed_moves(
         if may_pause or snapshot.services[key].spec.dray.rebalance is RebalanceMode.ON
     }
     unmovable = unmovable_services(snapshot, observed, is_wanted, with_data)
+    returning = find_returning_members(snapshot) if is_automatic else {}
+    if returning:
+        unmovable -= returning.keys() - unmovable_services(snapshot, observed, lambda _: True)
+    projects = list_running_ties(snapshot, observed, view)
     unmovable = unmovable.union(run.left_alone if run else ())
     view, move_goal = mark_movable_data(view, with_data), _MOVE_GOAL_BY_REBALANCE_GOAL[goal]
     while True:  # each further pass has fewer services to move
-        plan = plan_moves(view, moves_max, move_goal, unmovable)
-        if not (members := _find_unsafe_member_moves(snapshot, plan, run) - unmovable):
+        plan = plan_moves(view, moves_max, move_goal, unmovable, projects)
+        refused = _find_unsafe_member_moves(snapshot, plan, run)
+        refused |= {
+            m.service for m in plan.moves if returning.get(m.service, m.to_node) != m.to_node
+        }
+        if refused <= unmovable:
             return AllowedMoves(plan, with_data)
-        unmovable |= members
+        unmovable |= refused
 
 
 def _find_unsafe_member_moves(
@@ -185,14 +195,18 @@ class CopyState(enum.Enum):
 
 
 def list_services_with_movable_data(snapshot: Snapshot) -> set[ServiceKey]:
-    """Return the services of one replica that run alone on healthy replicated volumes."""
-    return {
-        key
-        for group in list_groups(snapshot)
-        if len(group.running_services) == 1 and not (group.unreplicated_data or _has_problem(group))
-        for key, spec in group.running_services.items()
-        if spec.mode.replicas == 1
-    }
+    """Return the single replicas on healthy replicated volumes.
+
+    Those that share their volumes count only as members of one project's group, which moves as one.
+    """
+    movable: set[ServiceKey] = set()
+    for group in list_groups(snapshot):
+        services = group.running_services
+        projects = {find_project_group(snapshot, key) for key in services}
+        moves_as_one = len(services) == 1 or (len(projects) == 1 and None not in projects)
+        if moves_as_one and not (group.unreplicated_data or _has_problem(group)):
+            movable.update(key for key, spec in services.items() if spec.mode.replicas == 1)
+    return movable
 
 
 def mark_movable_data(view: PlacementView, services: AbstractSet[ServiceKey]) -> PlacementView:
@@ -251,23 +265,39 @@ def add_next_moves(
         )
     chosen: list[TaskMove] = []
     budgets: dict[ServiceKey, DisruptionBudget[int]] = {}
-    for move in planned:
-        if len(chosen) == free:
-            break
-        if move.service not in budgets:  # cached: slow for a large service
-            budgets[move.service] = _build_move_budget(context, run.moves, move.service)
-        next_move = _start_move_within_budget(
-            context, (*run.moves, *chosen), move, budgets[move.service]
+    for batch in _batch_by_project(snapshot, planned):
+        if len(chosen) + len(batch) > free:
+            continue
+        for move in batch:
+            if move.service not in budgets:  # cached: slow for a large service
+                budgets[move.service] = _build_move_budget(context, run.moves, move.service)
+        under_way = (*run.moves, *chosen)
+        tried = (
+            _start_move_within_budget(context, under_way, m, budgets[m.service]) for m in batch
         )
-        if next_move is not None and move.service not in allowed.with_data:
-            chosen.append(next_move)
-            budgets[move.service].claim(next_move.slot.slot)
-        elif next_move is not None and not (run.moves or chosen):
-            # Alone: while its task is stopped, nothing reserves the capacity that it needs.
-            chosen.append(replace(next_move, is_with_data=True))
+        started = [item for item in tried if item]
+        if len(started) < len(batch):
+            continue
+        with_data = [item for item in started if item.slot.service_key in allowed.with_data]
+        if not with_data:
+            chosen += started
+            for item in started:
+                budgets[item.slot.service_key].claim(item.slot.slot)
+        elif not under_way:
+            # Alone: while its task is stopped, nothing reserves the capacity that it needs. The
+            # next plan gathers the rest of its project on the new node.
+            chosen.append(replace(with_data[0], is_with_data=True))
             break
     run = replace(run, moves=(*run.moves, *chosen), moves_left=run.moves_left - len(chosen))
     return run, len(chosen) < len(planned)
+
+
+def _batch_by_project(snapshot: Snapshot, moves: Sequence[Move]) -> list[list[Move]]:
+    """Return the moves that must begin together, or the next plan would gather them back."""
+    batches: dict[object, list[Move]] = {}
+    for index, move in enumerate(moves):
+        batches.setdefault(find_project_group(snapshot, move.service) or index, []).append(move)
+    return [batch[:CONCURRENT_MOVES_MAX] for batch in batches.values()]
 
 
 def live_tasks_of_slot(context: PlanningContext, slot: SlotKey) -> list[AssignedTask]:

@@ -4,6 +4,9 @@ A task moves start-first, to a node that stays out of pressure with it. If there
 is near, any node will do that ends up clearly better off than the source is. A task moves at most
 once a day, so nothing goes back and forth, and a leak does not tour the cluster. A task that stays
 within its reservation is not moved.
+
+A small project moves as a whole before any project is split. A split takes the member that is least
+connected to those that stay.
 """
 
 from __future__ import annotations
@@ -17,9 +20,13 @@ from dray.model import NodeCondition, NodeUsage, RebalanceMode, TaskAssignment
 from dray.names import NodeId
 from dray.scheduler.planning.placement import PlacementNode, PlacementView, RunningTasks
 from dray.scheduler.planning.placement.columns.arrays import np
-from dray.scheduler.planning.placement.columns.room import RoomRule
+from dray.scheduler.planning.placement.columns.room import MEMORY, RoomRule
 from dray.scheduler.planning.placement.fill import place_group
-from dray.scheduler.planning.placement.moves.balancing import build_replacement_group, is_movable
+from dray.scheduler.planning.placement.moves.balancing import (
+    build_replacement_group,
+    is_movable,
+    place_together,
+)
 from dray.scheduler.planning.placement.needs import MARGIN
 from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.scheduler.planning.rebalance.moves import (
@@ -29,6 +36,8 @@ from dray.scheduler.planning.rebalance.moves import (
     snapshot_after_moves,
     unmovable_services,
 )
+from dray.scheduler.planning.rebalance.projects import list_running_ties
+from dray.scheduler.planning.reconcile.data.project_groups import CLIENT_LINK, DATABASE_LINK
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.records import MovesRecord, RebalancingRecord, TaskMove
@@ -50,6 +59,28 @@ class _Candidate:
     share: RunningTasks
     used_bytes: int
     is_killed: bool
+
+
+@dataclass(frozen=True, slots=True)
+class _Unit:
+    """Tasks that leave together.
+
+    Attributes:
+        cut_weight: The weight of their links to the members of their project that stay.
+        splits_project: Their project is on one node so far, and would then be on two.
+    """
+
+    tasks: tuple[_Candidate, ...]
+    cut_weight: int = 0
+    splits_project: bool = False
+
+    @property
+    def used_bytes(self) -> int:
+        return sum(item.used_bytes for item in self.tasks)
+
+    @property
+    def is_killed(self) -> bool:
+        return any(item.is_killed for item in self.tasks)
 
 
 def list_recent_reliefs(record: MovesRecord, now_unix_s: float) -> list[TaskMove]:
@@ -104,6 +135,8 @@ class _Planner:
             context.observed,
             lambda mode: (mode or general) is not RebalanceMode.OFF,
         )
+        ties = list_running_ties(context.snapshot, context.observed, view)
+        self._tie_by_member = {member.service: tie for tie in ties for member in tie.members}
         latest = {move.slot: move for move in list_recent_reliefs(record, context.now_unix_s)}
         # A failover or a drain may have put a slot on another full node since.
         self._resting = {
@@ -154,32 +187,55 @@ class _Planner:
     def _add_moves(
         self,
         source: NodeId,
-        candidates: Sequence[_Candidate],
+        candidates: Sequence[_Unit],
         missing_bytes: int,
         level: float | None,
         moves: list[TaskMove],
     ) -> int:
         """Add moves to nodes that keep `level` (None: stay out of pressure); return the bytes."""
 
-        def rank(item: _Candidate) -> tuple[bool, bool, int]:
-            # A killed task is disrupted anyway. Then the smallest that is enough, or the largest.
-            surplus = item.used_bytes - missing_bytes
-            return not item.is_killed, surplus < 0, abs(surplus)
+        def rank(unit: _Unit) -> tuple[int, ...]:
+            # A killed task is disrupted anyway. Of units that cut equal links, the smallest that is
+            # enough comes first, or else the largest.
+            surplus = unit.used_bytes - missing_bytes
+            harm = unit.cut_weight >= DATABASE_LINK, unit.splits_project, unit.cut_weight
+            return not unit.is_killed, *harm, surplus < 0, abs(surplus)
 
-        context, freed_bytes = self._context, 0
-        for candidate in sorted(candidates, key=rank):
-            if freed_bytes >= missing_bytes or len(moves) >= CONCURRENT_MOVES_MAX:
+        now_unix_s, freed_bytes = self._context.now_unix_s, 0
+        for unit in sorted(candidates, key=rank):
+            tasks = [item.task for item in unit.tasks]
+            if freed_bytes >= missing_bytes:
                 break
-            task = candidate.task
-            if task.slot not in self._resting and (
-                target := self._reserve_target(candidate, source, level, moves)
-            ):
-                moves.append(TaskMove(task.slot, task.task_id, source, target, context.now_unix_s))
-                self._resting.add(task.slot)
-                freed_bytes += candidate.used_bytes
+            if any(task.slot in self._resting for task in tasks):
+                continue
+            if len(moves) + len(tasks) > CONCURRENT_MOVES_MAX:
+                continue
+            if target := self._reserve_target(unit, source, level, moves):
+                moves += [TaskMove(t.slot, t.task_id, source, target, now_unix_s) for t in tasks]
+                self._resting.update(task.slot for task in tasks)
+                freed_bytes += unit.used_bytes
         return freed_bytes
 
-    def _list_candidates(self, node_id: NodeId, usage: NodeUsage) -> list[_Candidate]:
+    def _form_units(self, node_id: NodeId, candidates: Sequence[_Candidate]) -> list[_Unit]:
+        """Return each task alone, and the members of each project together if all may leave."""
+        by_service, units = {item.share.service: item for item in candidates}, []
+        for item in candidates:
+            key, cut_weight, is_whole = item.share.service, 0, False
+            if tie := self._tie_by_member.get(key):
+                part = [member.service for member in tie.members if member.node_id == node_id]
+                is_anchored = node_id in tie.data_nodes
+                if len(part) > 1 or is_anchored:
+                    cut_weight = 1 + sum(tie.weigh_link(key, other) for other in part)
+                    is_whole = len(part) == len(tie.members)
+                may_leave = not is_anchored and all(other in by_service for other in part)
+                if may_leave and len(part) > 1 and key == part[0]:
+                    units.append(_Unit(tuple(by_service[other] for other in part)))
+            if item.is_killed and cut_weight < CLIENT_LINK:
+                cut_weight, is_whole = 0, False  # no healthy task restarts to follow it
+            units.append(_Unit((item,), cut_weight, is_whole))
+        return units
+
+    def _list_candidates(self, node_id: NodeId, usage: NodeUsage) -> list[_Unit]:
         context, view = self._context, self._view
         assignment = context.snapshot.assignments.get(node_id)
         if assignment is None:
@@ -205,42 +261,65 @@ class _Planner:
                 )
             elif used_bytes > share.reservations.memory_bytes:
                 candidates.append(_Candidate(task, share, used_bytes, False))
+        units = self._form_units(node_id, candidates)
         if stopping_bytes >= usage.memory_missing_bytes or node_id in self._resting_nodes:
-            return [item for item in candidates if item.is_killed]
+            return [unit for unit in units if unit.is_killed]
         size_min = USEFUL_LEVEL_MIN * free_memory_min(usage.memory_total_bytes)
         small = [item.used_bytes for item in candidates if item.used_bytes < size_min]
         if (
             sum(small) >= usage.memory_total_bytes / 4 > 0
         ):  # there are so many that they are a cause
             size_min = max(small) / 2
-        return [item for item in candidates if item.is_killed or item.used_bytes >= size_min]
+        return [unit for unit in units if unit.is_killed or unit.used_bytes >= size_min]
 
     def _reserve_target(
-        self, candidate: _Candidate, source: NodeId, level: float | None, moves: Sequence[TaskMove]
+        self, unit: _Unit, source: NodeId, level: float | None, moves: Sequence[TaskMove]
     ) -> NodeId | None:
-        """Place a successor; it needs available memory, and prefers room by the estimates."""
-        need, size = candidate.share.need, candidate.used_bytes
+        """Place a unit's successors; they need available memory, and prefer room by estimates."""
         kept_bytes = self._target_bytes if level is None else level * self._minimum_bytes
         spare_bytes = np.where(self._view.accepts_new, self._available_bytes - kept_bytes, -1)
         spare_bytes[self._view.row_by_node_id[source]] = -1
-        if level is None:
-            size = max(int(MARGIN * size), 0 if need.is_guess else need.memory_bytes)
-        elif candidate.is_killed:
-            # An old peak that fits nowhere must not keep it from a node with twice what it got.
-            wanted = MARGIN * max(size, need.peak_bytes)
-            size = int(min(wanted, max(2 * size, spare_bytes.max())))
-        allowed = spare_bytes >= size
-        if not allowed.any() or not (
-            candidate.is_killed or can_spare_task(self._context, moves, candidate.task.slot)
+        sizes = [_estimate_size(item, level, float(spare_bytes.max())) for item in unit.tasks]
+        if len(sizes) > 1 and sum(sizes) > spare_bytes.max() and not unit.is_killed:
+            # Members rarely peak at the same time, so their margins are no reason for a split.
+            sizes = [item.used_bytes for item in unit.tasks]
+        allowed = spare_bytes >= sum(sizes)
+        if not allowed.any() or not all(
+            item.is_killed or can_spare_task(self._context, moves, item.task.slot)
+            for item in unit.tasks
         ):
             return None
-        rule = RoomRule.NO_PRESSURE if level is None else RoomRule.ANY
-        group = build_replacement_group(candidate.share, 1, rule)
-        group = replace(group, need=need._replace(memory_bytes=size), leaving_task_nodes=(source,))
-        with self._state.restrict_to_nodes(self._state.request_for(group), allowed):
-            rows = place_group(self._state, group).node_rows
-        self._available_bytes[rows] -= size
-        return self._view.nodes[rows[0]].node_id if rows else None
+        state, rule = self._state, RoomRule.NO_PRESSURE if level is None else RoomRule.ANY
+        groups = [
+            replace(
+                build_replacement_group(item.share, 1, rule),
+                need=item.share.need._replace(memory_bytes=size),
+                leaving_task_nodes=(source,),
+            )
+            for item, size in zip(unit.tasks, sizes, strict=True)
+        ]
+        if tie := self._tie_by_member.get(groups[0].service):
+            homes = state.node_mask(member.node_id for member in tie.members if member.node_id)
+            costs = np.where(homes, -np.inf, -state.capacity_table.room[:, MEMORY])
+            row = place_together(state, groups, allowed, costs)
+        else:
+            with state.restrict_to_nodes(state.request_for(groups[0]), allowed):
+                row = next(iter(place_group(state, groups[0]).node_rows), None)
+        if row is None:
+            return None
+        self._available_bytes[row] -= sum(sizes)
+        return self._view.nodes[row].node_id
+
+
+def _estimate_size(candidate: _Candidate, level: float | None, spare_bytes_max: float) -> int:
+    """Return the memory that a task's successor needs on its node."""
+    need, size = candidate.share.need, candidate.used_bytes
+    if level is None:
+        return max(int(MARGIN * size), 0 if need.is_guess else need.memory_bytes)
+    if not candidate.is_killed:
+        return size
+    # An old peak that fits nowhere must not keep it from a node with twice what it got.
+    return int(min(MARGIN * max(size, need.peak_bytes), max(2 * size, spare_bytes_max)))
 
 
 def _has_run_out(usage: NodeUsage) -> bool:

@@ -68,7 +68,7 @@ DISRUPTION_BUDGET_TIMEOUT_S: Final = (
 )
 
 STABLE_AFTER_S: Final = 10.0  # since the last change of a node's condition
-_UPGRADE_REASON: Final = "they were placed before dray measured their usage"
+_UPGRADE_REASON: Final = "an earlier release has placed them"
 _DAY_S: Final = 86_400.0
 _MINUTE_S: Final = 60.0
 
@@ -128,7 +128,7 @@ def _date_ended_reliefs(record: MovesRecord, run: MovesRun, now_unix_s: float) -
 def _advance_run(context: PlanningContext, node_columns: ClusterViewBuilder) -> RebalancingStep:
     requested = context.snapshot.rebalancing or RebalancingRecord()
     record = context.snapshot.moves or MovesRecord(
-        node_ids=schedulable_nodes(context), is_usage_reviewed=True
+        node_ids=schedulable_nodes(context), is_usage_reviewed=True, is_grouping_reviewed=True
     )
     record = replace(record, node_ids=recorded_nodes_still_available(context, record))
     if requested.order is not None and requested.order.run_id != record.order_id:
@@ -138,7 +138,8 @@ def _advance_run(context: PlanningContext, node_columns: ClusterViewBuilder) -> 
         if cause is None and _is_usage_review_due(context, record):
             is_wanted = requested.settings.mode is not RebalanceMode.OFF
             events = _suggest_moves(context, node_columns, _UPGRADE_REASON) if is_wanted else ()
-            return RebalancingStep(replace(record, is_usage_reviewed=True), events)
+            record = replace(record, is_usage_reviewed=True, is_grouping_reviewed=True)
+            return RebalancingStep(record, events)
         return (
             RebalancingStep(record)
             if cause is None
@@ -220,19 +221,17 @@ def _suggest_moves(
     snapshot = context.snapshot
     goal = (snapshot.rebalancing or RebalancingRecord()).settings.goal
     view = node_columns.current_view(snapshot_after_moves(snapshot), context.observed)
-    count = len(
-        plan_allowed_moves(snapshot, context.observed, view, goal, PLANNED_MOVES_MAX).plan.moves
-    )
-    message = (
-        f"moving {count} tasks would balance the nodes ({reason}): see `dray cluster rebalance`"
-    )
+    moves = plan_allowed_moves(snapshot, context.observed, view, goal, PLANNED_MOVES_MAX).plan.moves
+    count, is_gathering = len(moves), any(move.is_gathering for move in moves)
+    benefit = "bring projects together" if is_gathering else "balance the nodes"
+    message = f"moving {count} tasks would {benefit} ({reason}): see `dray cluster rebalance`"
     return (_cluster_event(message, "rebalancing suggested"),) if count else ()
 
 
 def _is_usage_review_due(context: PlanningContext, record: MovesRecord) -> bool:
-    """Return whether the services of an upgraded cluster have been measured for the first time."""
+    """Return whether an upgraded cluster awaits its one suggestion, and has been measured."""
     return (
-        not record.is_usage_reviewed
+        not (record.is_usage_reviewed and record.is_grouping_reviewed)
         and any(usage.measured_s >= WARM_UP_S for usage in context.snapshot.usage.values())
         and _is_cluster_stable(context)
     )

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from dray.model import JOB_KINDS, AttemptState, Health, RestartCondition, ServiceKey, ServiceSpec
+from dray.names import NodeId
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reasons import Reason
+from dray.scheduler.planning.reconcile.data.project_groups import list_awaited_members
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+
+PROJECT_WAIT_S: Final = 30.0  # by then a replica has taken over, if there is one
 
 
 def is_blocked_by_unresponsive_engine(
@@ -64,13 +69,37 @@ def find_starting_replacement(
     return present[0] if is_starting else None
 
 
+def find_project_wait_end(
+    context: PlanningContext, key: ServiceKey, node_id: NodeId
+) -> float | None:
+    """Return until when a service waits with its project's data on a node that is down.
+
+    Elsewhere it could not reach that data, and a short outage would leave the project split. None:
+    it does not wait, because the data has moved, the time is over, or it has a delay of its own.
+    """
+    snapshot, node = context.snapshot, context.node_observation(node_id)
+    if node is None or not context.is_down(node_id) or node.is_leaving:
+        return None
+    awaited = list_awaited_members(snapshot, key, node_id)
+    if not awaited or snapshot.services[key].spec.dray.failover_delay_s is not None:
+        return None
+    ends = []
+    for member in awaited:
+        has_own_delay = snapshot.services[member].spec.dray.failover_delay_s is not None
+        has_delay = has_own_delay or snapshot.cluster.failover_delay_s or node.cut_off_zone
+        due_unix_s = context.failover_due_unix_s(node_id, member) or 0.0
+        ends.append(due_unix_s if has_delay else due_unix_s + PROJECT_WAIT_S)
+    return None if context.has_passed_else_wake_at(max(ends)) else max(ends)
+
+
 def list_failover_delays(context: PlanningContext, service: ServiceKey) -> Iterator[Reason]:
     """Yield a reason for each node that is down, and that the service still waits for."""
     if not context.snapshot.node_verdicts:
         return  # no node is down, so skip scanning the tasks
     slots = context.assigned_tasks.get(service, {}).values()
     for node_id in sorted({item.node_id for items in slots for item in items}):
-        due_unix_s = context.failover_due_unix_s(node_id, service)
+        wait_end_unix_s = find_project_wait_end(context, service, node_id)
+        due_unix_s = wait_end_unix_s or context.failover_due_unix_s(node_id, service)
         if due_unix_s is not None and not context.has_passed_else_wake_at(due_unix_s):
             yield reasons.FailoverDelay(
                 context.node_name(node_id), context.observed.wall_clock.to_date(due_unix_s)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -26,6 +26,7 @@ from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
     list_project_volumes,
     list_service_mounts,
 )
+from dray.scheduler.planning.reconcile.data.project_groups import get_project_group
 from dray.scheduler.planning.reconcile.data.protection import (
     explain_no_default_loss,
     resolve_defaults,
@@ -297,9 +298,24 @@ class ServiceImage(NamedTuple):
     is_project_image: bool
 
 
+def list_companions(snapshot: Snapshot, group: VolumeGroup) -> dict[ServiceKey, ServiceSpec]:
+    """Return the other members of the project's group, which should move with these volumes."""
+    project = get_project_group(snapshot, group.key.project)
+    if project is None or group.services.keys().isdisjoint((*project.specs, *project.anchors)):
+        return {}
+    return {key: spec for key, spec in project.specs.items() if key not in group.services}
+
+
 def list_group_images(snapshot: Snapshot, group: VolumeGroup) -> tuple[ServiceImage, ...]:
     """Return the images of a group's running services that come from a registry."""
-    records = (snapshot.services.get(key) for key in group.running_services)
+    return list_registry_images(snapshot, group, group.running_services)
+
+
+def list_registry_images(
+    snapshot: Snapshot, group: VolumeGroup, services: Iterable[ServiceKey]
+) -> tuple[ServiceImage, ...]:
+    """Return the images that come from a registry, of some services in a group's project."""
+    records = (snapshot.services.get(key) for key in services)
     images = (
         ServiceImage(group.key.project, image.reference, image.platform, record.has_project_image)
         for record in records

@@ -14,7 +14,7 @@ from dray.scheduler.planning.reconcile.data.copies import is_node_lost
 from dray.scheduler.planning.reconcile.data.member_sets import list_member_pins
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import not_ready_reason
-from dray.scheduler.planning.replication.groups import VolumeGroup
+from dray.scheduler.planning.replication.groups import VolumeGroup, list_companions
 from dray.scheduler.planning.replication.trial_placement import (
     TrialPlacement,
     list_sidecars,
@@ -103,12 +103,12 @@ class ReplicationView:
         return ""
 
     def find_full_nodes(self, group: VolumeGroup) -> set[NodeId]:
-        """Return the nodes that have no room for a group's services."""
+        """Return the nodes that have no room for a group's services and their companions."""
         snapshot = self.snapshot
         view = self.columns.current_view(snapshot, self.observed)
         needed_bytes = sum(
             spec.mode.replicas * find_need(snapshot, key, spec).memory_bytes
-            for key, spec in group.running_services.items()
+            for key, spec in (group.running_services | list_companions(snapshot, group)).items()
         )
         is_full = view.is_under_pressure | (view.room[:, MEMORY] < needed_bytes)
         return {view.nodes[row].node_id for row in is_full.nonzero()[0].tolist()}

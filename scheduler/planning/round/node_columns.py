@@ -48,12 +48,14 @@ from dray.scheduler.planning.reconcile import (
     NodeObservation,
     ObservedState,
 )
+from dray.scheduler.planning.reconcile.actions import UPDATE_REASONS
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.users import list_data_mounts
 from dray.scheduler.planning.reconcile.inputs.planning_context import (
     is_node_schedulable,
     not_ready_reason,
 )
+from dray.scheduler.planning.round.project_ties import ProjectTies
 from dray.scheduler.planning.round.set_peers import add_set_peers
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.scheduler.store.core.usage_records import UsageRecord
@@ -203,7 +205,7 @@ class ClusterViewBuilder:
 
 
 def build_task_groups(
-    snapshot: Snapshot, actions: Iterable[CreateTask | MoveTask]
+    snapshot: Snapshot, actions: Iterable[CreateTask | MoveTask], ties: ProjectTies | None = None
 ) -> list[TaskGroup]:
     """Return the new tasks of a plan as groups for placement, equal ones together.
 
@@ -211,6 +213,7 @@ def build_task_groups(
         snapshot: The store, with the revisions that the actions name.
         actions: The actions that need a node. One whose revision is no longer kept is left out: its
             service has changed, and the next round handles that.
+        ties: Keeps projects together; without it, only the nodes that fit are meaningful.
     """
     alike: dict[_GroupKey, list[CreateTask | MoveTask]] = {}
     for action in actions:
@@ -251,9 +254,18 @@ def build_task_groups(
                 if isinstance(member, MoveTask) and member.order is UpdateOrder.STOP_FIRST
             ),
             data_nodes=find_data_nodes() if has_new_data else None,
+            project_tie=ties.find(members[0]) if ties else None,
+            updated_on=_find_updated_node(members[0]),
         )
         groups.append(group)
     return add_set_peers(snapshot, groups)
+
+
+def _find_updated_node(action: CreateTask | MoveTask) -> NodeId | None:
+    if not isinstance(action, MoveTask):
+        return None
+    is_update = action.reason in UPDATE_REASONS or action.reason is ActionReason.CANARY_STARTED
+    return action.old_node_id if is_update else None
 
 
 def _sum_memory_bytes(snapshot: Snapshot, colocation: ColocationGroup) -> int:

@@ -14,7 +14,13 @@ from typing import Final
 
 from dray.model import Epoch, ServiceKey, SlotKey
 from dray.names import IdFactory, NodeId, TaskId
-from dray.scheduler.planning.placement import PlacementResult, TaskGroup, place
+from dray.scheduler.planning.placement import (
+    PlacementResult,
+    PlacementView,
+    TaskGroup,
+    place,
+    update_placement_view,
+)
 from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import (
     Action,
@@ -29,6 +35,7 @@ from dray.scheduler.planning.reconcile import (
     reconcile,
     service_display_name,
 )
+from dray.scheduler.planning.reconcile.actions import UPDATE_REASONS
 from dray.scheduler.planning.reconcile.budget import find_eviction_allowance
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
@@ -38,6 +45,7 @@ from dray.scheduler.planning.round.anonymous_volumes import (
     place_near_anonymous_volumes,
 )
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
+from dray.scheduler.planning.round.project_ties import ProjectTies
 from dray.scheduler.planning.round.steps import AssignmentStep, build_steps, needs_node
 from dray.scheduler.planning.round.stop_first import fall_back_to_stop_first
 from dray.scheduler.planning.round.stop_gate import StopGate
@@ -107,12 +115,12 @@ def plan_round(
     context.wake_at_unix_s = plan.wake_at_unix_s
     placement = PlacementResult()
     if wanted:
-        view = node_columns.current_view(snapshot, observed)
+        view, ties = _build_view(context, node_columns, plan), ProjectTies(context, wanted)
 
         def place_all(
             begins: Sequence[CreateTask | MoveTask],
         ) -> tuple[list[TaskGroup], PlacementResult]:
-            groups = with_leaving_tasks(build_task_groups(snapshot, begins), plan, held)
+            groups = with_leaving_tasks(build_task_groups(snapshot, begins, ties), plan, held)
             groups = _with_vacated_nodes(groups, plan, observed)
             placed = place(view, groups, partial(find_eviction_allowance, context))
             return groups, drop_unplaced_rebalancing_moves(placed, begins)
@@ -142,6 +150,23 @@ def plan_round(
     return RoundPlan(
         snapshot, observed, plan, placement, tuple(steps), waiting, left, gate.wait_by_slot, needs
     )
+
+
+def _build_view(context: PlanningContext, columns: ClusterViewBuilder, plan: Plan) -> PlacementView:
+    """Return the nodes without the exited tasks of single replicas that this plan updates.
+
+    Their host ports and reservations would otherwise drive their successors to other nodes.
+    """
+    snapshot, view = context.snapshot, columns.current_view(context.snapshot, context.observed)
+    forgotten = {action.slot: action for action in plan.actions if isinstance(action, ForgetTask)}
+    exited: defaultdict[NodeId, set[TaskId]] = defaultdict(set)
+    for action in plan.actions if forgotten else ():
+        is_update = isinstance(action, CreateTask) and action.reason in UPDATE_REASONS
+        old = forgotten.get(action.slot) if is_update else None
+        if old and snapshot.services[old.slot.service_key].spec.mode.replicas == 1:
+            exited[old.node_id].add(old.task_id)
+    nodes = [columns.node_without_tasks(snapshot, *item) for item in exited.items()]
+    return update_placement_view(view, [node for node in nodes if node]) if nodes else view
 
 
 def with_leaving_tasks(

@@ -64,6 +64,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.node_checks import ImageCheck, ImageNeed, NodeNeed
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
+from dray.scheduler.planning.round.project_ties import ProjectTies
 from dray.scheduler.planning.round.set_budget import SetBudget
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -264,7 +265,7 @@ class StopGate:
         targets = {move.slot: move.pinned_to or move.old_node_id for move in moves}
         groups = [
             replace(group, gang_name="", colocation_group=None)
-            for group in build_task_groups(snapshot, moves)
+            for group in build_task_groups(snapshot, moves, ProjectTies(self._context, moves))
             if not _requires_colocation(group.spec)
         ]
         if not groups:

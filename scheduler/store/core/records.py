@@ -912,6 +912,7 @@ class MovesRecord:
         reliefs: The moves of the last day that relieved a node's memory, dated by their end.
         is_usage_reviewed: The tasks were placed by usage, or a rebalancing was considered after the
             upgrade to that.
+        is_grouping_reviewed: The same for the placement that keeps projects together.
     """
 
     run: MovesRun | None = None
@@ -920,3 +921,4 @@ class MovesRecord:
     looked_unix_s: float = 0.0
     reliefs: tuple[TaskMove, ...] = ()
     is_usage_reviewed: bool = False
+    is_grouping_reviewed: bool = False

@@ -2080,12 +2080,15 @@ class MovesRecord(_message.Message):
     LOOKED_UNIX_S_FIELD_NUMBER: _builtins.int
     RELIEFS_FIELD_NUMBER: _builtins.int
     IS_USAGE_REVIEWED_FIELD_NUMBER: _builtins.int
+    IS_GROUPING_REVIEWED_FIELD_NUMBER: _builtins.int
     order_id: _builtins.bytes
     """The last order that was taken up. Absent: there was none."""
     looked_unix_s: _builtins.float
     """When the daily look was taken last; 0: never."""
     is_usage_reviewed: _builtins.bool
     """The tasks were placed by usage, or a rebalancing was considered after the upgrade to that."""
+    is_grouping_reviewed: _builtins.bool
+    """The same for the placement that keeps projects together."""
     @_builtins.property
     def run(self) -> Global___MovesRun:
         """The last run. Absent: there was none."""
@@ -2107,10 +2110,11 @@ class MovesRecord(_message.Message):
         looked_unix_s: _builtins.float = ...,
         reliefs: _abc.Iterable[Global___TaskMove] | None = ...,
         is_usage_reviewed: _builtins.bool = ...,
+        is_grouping_reviewed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_order_id", b"_order_id", "order_id", b"order_id", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_order_id", b"_order_id", "is_usage_reviewed", b"is_usage_reviewed", "looked_unix_s", b"looked_unix_s", "node_ids", b"node_ids", "order_id", b"order_id", "reliefs", b"reliefs", "run", b"run"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_order_id", b"_order_id", "is_grouping_reviewed", b"is_grouping_reviewed", "is_usage_reviewed", b"is_usage_reviewed", "looked_unix_s", b"looked_unix_s", "node_ids", b"node_ids", "order_id", b"order_id", "reliefs", b"reliefs", "run", b"run"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__order_id: _TypeAlias = _typing.Literal["order_id"]  # noqa: Y015
     _WhichOneofArgType__order_id: _TypeAlias = _typing.Literal["_order_id", b"_order_id"]  # noqa: Y015

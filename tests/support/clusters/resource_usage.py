@@ -50,6 +50,7 @@ class UsageCluster:
         other: The bytes that other programs use, by node.
         killed: The services whose tasks the kernel kills because their nodes are full.
         down: The nodes that are down.
+        changed_s: When a node got its present condition, by node; long ago by default.
         moves: The moves that have begun.
         write_count: The number of usage records that were stored.
     """
@@ -57,6 +58,7 @@ class UsageCluster:
     def __init__(self, *totals):
         self.snapshot = a_snapshot(nodes=[a_node(n + 1) for n in range(len(totals))])
         self.used, self.other, self.killed, self.down = {}, defaultdict(int), set(), set()
+        self.changed_s = defaultdict(lambda: _START_UNIX_S - 600)
         self.moves, self.events, self.write_count = [], [], 0
         self.now_s, self._ids, self._nodes, self._attempts = _START_UNIX_S, CountingIds(), {}, {}
         for number, total in enumerate(totals, 1):
@@ -115,7 +117,7 @@ class UsageCluster:
             now = replace(host, at_s=self.now_s, memory_available_bytes=available)
             measured = tracker.update(compute_node_usage(None, now), now, reserve, tasks, kills)
             condition = NodeCondition.DOWN if number in self.down else NodeCondition.READY
-            nodes[info.node_id] = NodeObservation(condition, _START_UNIX_S - 600, info, measured)
+            nodes[info.node_id] = NodeObservation(condition, self.changed_s[number], info, measured)
             usage |= {task.task_id: task for task in tasks}
         self.observed = ObservedState(nodes, self._attempts, usage=usage)
 

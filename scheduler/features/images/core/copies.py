@@ -23,7 +23,7 @@ from dray.names import NodeId
 from dray.scheduler.nodes.core.image_sources import POSSIBLE_SOURCES_MAX, find_effective_record
 from dray.scheduler.planning.placement.eligibility import is_eligible
 from dray.scheduler.planning.reconcile import ObservedState
-from dray.scheduler.planning.replication.groups import list_groups
+from dray.scheduler.planning.replication.groups import list_companions, list_groups
 from dray.scheduler.planning.replication.trial_placement import list_sidecars
 from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -155,9 +155,10 @@ def _index_users(
 
 
 def _index_replicas(snapshot: Snapshot) -> dict[ServiceKey, list[NodeId]]:
-    """Return the nodes that have replicas of each service's volumes; sidecars follow it there."""
+    """Return the nodes that have replicas of the volumes that each service uses or follows."""
     replicas: defaultdict[ServiceKey, list[NodeId]] = defaultdict(list)
     for group in list_groups(snapshot):
-        for key in chain(group.services, list_sidecars(snapshot, group.services)):
+        followers = {*list_sidecars(snapshot, group.services), *list_companions(snapshot, group)}
+        for key in chain(group.services, followers):
             replicas[key] += group.holders
     return replicas

@@ -45,12 +45,14 @@ from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
     list_service_mounts,
 )
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
+from dray.scheduler.planning.reconcile.data.project_groups import list_awaited_members
 from dray.scheduler.planning.reconcile.data.volumes import (
     VOLUME_LOSS_GRACE_S,
     external_volume_pins,
     local_volume_pins,
     task_volume_keys,
 )
+from dray.scheduler.planning.reconcile.failover import PROJECT_WAIT_S
 from dray.scheduler.planning.reconcile.inputs.planning_context import (
     SINGLETON_FAILOVER_WAIT_S,
     PlanningContext,
@@ -359,6 +361,8 @@ def _plan_failover(base: Baseline, loss: Loss) -> Steps[None]:
             options.failover_delay_s, is_zone_cut_off=bool(zone)
         )
         delays_s.add(SINGLETON_FAILOVER_WAIT_S if options.singleton else delay_s)
+        if any(list_awaited_members(base.snapshot, key, node_id) for node_id in loss.nodes):
+            delays_s.add(delay_s + PROJECT_WAIT_S)
         if options.volume_loss is VolumeLoss.ACCEPT:
             delays_s.add(delay_s + VOLUME_LOSS_GRACE_S)
         elif key in base.failover_services:

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from dray.cluster.ingress import PROXY, is_public
-from dray.model import NodeCondition
+from dray.model import NodeCondition, ServiceModeKind
 from dray.names import NodeId
 from dray.scheduler.features.risks.core.effects import (
     ASSUMPTION,
@@ -20,8 +20,9 @@ from dray.scheduler.features.risks.core.facts import list_host_names, map_nodes_
 from dray.scheduler.features.risks.core.image_copies import describe_missing_copies
 from dray.scheduler.features.risks.core.losses import Baseline, plan_loss
 from dray.scheduler.features.risks.core.rehearsal import Steps
+from dray.scheduler.planning.reconcile.data.member_sets import has_replicating_peers
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import Risk
+from dray.views import ProjectNodes, Risk
 from dray.views.text import join_truncated
 
 
@@ -50,6 +51,20 @@ def predict_risks(base: Baseline) -> Steps[list[Risk]]:
             risks += [effect] if effect else []
             yield
     return sorted(dict.fromkeys(risks), key=lambda r: (SEVERITIES.index(r.severity), r.if_lost))
+
+
+def list_project_nodes(base: Baseline) -> list[ProjectNodes]:
+    """Return the nodes on which each project has all serving replicas of some service."""
+    snapshot, names = base.snapshot, defaultdict[str, set[str]](set)
+    for key, record in snapshot.services.items():
+        nodes = set[NodeId]().union(*base.serving.get(key, {}).values())
+        mode = record.spec.mode
+        if len(nodes) != 1 or mode.kind is not ServiceModeKind.REPLICATED:
+            continue
+        if mode.replicas > 1 or not has_replicating_peers(snapshot, key):
+            names[key.project].update(map(base.context.node_name, nodes))
+    found = (ProjectNodes(project, tuple(sorted(own))) for project, own in names.items())
+    return sorted(found, key=lambda item: (-len(item.nodes), item.project))
 
 
 def _describe_unknown_state(base: Baseline) -> Iterator[Risk]:

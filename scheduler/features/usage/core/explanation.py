@@ -2,16 +2,29 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
 from dray.cluster.memory import MIB, format_memory
-from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
+from dray.model import (
+    GLOBAL_KINDS,
+    Availability,
+    NodeRecord,
+    ServiceKey,
+    ServiceModeKind,
+    ServiceSpec,
+)
 from dray.names import NodeId, slot_name
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.placement.needs import MARGIN, WARM_UP_S
 from dray.scheduler.planning.placement.result import NODE_CHOICE_FIELD, NodeChoice
+from dray.scheduler.planning.reconcile.data.project_groups import (
+    ProjectGroup,
+    get_project_group,
+    list_service_pins,
+)
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.usage_records import UsageRecord
 from dray.views import Task
@@ -44,6 +57,49 @@ def explain_nodes(snapshot: Snapshot, key: ServiceKey, tasks: Sequence[Task]) ->
             name = slot_name(key.service, task.slot.slot)
             reason = _describe_choice(choice, task.node_id, allowed, len(nodes))
             yield f"{name} was placed on {task.node_name or 'a removed node'}: {reason}"
+    for task in shown[:1]:
+        if apart := _explain_apart(snapshot, key, task.node_id, choices.get(task.task_id)):
+            yield apart
+
+
+def _explain_apart(
+    snapshot: Snapshot, key: ServiceKey, node_id: NodeId | None, choice: NodeChoice | None
+) -> str:
+    """Return why a single replica is not on the main node of its project; empty if it is."""
+    group, spec = get_project_group(snapshot, key.project), snapshot.services[key].spec
+    is_single = spec.mode.kind is ServiceModeKind.REPLICATED and spec.mode.replicas == 1
+    home = _find_main_node(snapshot, group) if group and is_single else None
+    if group is None or home is None or home.node_id == node_id:
+        return ""
+    if key not in group.specs:
+        reason = "its own placement settings, its devices or its set decide its node"
+    elif home.availability is not Availability.ACTIVE:
+        reason = "that node is drained or paused"
+    elif not may_be_eligible(spec, home):
+        reason = "its constraints or that node's taints exclude it"
+    elif list_service_pins(snapshot, key):
+        reason = "it stays with its own data; see `dray volume move`"
+    elif choice is NodeChoice.RELIEF:
+        reason = "it was moved to free memory; see `dray cluster rebalance`"
+    elif choice in (NodeChoice.PROJECT_PART, NodeChoice.NO_ROOM):
+        reason = "that node had no room or was unavailable; see `dray cluster rebalance`"
+    else:
+        reason = "a running task stays where it was placed; see `dray cluster rebalance`"
+    return f"{key.service} runs apart from its project on {home.name}: {reason}"
+
+
+def _find_main_node(snapshot: Snapshot, group: ProjectGroup) -> NodeRecord | None:
+    """Return the node with the most members of a group, preferably one with its data."""
+    counts = Counter(
+        node_id
+        for node_id, assignment in snapshot.assignments.items()
+        for task in assignment.tasks
+        if task.slot.project == group.project and task.slot.service_key in group.specs
+        if not task.stop
+    )
+    data_nodes = {pin.node_id for key in group.specs for pin in list_service_pins(snapshot, key)}
+    main = max(sorted(data_nodes or counts), key=lambda node_id: counts[node_id], default=None)
+    return snapshot.nodes.get(main) if main else None
 
 
 def _describe_choice(

@@ -2,6 +2,9 @@
 
 A holder that is no longer suitable stays until enough others have a replica: an old or badly placed
 copy is better than none.
+
+The volumes of a project that share a node also share their holders, so that a drain or a failover
+keeps the project together. Where they differ, the first volume by name decides.
 """
 
 from __future__ import annotations
@@ -9,11 +12,19 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from dray.model import ServiceKey
 from dray.names import NodeId
+from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
-from dray.scheduler.planning.reconcile.data.member_sets import list_peer_nodes
-from dray.scheduler.planning.replication.groups import VolumeGroup
+from dray.scheduler.planning.reconcile.data.member_sets import (
+    find_set,
+    list_peer_nodes,
+    list_project_records,
+)
+from dray.scheduler.planning.reconcile.data.project_groups import list_service_pins
+from dray.scheduler.planning.replication.groups import VolumeGroup, list_companions
 from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.store.core.records import VolumePin
 
 REBUILD_DELAY_S: Final = 300.0  # a reboot takes less, and a rebuild sends everything
 
@@ -45,12 +56,16 @@ def choose_holders(
             return 2
         return int(bool(view.explain_misfit(group, node)))
 
-    usable.sort(key=lambda node: (rank_fit(node), node not in synced))
+    shared = _find_project_holders(view, group)
+    usable.sort(key=lambda node: (rank_fit(node), node not in shared, node not in synced))
     chosen: list[NodeId] = []
     for _ in range(wanted_count):
         options = usable[:1]
-        if (not usable or rank_fit(usable[0])) and len(holders) < 2 * wanted_count + 2:
+        is_unfit = not usable or rank_fit(usable[0])
+        is_apart = shared.isdisjoint(options) and shared.difference(holders, failing)
+        if (is_unfit or is_apart) and len(holders) < 2 * wanted_count + 2:
             options += _list_candidates(view, group, (*holders, *failing), chosen, load_by_node)
+            options.sort(key=lambda node: node not in shared)
         if not options:
             break
         best = next((node for node in options if not rank_fit(node)), None)
@@ -63,6 +78,28 @@ def choose_holders(
         node in synced and node in group.holders for node in chosen
     )
     return tuple(node for node in holders if node in chosen or not is_complete)
+
+
+def _find_project_holders(view: ReplicationView, group: VolumeGroup) -> set[NodeId]:
+    """Return the holders of the project's volume that a group follows; empty: it follows none."""
+    for pin in _list_sibling_pins(view, group):
+        may_lead = not group.holders or pin.volume < group.key.volume
+        holders = pin.replication.holders if pin.replication else ()
+        if may_lead and holders and pin.node_id == group.node_id:
+            return set(holders)
+    return set()
+
+
+def _list_sibling_pins(view: ReplicationView, group: VolumeGroup) -> list[VolumePin]:
+    """Return the project's other data by name. That of a set's members is kept apart instead."""
+    snapshot, project = view.snapshot, group.key.project
+    keys = [ServiceKey(project, r.spec.name) for r in list_project_records(snapshot, project)]
+    members = {key for key in keys if (found := find_set(snapshot, key)) and not found.is_presumed}
+    if not members.isdisjoint(group.services):
+        return []
+    others = (key for key in keys if key not in members and key not in group.services)
+    pins = (pin for key in others for pin in list_service_pins(snapshot, key))
+    return sorted(pins, key=lambda pin: pin.volume)
 
 
 def _list_candidates(
@@ -82,12 +119,14 @@ def _list_candidates(
         if not (view.explain_unavailable(node) or view.explain_ineligible(group, node))
     ]
     full = view.find_full_nodes(group) if len(candidates) > 1 else set()
+    companions = list_companions(view.snapshot, group).values()
     return sorted(
         candidates,
         key=lambda node: (
             node in peers,
             view.zone_of(node) in zones,
             node in full,
+            sum(not may_be_eligible(spec, view.snapshot.nodes[node]) for spec in companions),
             load_by_node.get(node, 0),
             view.name_of(node),
         ),

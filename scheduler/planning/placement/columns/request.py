@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Hashable, Mapping, Set
+from collections.abc import Callable, Hashable, Mapping, Set
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -64,6 +64,36 @@ class ColocationGroup:
     allowed_nodes: frozenset[NodeId] | None = None
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class ProjectMember:
+    """A single replica in a project's group.
+
+    Attributes:
+        node_id: The node on which it stays, or to which its data moves; None: it needs a node.
+    """
+
+    service: ServiceKey
+    spec: ServiceSpec
+    need: Need
+    node_id: NodeId | None = None
+    has_data: bool = False
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class ProjectTie:
+    """Single replicas that prefer to share a node: a weaker tie than a `ColocationGroup`.
+
+    Attributes:
+        members: All of them, including those that run already or start later.
+        weigh_link: Returns how closely two members are connected.
+        data_nodes: The nodes with the data of the project's other services.
+    """
+
+    members: tuple[ProjectMember, ...]
+    weigh_link: Callable[[ServiceKey, ServiceKey], int]
+    data_nodes: frozenset[NodeId] = frozenset()
+
+
 @dataclass(frozen=True, slots=True)
 class SetPeer:
     """A service of a set.
@@ -100,6 +130,8 @@ class TaskGroup:
         stopped_on: The nodes of the tasks that stop for these; each keeps its room for a successor.
         prepared_nodes: Further nodes that have fetched the image for such a successor.
         data_nodes: If it creates unreplicated data: the nodes with such data, by project.
+        project_tie: The services that it prefers to share a node with, or None.
+        updated_on: The node of the task that it replaces in a start-first update, or None.
     """
 
     service: ServiceKey
@@ -119,6 +151,8 @@ class TaskGroup:
     stopped_on: tuple[NodeId, ...] = ()
     prepared_nodes: tuple[NodeId, ...] = ()
     data_nodes: Mapping[str, Set[NodeId]] | None = field(default=None, hash=False)
+    project_tie: ProjectTie | None = None
+    updated_on: NodeId | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)

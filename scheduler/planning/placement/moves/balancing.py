@@ -1,31 +1,40 @@
-"""Plans rebalancing moves that spread replicas and even out the load of nodes.
+"""Plans rebalancing moves that spread replicas, gather projects and even out the load of nodes.
 
 Replicas come first: one moves from a node that has more than its share of them to a node with at
-least two fewer. Then load: a task moves from the fullest node to the emptiest one that can take it,
+least two fewer. Then projects: the members of a group on one node (a part) join another part, if
+all of them have room there.
+
+Then load: a task or a whole part moves from the fullest node to the emptiest one that can take it,
 if the load of the fuller of the two drops by at least half of an average task's load. That makes
 the move's share of the benefit at least half of its share of the disruption.
 
-Each phase only lowers its own measure, and the second never raises the first's. So no move undoes
-another, and the plan converges.
+No phase raises the measure of an earlier one, and a part is only split if its node lacks room for
+it. So no move undoes another, and the plan converges.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, TypeAlias
 
 from dray.model import ServiceKey, ServiceModeKind, ServiceSpec, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import PlacementView
-from dray.scheduler.planning.placement.columns.request import TaskGroup
+from dray.scheduler.planning.placement.columns.request import ProjectTie, TaskGroup
 from dray.scheduler.planning.placement.columns.room import (
+    CPU,
+    MEMORY,
     RoomRule,
 )
-from dray.scheduler.planning.placement.fill import place_group, replicas_per_node_target
+from dray.scheduler.planning.placement.fill import (
+    place_group,
+    place_on_row,
+    replicas_per_node_target,
+)
 from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
 from dray.scheduler.planning.placement.placement_state import PlacementState
 
@@ -38,9 +47,20 @@ SERVICES_TRIED_MAX: Final = 16
 TARGET_NODE_BATCH_SIZES: Final = (1, 8, 64)
 """How many of the emptiest nodes are tried in each attempt, before all nodes are."""
 
+PART_TASKS_MAX: Final = 8
+"""A part with more tasks does not move for load, because they must all start at once."""
+
+PART_TARGETS_TRIED_MAX: Final = 8
+"""Nodes with room that are tried for a part."""
+
+_Unit: TypeAlias = tuple[ServiceKey, ...]  # one task of each; they move together
+
 
 def plan_balancing_moves(
-    cluster: PlacementView, budget_moves: int, unmovable: AbstractSet[ServiceKey]
+    cluster: PlacementView,
+    budget_moves: int,
+    unmovable: AbstractSet[ServiceKey],
+    projects: Sequence[ProjectTie] = (),
 ) -> tuple[tuple[Move, ...], tuple[float, float]]:
     """Return the moves, and the highest load of a node before and after them.
 
@@ -48,20 +68,27 @@ def plan_balancing_moves(
         cluster: The cluster; not changed.
         unmovable: Services that are not moved.
     """
-    balancer = _Balancer(cluster, unmovable)
+    balancer = _Balancer(cluster, unmovable, projects)
     before = float(balancer.load_by_node().max(initial=0.0))
     moves: list[Move] = []
     while len(moves) < budget_moves and (
-        move := balancer.next_move_to_spread_replicas() or balancer.next_move_to_balance_load()
+        step := balancer.spread_replicas()
+        or balancer.gather_project()
+        or balancer.balance_load(budget_moves - len(moves))
     ):
-        moves.append(move)
-    return tuple(moves), (before, float(balancer.load_by_node().max(initial=0.0)))
+        moves += step
+    return tuple(moves[:budget_moves]), (before, float(balancer.load_by_node().max(initial=0.0)))
 
 
 class _Balancer:
     """The nodes' state while moves are chosen, one at a time."""
 
-    def __init__(self, view: PlacementView, unmovable: AbstractSet[ServiceKey]) -> None:
+    def __init__(
+        self,
+        view: PlacementView,
+        unmovable: AbstractSet[ServiceKey],
+        projects: Sequence[ProjectTie],
+    ) -> None:
         self._view = view
         self._placement_state = PlacementState(view)
         self._movable_tasks_by_node = [_movable_tasks(node, unmovable) for node in view.nodes]
@@ -88,6 +115,14 @@ class _Balancer:
         )
         self._services_to_spread = sorted(self._find_services_to_spread(), reverse=True)
         self._task_group_by_service: dict[ServiceKey, TaskGroup] = {}
+        self._projects_to_gather = list(reversed(projects))
+        self._tie_by_member = {member.service: tie for tie in projects for member in tie.members}
+        self._row_by_member = {
+            member.service: view.row_by_node_id[member.node_id]
+            for tie in projects
+            for member in tie.members
+            if member.node_id is not None
+        }
 
     def load_by_node(self) -> NDArray[np.float64]:
         """Return the larger of each node's used shares of CPU and memory: float64[n_nodes]."""
@@ -96,7 +131,7 @@ class _Balancer:
         )
         return loads
 
-    def next_move_to_spread_replicas(self) -> Move | None:
+    def spread_replicas(self) -> list[Move]:
         """Move a replica off a node with more than its share of them."""
         while self._services_to_spread:
             service = self._services_to_spread[-1]
@@ -109,31 +144,77 @@ class _Balancer:
             ):
                 move = self._try_move(service, source, counts + 1 < counts[source])
                 if move is not None:
-                    return move
+                    return [move]
             self._services_to_spread.pop()
-        return None
+        return []
 
-    def next_move_to_balance_load(self) -> Move | None:
-        """Move a task off the fullest node that has one for which that is worth it."""
+    def gather_project(self) -> list[Move]:
+        """Move parts of a split project, so that it depends on fewer nodes."""
+        while self._projects_to_gather:
+            for unit, allowed in self._list_gatherings(self._projects_to_gather[-1]):
+                if moves := self._try_part_move(unit, allowed):
+                    return [replace(move, is_gathering=True) for move in moves]
+            self._projects_to_gather.pop()
+        return []
+
+    def _list_gatherings(self, tie: ProjectTie) -> Iterator[tuple[_Unit, NDArray[np.bool_]]]:
+        """Yield members that could move, with their possible targets; the best choice first."""
+        parts = self._find_parts(tie)
+        if len(parts) < 2:
+            return
+        free = {row: part for row, part in parts.items() if self._may_leave(tie, part, row)}
+        with_data = {self._row_by_member[m.service] for m in tie.members if m.has_data}
+        with_data |= {self._view.row_by_node_id[node_id] for node_id in tie.data_nodes}
+        loads, rows = self.load_by_node(), np.arange(len(self._view.nodes))
+        targets = sorted(
+            parts, key=lambda row: (row in free, row not in with_data, -len(parts[row]), loads[row])
+        )
+        # A member that cannot move, such as a cache, does not keep the others from their data.
+        dataless = [(key, row) for row in parts if row not in with_data for key in parts[row]]
+        followers = tuple(key for key, row in dataless if key in self._movable_tasks_by_node[row])
+        yield from ((followers, rows == target) for target in targets if target in with_data)
+        for target in targets if len(free) == len(parts) else targets[: len(parts) - len(free)]:
+            yield tuple(key for row in free if row != target for key in free[row]), rows == target
+        if len(free) == len(parts):
+            yield tuple(key for part in free.values() for key in part), ~np.isin(rows, targets)
+        for target in targets:
+            yield from ((part, rows == target) for row, part in free.items() if row != target)
+
+    def _find_parts(self, tie: ProjectTie) -> dict[int, _Unit]:
+        parts: dict[int, _Unit] = {self._view.row_by_node_id[n]: () for n in sorted(tie.data_nodes)}
+        for member in tie.members:
+            row = self._row_by_member[member.service]
+            parts[row] = (*parts.get(row, ()), member.service)
+        return parts
+
+    def _may_leave(self, tie: ProjectTie, part: _Unit, row: int) -> bool:
+        """Return whether a part can move without leaving anything of its project behind."""
+        is_anchored = self._view.nodes[row].node_id in tie.data_nodes
+        return not is_anchored and all(key in self._movable_tasks_by_node[row] for key in part)
+
+    def balance_load(self, moves_max: int) -> list[Move]:
+        """Move a task or a part off the fullest node that has one for which that is worth it."""
         while not self._is_node_exhausted.all():
             loads = self.load_by_node()
             source = int(np.where(self._is_node_exhausted, -1.0, loads).argmax())
             load_max = loads[source] - self._load_reduction_min  # of the fuller node afterwards
             if loads[self._view.accepts_new].min(initial=np.inf) >= load_max:
-                return None
-            for service in self._best_services_to_move(source, loads):
-                counts, spec = self._replica_counts_by_node(service), self._service_spec(service)
+                return []
+            for unit in self._best_units_to_move(source, loads):
+                counts, spec = self._replica_counts_by_node(unit[0]), self._service_spec(unit[0])
                 keeps_apart = counts + 1 <= max(
                     replicas_per_node_target(spec.mode.replicas), int(counts[source])
                 )
-                allowed = (loads + self._task_load_by_node(service) <= load_max) & (
+                load_max = loads[source] - len(unit) * self._load_reduction_min
+                allowed = (loads + self._unit_load_by_node(unit) <= load_max) & (
                     keeps_apart | (spec.mode.replicas <= 1)
                 )
-                move = self._try_move(service, source, allowed)
-                if move is not None:
-                    return move
+                if len(unit) == 1 and (move := self._try_move(unit[0], source, allowed)):
+                    return [move]
+                if 1 < len(unit) <= moves_max and (moves := self._try_part_move(unit, allowed)):
+                    return moves
             self._is_node_exhausted[source] = True
-        return None
+        return []
 
     def _find_services_to_spread(self) -> Iterator[ServiceKey]:
         """Yield the services with more than their share of replicas on a node."""
@@ -143,23 +224,67 @@ class _Balancer:
             if replicas > 1 and count_max > replicas_per_node_target(replicas):
                 yield service
 
-    def _best_services_to_move(self, source: int, loads: NDArray[np.float64]) -> list[ServiceKey]:
-        """Return the services of a node whose move to the emptiest one would gain most.
+    def _list_units(self, source: int) -> dict[_Unit, int]:
+        """Return what may leave a node, with the weight of the links that its move would cut."""
+        units: dict[_Unit, int] = {}
+        lacks_memory = self._placement_state.capacity_table.room[source, MEMORY] < 0
+        for service in self._movable_tasks_by_node[source]:
+            if (tie := self._tie_by_member.get(service)) is None:
+                units[service,] = 0
+                continue
+            part = self._find_parts(tie).get(source, ())
+            if service not in part:
+                continue  # its data is on another node, to which the planner moves it
+            if len(part) <= PART_TASKS_MAX and self._may_leave(tie, part, source):
+                units[part] = 0
+            lacks_cpu = _sum_cpu_millis(tie, part) > self._view.capacity[source, CPU]
+            if (lacks_memory or lacks_cpu) and service not in self._services_with_data:
+                units.setdefault((service,), 1 + sum(tie.weigh_link(service, key) for key in part))
+        return units
 
-        Those with data come last, since a move pauses them.
+    def _best_units_to_move(self, source: int, loads: NDArray[np.float64]) -> list[_Unit]:
+        """Return the tasks and parts of a node whose move to the emptiest one would gain most.
+
+        Those with data come later, since a move pauses them, and moves that split a part come last.
         """
         emptiest = int(np.where(self._view.accepts_new, loads, np.inf).argmin())
         ranked = []
-        for service in self._movable_tasks_by_node[source]:
-            left = self._used_resources[source] - _weigh(self._tasks_by_service[service])
+        for unit, cut_weight in self._list_units(source).items():
+            left = self._used_resources[source] - self._weigh_unit(unit)
             relieved = (left / np.maximum(self._capacity[source], 1)).max()
-            after = max(relieved, loads[emptiest] + self._task_load_by_node(service)[emptiest])
-            if loads[source] - relieved >= self._load_reduction_min:
-                counts = self._placement_state.replica_counts[service]
+            after = max(relieved, loads[emptiest] + self._unit_load_by_node(unit)[emptiest])
+            if loads[source] - relieved >= len(unit) * self._load_reduction_min:
+                counts = self._placement_state.replica_counts[unit[0]]
                 beside = counts.get(emptiest, 0) - counts.get(source, 0)
-                has_data = service in self._services_with_data
-                ranked.append((has_data, round(float(after), 6), beside, service))
-        return [service for *_, service in sorted(ranked)[:SERVICES_TRIED_MAX]]
+                has_data = not self._services_with_data.isdisjoint(unit)
+                ranked.append((cut_weight, has_data, round(float(after), 6), beside, unit))
+        return [unit for *_, unit in sorted(ranked)[:SERVICES_TRIED_MAX]]
+
+    def _try_part_move(self, unit: _Unit, allowed: NDArray[np.bool_]) -> list[Move]:
+        """Move members of one project to the emptiest allowed node that takes them all."""
+        if not unit:
+            return []
+        state, view, tie = self._placement_state, self._view, self._tie_by_member[unit[0]]
+        groups = [
+            build_replacement_group(self._tasks_by_service[key], 1, RoomRule.MEMORY) for key in unit
+        ]
+        cpu_millis = np.full(len(allowed), _sum_cpu_millis(tie, unit))
+        for row, part in self._find_parts(tie).items():
+            cpu_millis[row] += _sum_cpu_millis(tie, part)
+        memory_bytes = sum(self._tasks_by_service[key].need.memory_bytes for key in unit)
+        allowed = allowed & (cpu_millis <= view.capacity[:, CPU])
+        allowed &= memory_bytes <= state.capacity_table.room[:, MEMORY]
+        target = place_together(state, groups, allowed, self.load_by_node())
+        if target is None:
+            return []
+        moves = []
+        for group in groups:
+            source = self._row_by_member[group.service]
+            self._record_move(group, source, target)
+            moves.append(
+                Move(group.service, view.nodes[source].node_id, view.nodes[target].node_id)
+            )
+        return moves
 
     def _try_move(
         self, service: ServiceKey, source: int, allowed: NDArray[np.bool_]
@@ -196,6 +321,8 @@ class _Balancer:
         amounts = np.array(_weigh(self._tasks_by_service[group.service]))
         self._used_resources[source] -= amounts
         self._used_resources[target] += amounts
+        if group.service in self._row_by_member:
+            self._row_by_member[group.service] = target
         movable = self._movable_tasks_by_node[source]
         movable[group.service] -= 1
         if not movable[group.service]:
@@ -205,9 +332,14 @@ class _Balancer:
     def _service_spec(self, service: ServiceKey) -> ServiceSpec:
         return self._view.services[service]
 
-    def _task_load_by_node(self, service: ServiceKey) -> NDArray[np.float64]:
-        """Return what one task adds to the load of each node, at most: float64[n_nodes]."""
-        amounts = np.array(_weigh(self._tasks_by_service[service]), dtype=np.float64)
+    def _weigh_unit(self, unit: _Unit) -> NDArray[np.float64]:
+        weights = np.array([_weigh(self._tasks_by_service[key]) for key in unit], dtype=np.float64)
+        total: NDArray[np.float64] = weights.sum(axis=0)
+        return total
+
+    def _unit_load_by_node(self, unit: _Unit) -> NDArray[np.float64]:
+        """Return what a unit adds to the load of each node, at most: float64[n_nodes]."""
+        amounts = self._weigh_unit(unit)
         added: NDArray[np.float64] = (amounts / np.maximum(self._capacity, 1)).max(axis=1)
         return added
 
@@ -217,6 +349,27 @@ class _Balancer:
         for row, count in self._placement_state.replica_counts[service].items():
             counts[row] = count
         return counts
+
+
+def place_together(
+    state: PlacementState,
+    groups: Sequence[TaskGroup],
+    allowed: NDArray[np.bool_],
+    costs: NDArray[np.float64],
+) -> int | None:
+    """Place single tasks on the cheapest allowed row that takes them all, and return that row."""
+    for group in groups:
+        allowed = allowed & state.attribute_masks_for(state.request_for(group)).eligible_nodes
+    rows, mark = np.flatnonzero(allowed & state.view.accepts_new), len(state.allocations)
+    for row in map(int, rows[np.argsort(costs[rows], kind="stable")][:PART_TARGETS_TRIED_MAX]):
+        if all(place_on_row(state, group, row) for group in groups):
+            return row
+        state.undo_allocations_since(mark)
+    return None
+
+
+def _sum_cpu_millis(tie: ProjectTie, unit: _Unit) -> int:
+    return sum(member.need.cpu_millis for member in tie.members if member.service in unit)
 
 
 def _movable_tasks(
@@ -264,12 +417,14 @@ class Move:
         from_node: The node that it leaves.
         to_node: The node of its successor.
         gpu_ids: The devices that the successor gets.
+        is_gathering: It brings a split project together.
     """
 
     service: ServiceKey
     from_node: NodeId
     to_node: NodeId
     gpu_ids: tuple[str, ...] = ()
+    is_gathering: bool = False
 
 
 def is_movable(tasks: RunningTasks, unmovable: AbstractSet[ServiceKey]) -> bool:

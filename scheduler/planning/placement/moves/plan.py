@@ -12,7 +12,7 @@ can be added.
 A node is closed only if that is worth the disruption: its share of the price of all nodes in use
 must be at least half of its share of the tasks. No node may end up with more than half of a
 service's replicas. Tasks of global services do not keep a node open. Managers are never closed,
-because they hold the cluster's state.
+because they hold the cluster's state. No node is closed if that would split a project's group.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cache import ViewCache
 from dray.scheduler.planning.placement.columns.cluster import PlacementView, update_placement_view
+from dray.scheduler.planning.placement.columns.request import ProjectTie
 from dray.scheduler.planning.placement.columns.room import (
     RoomRule,
 )
@@ -79,6 +80,7 @@ def plan_moves(
     budget_moves: int,
     goal: MoveGoal = MoveGoal.COMPACT,
     unmovable: AbstractSet[ServiceKey] = frozenset(),
+    projects: Sequence[ProjectTie] = (),
 ) -> MovePlan:
     """Return the moves that achieve most of the goal and are worth their disruption.
 
@@ -89,14 +91,15 @@ def plan_moves(
         cluster: The cluster; not changed.
         budget_moves: Limit of the number of moves, >= 0.
         unmovable: Further services that are not moved.
+        projects: The groups that are kept together, with the node of each member.
     """
     cluster = replace(
         cluster, cache=ViewCache(), cache_position=0, tasks_changed_since_cached=0
     )  # leaves the caller's cache untouched
     if goal is MoveGoal.REBALANCE:
-        moves, loads = plan_balancing_moves(cluster, budget_moves, unmovable)
+        moves, loads = plan_balancing_moves(cluster, budget_moves, unmovable, projects)
         return MovePlan(moves, (), *loads)
-    moves, emptied, loads = plan_consolidation(cluster, budget_moves, unmovable)
+    moves, emptied, loads = plan_consolidation(cluster, budget_moves, unmovable, projects)
     return MovePlan(moves, emptied, *loads)
 
 
@@ -118,7 +121,10 @@ _NO_MOVES: Final = _Consolidation(frozenset(), (), 0.0)
 
 
 def plan_consolidation(
-    cluster: PlacementView, budget_moves: int, unmovable: AbstractSet[ServiceKey]
+    cluster: PlacementView,
+    budget_moves: int,
+    unmovable: AbstractSet[ServiceKey],
+    projects: Sequence[ProjectTie] = (),
 ) -> tuple[tuple[Move, ...], tuple[NodeId, ...], tuple[float, float]]:
     """Return the moves, the nodes that they empty, and the highest load before and after them.
 
@@ -140,7 +146,7 @@ def plan_consolidation(
     ]
     if prices.min(initial=np.inf) < prices.max(initial=0.0):
         orders.append(lambda row: (float(tasks[row]) / max(float(prices[row]), 1e-9), 0.0))
-    search = _ConsolidationSearch(cluster, budget_moves, prices, tasks)
+    search = _ConsolidationSearch(cluster, budget_moves, prices, tasks, projects)
     best = _NO_MOVES
     for order in orders:
         best = max(
@@ -192,8 +198,10 @@ class _ConsolidationSearch:
         budget_moves: int,
         prices: NDArray[np.float64],
         tasks: NDArray[np.int64],
+        projects: Sequence[ProjectTie],
     ) -> None:
         self._cluster = cluster
+        self._projects = projects
         self._moves_max = budget_moves
         self._prices = prices
         self._task_counts = tasks
@@ -235,8 +243,12 @@ class _ConsolidationSearch:
                 key = (tasks.service, id(tasks.spec))  # revisions of a service are moved apart
                 sources.setdefault(key, []).extend([node.node_id] * tasks.count)
                 specs[key], shares[key] = tasks.spec, tasks
+        ties = self._release_members({cluster.nodes[row].node_id for row in closing})
         groups = [
-            build_replacement_group(shares[key], len(listed), RoomRule.CPU_AND_MEMORY)
+            replace(
+                build_replacement_group(shares[key], len(listed), RoomRule.CPU_AND_MEMORY),
+                project_tie=ties.get(key[0]),
+            )
             for key, listed in sources.items()
         ]
         result = place(update_placement_view(cluster, cordoned), groups)
@@ -252,7 +264,20 @@ class _ConsolidationSearch:
                 Move(group.service, source, target, devices)
                 for source, target, devices in zip(listed, group.node_ids, gpu_ids, strict=True)
             ]
+        if _splits_a_part([move for move in moves if move.service in ties]):
+            return None
         return _Consolidation(closing, tuple(moves), float(self._prices[list(closing)].sum()))
+
+    def _release_members(self, closing: AbstractSet[NodeId]) -> dict[ServiceKey, ProjectTie]:
+        """Return the ties of the members on these nodes, in which those members have no node."""
+        ties: dict[ServiceKey, ProjectTie] = {}
+        for tie in self._projects:
+            if leaving := [m.service for m in tie.members if m.node_id in closing]:
+                members = (
+                    replace(m, node_id=None) if m.service in leaving else m for m in tie.members
+                )
+                ties |= dict.fromkeys(leaving, replace(tie, members=tuple(members)))
+        return ties
 
     def _keeps_replicas_spread(
         self, specs: dict[tuple[ServiceKey, int], ServiceSpec], groups: Sequence[PlacedGroup]
@@ -268,6 +293,12 @@ class _ConsolidationSearch:
             <= replicas_per_domain_max(wanted[service])
             for (service, node_id), count in arriving.items()
         )
+
+
+def _splits_a_part(moves: Sequence[Move]) -> bool:
+    """Return whether members of a project that share a node would go to different ones."""
+    routes = {(move.service.project, move.from_node, move.to_node) for move in moves}
+    return len(routes) > len({route[:2] for route in routes})
 
 
 def _emptiable_nodes_upper_bound(cluster: PlacementView, tasks: NDArray[np.int64]) -> int:

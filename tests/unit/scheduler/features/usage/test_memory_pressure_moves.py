@@ -134,7 +134,10 @@ def test_tasks_that_must_stay_are_not_moved_and_the_shortage_is_reported(options
 
 def test_a_leaking_task_moves_only_once_in_three_days_and_a_small_task_stays():
     """It starts small after each move or kill, and leaders change."""
-    cluster = _crowd({"leak": 0, "small": 0.05})
+    cluster = _crowd({"leak": 0})
+    cluster.down = {2, 3}
+    cluster.deploy(a_service("small"), project="other")
+    cluster.down, cluster.used["small"] = set(), 50 * MIB
     cluster.other[1] = 5 * GIB
     for _ in range(72):
         (node,), count = cluster.find_nodes("leak"), len(cluster.moves)

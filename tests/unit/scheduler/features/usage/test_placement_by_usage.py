@@ -42,12 +42,16 @@ def _plan(cluster, goal):
     return plan_allowed_moves(cluster.snapshot, cluster.observed, view, goal, 100).plan
 
 
+def _deploy_as_projects(cluster, names):
+    for name in names:
+        cluster.deploy(a_service(name), project=name)
+
+
 @pytest.mark.parametrize("total", [512 * MIB, 64 * GIB])
 def test_unreserved_services_are_spread_at_first_and_in_a_failover(total):
-    """Whether the guess fits or not, and however little they use."""
+    """Those of different projects, whether the guess fits or not, and however little they use."""
     cluster = UsageCluster(*[total] * 3)
-    for project in "abc":
-        cluster.deploy(*(a_service(f"{project}{n}") for n in range(6)), project=project)
+    _deploy_as_projects(cluster, [f"s{n}" for n in range(18)])
     assert [len(cluster.list_tasks(n)) for n in (1, 2, 3)] == [6, 6, 6]
     _measure(cluster, **{key.service: MIB for key in cluster.snapshot.services})
     cluster.down = {1}
@@ -142,7 +146,7 @@ def test_new_services_sharing_a_path_go_to_another_node_if_both_do_not_fit():
 def test_compaction_empties_as_many_nodes_as_memory_estimates_allow(size, emptied):
     """It never plans a node that is too full."""
     cluster = UsageCluster(*[2 * GIB] * 3)
-    cluster.deploy(*map(a_service, "abc"))
+    _deploy_as_projects(cluster, "abc")
     _measure(cluster, a=size, b=size, c=size)
     assert len(_plan(cluster, RebalanceGoal.COMPACT).emptied_nodes) == emptied
 
@@ -150,7 +154,7 @@ def test_compaction_empties_as_many_nodes_as_memory_estimates_allow(size, emptie
 def test_a_memory_imbalance_with_equal_task_counts_gets_one_rebalancing_suggestion():
     """After an upgrade, that is suggested once, and nothing moves."""
     cluster = UsageCluster(8 * GIB, 8 * GIB)
-    cluster.deploy(*map(a_service, "abcd"))
+    _deploy_as_projects(cluster, "abcd")
     cluster.run(20)
     cluster.snapshot = replace(
         cluster.snapshot, moves=replace(cluster.snapshot.moves, is_usage_reviewed=False)
@@ -166,7 +170,7 @@ def test_a_memory_imbalance_with_equal_task_counts_gets_one_rebalancing_suggesti
 def test_risks_and_drains_name_the_memory_that_a_failover_would_lack(size, count):
     """Two tasks of 1 GiB exceed 2 GiB less the system's reserve."""
     cluster = UsageCluster(2 * GIB, 2 * GIB)
-    cluster.deploy(*map(a_service, "ab"))
+    _deploy_as_projects(cluster, "ab")
     _measure(cluster, a=size, b=size)
     base = Baseline(cluster.build_context(), list_failure_domains(cluster.snapshot))
     run_steps(base.index_tasks())

@@ -11,6 +11,7 @@ from dray.model import (
     AttemptState,
     Mount,
     MountKind,
+    PackingPolicy,
     ProjectSpec,
     RebalanceMode,
     ServiceExtensions,
@@ -53,7 +54,7 @@ POOLED = VolumeReplication(is_pooled=True)
 
 
 def crowd_first_node(databases="ab", stateless="", mode=None, state=POOLED, *, is_automatic=False):
-    """Return services with one task each on the first of two nodes."""
+    """Return services with one task each on the first of two nodes; they form no group."""
     specs = [a_service(name, replicas=1) for name in stateless]
     for name in databases:
         container = replace(a_container(), mounts=(Mount(MountKind.VOLUME, name, "/data"),))
@@ -64,7 +65,9 @@ def crowd_first_node(databases="ab", stateless="", mode=None, state=POOLED, *, i
     pins = (VolumePin("shop", v.name, node_id(1), is_made=True, replication=state) for v in volumes)
     return replace(
         a_snapshot(map(a_record, specs), {1: tasks}, nodes=[a_node(2)]),
-        projects={"shop": ProjectRecord(ProjectSpec("shop", volumes=volumes))},
+        projects={
+            "shop": ProjectRecord(ProjectSpec("shop", volumes=volumes, policy=PackingPolicy.SPREAD))
+        },
         volume_pins={VolumeKey("shop", pin.volume): pin for pin in pins},
         rebalancing=RebalancingRecord(ON) if is_automatic else RebalancingRecord(order=ORDER),
         moves=MovesRecord(node_ids=(node_id(1),)),

@@ -106,7 +106,9 @@ def test_the_initial_nodes_of_a_cluster_trigger_no_rebalancing() -> None:
     first = replace(a_cluster(settings=ON), moves=None)
     assert is_rebalancing_due(a_situation(first))
     found = step(a_situation(first)).record
-    assert found == MovesRecord(node_ids=(*OLD, node_id(3)), is_usage_reviewed=True)
+    assert found == MovesRecord(
+        node_ids=(*OLD, node_id(3)), is_usage_reviewed=True, is_grouping_reviewed=True
+    )
 
 
 def test_rebalance_mode_off_suggests_nothing_but_a_service_can_opt_in() -> None:
