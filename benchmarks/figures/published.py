@@ -58,6 +58,20 @@ def pick_highest(key: str) -> Reader:
     return lambda scenarios: max(figures[key] for figures in scenarios.values())
 
 
+def read_visits(row: str, key: str, result: Result) -> float:
+    """Return a figure of `cluster.visitor`: the median of a time, or the worst of a loss."""
+    if result["error"]:
+        raise ValueError(result["error"])
+    summary = result["rows"][row][key]
+    is_time = key in ("pause_s", "after_return_s") or key.endswith("_ms")
+    return get_median(summary) if is_time else summary["worst"]
+
+
+def pick_visits(row: str, key: str) -> Reader:
+    """Return a reader of one figure of `cluster.visitor`."""
+    return functools.partial(read_visits, row, key)
+
+
 EVERYDAY: Final = Benchmark(
     "everyday",
     "Docker Swarm",
@@ -117,6 +131,68 @@ EVERYDAY: Final = Benchmark(
         ),
     ),
     baseline="Docker Swarm",
+)
+PAGE_TIMES: Final = Benchmark(
+    "visitor_pages",
+    "Page time of a plain site",
+    "cluster.visitor --events update drain power --pages 1000",
+    6,
+    "nginx, gunicorn, Redis and PostgreSQL run with one replica each on three managers, with "
+    "encryption and two copies of each volume. Compose runs the same file on one of the hosts. A "
+    "page makes 25 queries. The figures are medians of interleaved requests.",
+    tuple(
+        Figure(
+            f"after {event_text}, through {node_text}",
+            "ms",
+            pick_visits(f"page after {event}", key),
+            pick_visits(f"page after {event}", "compose_ms"),
+        )
+        for key, node_text in (("project_node_ms", "its node"), ("other_node_ms", "another node"))
+        for event, event_text in (
+            ("deployment", "the deployment"),
+            ("update", "an update"),
+            ("drain", "a drain"),
+            ("power", "a failover"),
+        )
+    ),
+    baseline="Docker Compose",
+)
+OUTAGES: Final = Benchmark(
+    "visitor_outages",
+    "Outages of a plain site",
+    "cluster.visitor --repeats 5 --pages 0",
+    22,
+    "The node of the same site is taken away five times in each way. A visitor places five orders "
+    "a second through each of the other two nodes; an order stores an upload and then a row. The "
+    "pause is the longest time without an acknowledged order. Pauses are medians, and the other "
+    "figures are from the worst run. A reboot uses a stand-in for systemd, and a power cut keeps "
+    "the host's page cache.",
+    (
+        Figure("`docker compose restart`: pause", "s", pick_visits("compose-restart", "pause_s")),
+        *(
+            Figure(f"{event_text}: {text}", unit, pick_visits(event, key))
+            for event, event_text in (
+                ("drain", "drain"),
+                ("reboot", "reboot"),
+                ("power", "power cut"),
+                ("power-no-delay", "power cut with a failover delay of 0"),
+                ("link", "link lost for 20 s"),
+            )
+            for key, text, unit in (
+                ("pause_s", "pause", "s"),
+                ("refused", "refused connections", ""),
+                ("lost_s", "span of the lost orders", "s"),
+                ("without_upload", "rows without their upload", ""),
+                ("nodes_used", "nodes that the site uses afterwards", ""),
+            )
+        ),
+        Figure(
+            "from the link's return until the site serves",
+            "s",
+            pick_visits("link", "after_return_s"),
+        ),
+    ),
+    is_routine=False,
 )
 PLAIN_UPDATES: Final = Benchmark(
     "plain_updates",
@@ -390,7 +466,7 @@ YEAR_PROJECTS: Final = Benchmark(
     is_routine=False,
 )
 BENCHMARKS: Final = (
-    *(EVERYDAY, PLAIN_UPDATES, COMMIT_RATE, REPLICATION, ENCRYPTION, DNS),
+    *(EVERYDAY, PAGE_TIMES, OUTAGES, PLAIN_UPDATES, COMMIT_RATE, REPLICATION, ENCRYPTION, DNS),
     *(FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
     *(FAILURES, PROJECTS, UP_NOTICES, YEAR, YEAR_PROJECTS),
 )

@@ -84,7 +84,9 @@ class Machines:
         first, *others = hosts or self.lab.hosts
         flags = ("--advertise", first.address, *(() if is_encrypted else ("--no-encryption",)))
         told = self.dray(first, "init", *flags, XDG_CONFIG_HOME=home)
-        assert not is_encrypted or self.json(first, "network", "status")["encrypted"]
+        if is_encrypted:
+            environment = {"HOME": "/run", "XDG_CONFIG_HOME": home}
+            assert asked_of(first, "network", "status", environment=environment)["encrypted"]
         worker, manager = TOKEN.findall(told)
         for host in others:
             is_manager = host.index <= managers

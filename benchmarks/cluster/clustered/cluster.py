@@ -78,7 +78,12 @@ class Cluster:
             self.made.run(host, PATH=_PATH)
 
     def reboot(self, host: Host) -> None:
-        """Shut a host down in order, with a stand-in for systemd's job list, and boot it."""
+        """Shut a host down in order, and boot it."""
+        self.shut_down(host)
+        self.boot(host)
+
+    def shut_down(self, host: Host) -> None:
+        """Shut a host down for a reboot, with a stand-in for systemd's job list."""
         systemctl = host.outside_path("/run/systemctl")
         systemctl.write_text("#!/bin/sh\necho 1 reboot.target start waiting\n")
         systemctl.chmod(0o755)
@@ -90,7 +95,6 @@ class Cluster:
         if left := [container.name for container in host.containers("dray.service")]:
             print(f"the shutdown of {host.name} left {left} running", file=sys.stderr)
         host.power_off()
-        self.boot(host)
 
     def observe(self, stop: threading.Event) -> None:
         """Poll the engines; one that does not respond runs nothing."""
@@ -126,16 +130,19 @@ def _parse(row: dict, host: int) -> Running:
 
 
 @contextlib.contextmanager
-def start_cluster(name: str, image_names: Iterable[str]) -> Iterator[Cluster]:
-    """Run a new cluster whose nodes have these images."""
+def start_cluster(
+    name: str, image_names: Iterable[str], *, is_encrypted: bool = False, is_observed: bool = True
+) -> Iterator[Cluster]:
+    """Run a new cluster whose nodes have these images; only an observed one has `samples`."""
     shutil.rmtree(LOGS / name, ignore_errors=True)
     (LOGS / name).mkdir(parents=True)
     with Lab.up(3, images=()) as lab, machines(lab, PATH=_PATH) as made:
         for image in image_names:
             images.load(image, list(lab.hosts))
         cluster, stop = Cluster(made, LOGS / name), threading.Event()
-        made.form(3, cluster.config)
-        threading.Thread(target=cluster.observe, args=(stop,), daemon=True).start()
+        made.form(3, cluster.config, is_encrypted=is_encrypted)
+        if is_observed:
+            threading.Thread(target=cluster.observe, args=(stop,), daemon=True).start()
         try:
             yield cluster
         finally:

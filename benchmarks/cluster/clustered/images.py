@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -13,6 +14,7 @@ from tests.lab.cache import made_once
 
 EXAMPLE: Final = Path(__file__).parents[3] / "examples/patroni"
 CLIENT: Final = "apps/client:1"
+SITE: Final = "apps/site:1"  # of `benchmarks.cluster.visitor`
 # Lab hosts reach no registry and no archive. This stand-in already has the packages that the
 # example installs, so its Dockerfile builds unchanged.
 EXAMPLE_BASE: Final = "debian:13-slim"
@@ -22,6 +24,7 @@ _PACKAGES: Final = {
     "apps/mq:1": "rabbitmq-server redis-server coreutils sed grep",
     "apps/kafka:1": "openjdk-17-jre-headless",
     CLIENT: "python3-psycopg2 python3-redis python3-pika python3-confluent-kafka",
+    SITE: "postgresql-15 redis-server nginx gunicorn python3-flask python3-psycopg2 python3-redis",
     EXAMPLE_BASE: re.findall(r"recommends \\\s+(.*) \\", (EXAMPLE / "Dockerfile").read_text())[0],
 }
 _JARS: Final = ("org.apache.kafka:kafka_2.13:3.9.1", "org.slf4j:slf4j-simple:1.7.36")
@@ -67,10 +70,17 @@ def build(image: str) -> Path:
 
 def load(image: str, hosts: list[Host]) -> None:
     """Give hosts an image, with the same id on all of them."""
-    first, *others = (f"docker -H {host.docker_url}" for host in hosts)
-    commands = [f"{first} import -c 'ENV PATH={_PATH}' \"$0\" {image}"]
-    commands += [f"{first} save {image} | {other} load" for other in others]
-    debian.run_here(["sh", "-ec", "\n".join(commands), str(build(image))])
+    files = build(image)
+
+    def make(directory: Path) -> None:
+        docker = ("docker", "-H", hosts[0].docker_url)
+        debian.run_here([*docker, "import", "-c", f"ENV PATH={_PATH}", str(files), image])
+        debian.run_here([*docker, "save", "-o", str(directory / "image.tar"), image])
+
+    archive = made_once(f"{files.parent.name}-image", make) / "image.tar"
+    commands = [["docker", "-H", host.docker_url, "load", "-i", str(archive)] for host in hosts]
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(debian.run_here, commands))
 
 
 def _fetch_jars(pom: Path, target: Path) -> None:
