@@ -13,6 +13,7 @@ from dray.cli.base.arguments import parse_past_time
 from dray.cli.core.storage_pruning import group_images_by_tag, list_node_volumes
 from dray.cli.dashboard.core.graphs import GraphPage
 from dray.cli.dashboard.core.list_pages import (
+    WARNING_KIND,
     ListRow,
     image_entries,
     secrets_table,
@@ -192,6 +193,8 @@ async def _load_problems(page: ListPage, sources: PageDataSources) -> str:
     problems = (reply.diagnosis or derive_diagnosis(reply.problems)).problems
     if not (reply.header.is_observed or (reply.diagnosis and problems)):
         raise Unavailable("the problems are unknown: there is no leader", hint="see `dray status`")
+    warnings = reply.diagnosis.warnings if reply.diagnosis else ()
+    problems += tuple(replace(warning, kind=WARNING_KIND) for warning in warnings)
     page.set_entries(
         [ListRow(f"{item.kind} {item.subject}", item.subject, item) for item in problems]
     )

@@ -236,6 +236,7 @@ class ClusterApp(App[None]):
                 current = reply.diagnosis or reply  # an older scheduler lists only lasting ones
                 session.problems = current.problems if reply.header.is_observed else None
                 session.activities = reply.diagnosis.activities if reply.diagnosis else ()
+                session.warnings = reply.diagnosis.warnings if reply.diagnosis else ()
             except DrayError:  # the footer reports an outage, the problems page the rest
                 session.problems = None
             await asyncio.sleep(PROBLEMS_REFRESH_INTERVAL_S)

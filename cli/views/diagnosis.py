@@ -9,6 +9,7 @@ from typing import Final
 
 from dray.cli.views.problems import problem_to_json
 from dray.cli.views.text import enum_name, format_age, format_timestamp, pluralize
+from dray.cluster.problem_groups import ProblemGroup, group_problems
 from dray.utils.terminal_text import escape_line
 from dray.views import Diagnosis, NextAction, Problem, RecentChange, Verdict
 from dray.views.text import format_recent_change
@@ -47,9 +48,10 @@ def describe_verdict(diagnosis: Diagnosis, *, has_leader: bool = False) -> str:
                 return "Unknown: the leader reports no lasting problem; `dray ps` shows new ones."
             return "Unknown: there is no leader, or it is too old to tell."
         case Verdict.FAILING:
-            silenced = sum(problem.is_silenced for problem in diagnosis.problems)
+            groups = group_problems(diagnosis.problems)
+            silenced = sum(group.cause.is_silenced for group in groups)
             note = f", {silenced} silenced" if silenced else ""
-            return f"Not healthy: {pluralize(len(diagnosis.problems), 'problem')}{note}."
+            return f"Not healthy: {pluralize(len(groups), 'problem')}{note}."
 
 
 def describe_headline(problem: Problem, now_s: float) -> str:
@@ -100,6 +102,18 @@ def format_problem(
     if problem.log_lines:
         lines += ["  Last output:", *(f"    {escape_line(line)}" for line in problem.log_lines)]
     return lines
+
+
+def format_consequences(group: ProblemGroup, width: int, *, is_verbose: bool) -> list[str]:
+    """Return the lines that stand below a cause."""
+    texts = group.describe_consequences(is_verbose=is_verbose)
+    return [line for text in texts for line in _format_field("Effect:", text, width)]
+
+
+def format_warning(warning: Problem, now_s: float, width: int) -> list[str]:
+    """Return the lines of something that stands beside the verdict."""
+    shown = replace(warning, headline=f"Warning: {warning.headline}", since_unix_s=0.0)
+    return format_problem(shown, now_s, width)
 
 
 def format_activity(activity: Problem) -> str:
@@ -158,6 +172,7 @@ def diagnosis_to_json(diagnosis: Diagnosis) -> dict[str, object]:
         "verdict": enum_name(diagnosis.verdict),
         "problems": list(map(_diagnosed_to_json, diagnosis.problems)),
         "activities": list(map(_diagnosed_to_json, diagnosis.activities)),
+        "warnings": list(map(_diagnosed_to_json, diagnosis.warnings)),
     }
 
 
@@ -180,4 +195,7 @@ def _diagnosed_to_json(problem: Problem) -> dict[str, object]:
         "log_lines": list(problem.log_lines),
         "actions": list(map(asdict, problem.actions)),
         "is_new": problem.is_new,
+        "caused_by": problem.caused_by,
+        "down_sites": list(problem.down_sites),
+        "affected_sites": list(problem.affected_sites),
     }

@@ -12,7 +12,9 @@ from dray.cli.views.diagnosis import (
     describe_verdict,
     diagnosis_to_json,
     format_activity,
+    format_consequences,
     format_problem,
+    format_warning,
     wrap_line,
 )
 from dray.cli.views.jobs import job_lines, job_to_json
@@ -31,6 +33,7 @@ from dray.cli.views.text import (
 )
 from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
 from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS, describe_interruption
+from dray.cluster.problem_groups import describe_sites, group_problems
 from dray.model import ONLY_BY_HAND, AttemptReport, PublishMode
 from dray.views import Diagnosis, Problem, RolloutState, SlotState, Verdict
 from dray.views.text import (
@@ -59,6 +62,7 @@ if TYPE_CHECKING:
 
 _RELAYED_ROWS_MAX = 5
 _PROBLEMS_SHOWN_MAX = 10
+_WARNINGS_SHOWN_MAX = 3
 _CAUSE_LINES_MAX = 2  # so that the first command is within the first five lines
 _FACT_WIDTH = 13
 _UNKNOWN = Diagnosis(Verdict.UNKNOWN)
@@ -87,16 +91,23 @@ class StatusView:
     def lines(self, width: int = 0) -> list[str]:
         """Return the verdict, the problems, what is under way, and the facts."""
         diagnosis, is_cut = self.diagnosis, not self.is_verbose
-        lines = [describe_verdict(diagnosis, has_leader=self.reply.leader is not None)]
-        problems = diagnosis.problems[: _PROBLEMS_SHOWN_MAX if is_cut else None]
-        for problem in problems:
+        verdict = describe_verdict(diagnosis, has_leader=self.reply.leader is not None)
+        sites = describe_sites(diagnosis.problems)
+        lines = wrap_line(f"{verdict} {sites}", width) if sites else [verdict]
+        all_groups = group_problems(diagnosis.problems)
+        groups = all_groups[: _PROBLEMS_SHOWN_MAX if is_cut else None]
+        for group in groups:
             cause_lines_max = _CAUSE_LINES_MAX if is_cut else None
-            lines += format_problem(problem, self.now_s, width, cause_lines_max=cause_lines_max)
-            lines.append("")
+            lines += format_problem(group.cause, self.now_s, width, cause_lines_max=cause_lines_max)
+            lines += [*format_consequences(group, width, is_verbose=self.is_verbose), ""]
         activities = diagnosis.activities[: _PROBLEMS_SHOWN_MAX if is_cut else None]
         for activity in activities:
             lines += wrap_line(format_activity(activity), width)
-        omitted = len(diagnosis.problems + diagnosis.activities) - len(problems + activities)
+        warnings = diagnosis.warnings[: _WARNINGS_SHOWN_MAX if is_cut else None]
+        for warning in warnings:
+            lines += format_warning(warning, self.now_s, width)
+        omitted = len(all_groups) + len(diagnosis.activities + diagnosis.warnings)
+        omitted -= len(groups) + len(activities + warnings)
         lines += [f"and {omitted} more: `dray status --verbose`"] * bool(omitted)
         lines += [""] * bool(lines[-1])
         for name, text in self.table().rows:
@@ -311,7 +322,10 @@ class ExplainView:
             lines += [*format_problem(shown, self.now_s, width), ""]
         for activity in diagnosis.activities:
             lines += wrap_line(format_activity(activity), width)
+        for warning in diagnosis.warnings:
+            lines += format_warning(warning, self.now_s, width)
         is_settled = service is not None and service.is_converged and not service.problems
+        is_settled &= not diagnosis.warnings
         is_settled &= not any(activity.kind == "port" for activity in diagnosis.activities)
         if is_settled and not (diagnosis.problems or self.reply.pending or self.reply.job):
             has_looped = any(map(_has_crash_looped, self.reply.restarting))

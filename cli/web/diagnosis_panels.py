@@ -14,6 +14,7 @@ from dray.cli.views.text import format_replica_counts, pluralize
 from dray.cli.web.panel_values import ACTION_PROJECTS, Values, get_objects
 from dray.cli.web.parameters import Selection
 from dray.cli.web.table_rows import ROWS_MAX
+from dray.cluster.problem_groups import describe_sites, group_problems
 from dray.errors import DrayError, Unavailable
 from dray.model import NodeCondition
 from dray.views import Diagnosis, ListProblemsResponse, Verdict
@@ -29,14 +30,17 @@ def _read_diagnosis(reply: ListProblemsResponse) -> Diagnosis:
 
 
 def _present(diagnosis: Diagnosis, problems_max: int) -> Values:
-    problems = diagnosis.problems[:problems_max]
+    groups = group_problems(diagnosis.problems)
+    problems = [group.cause for group in groups[:problems_max]]
     steps = (step for problem in problems for step in problem.actions)
     return {
         "title": describe_verdict(diagnosis).removesuffix("."),
         "tone": _TONE_BY_VERDICT.get(diagnosis.verdict, Tone.WARNING),
         "is_known": diagnosis.verdict is not Verdict.UNKNOWN,
-        "problems": problems,
-        "total": len(diagnosis.problems),
+        "sites": describe_sites(diagnosis.problems),
+        "groups": groups[:problems_max],
+        "total": len(groups),
+        "warnings": diagnosis.warnings,
         "activities": diagnosis.activities,
         ACTION_PROJECTS: [*(item.project for item in problems), *(step.project for step in steps)],
     }
@@ -53,7 +57,8 @@ async def load_status(sources: PageDataSources, _: Selection) -> Values:
             warning = f"The problems are unknown: {error}"
         else:
             diagnosis = _read_diagnosis(reply) if reply.header.is_observed else None
-    return {"warning": warning, "diagnosis": diagnosis}
+    count = len(group_problems(diagnosis.problems)) if diagnosis else 0
+    return {"warning": warning, "diagnosis": diagnosis, "count": count}
 
 
 async def load_verdict(sources: PageDataSources, _: Selection) -> Values:
@@ -90,7 +95,12 @@ async def load_own_problems(sources: PageDataSources, selection: Selection) -> V
     """List the problems of a node or a project, for the top of its page."""
     reply = await sources.client.list_problems(selection.project, with_diagnosis=True)
     diagnosis = _read_diagnosis(reply)
-    problems = tuple(item for item in diagnosis.problems if selection.node in ("", item.node))
+    problems = tuple(
+        problem
+        for cause, consequences in group_problems(diagnosis.problems)
+        if selection.node in ("", cause.node)
+        for problem in (cause, *consequences)
+    )
     return _present(replace(diagnosis, problems=problems), OVERVIEW_PROBLEMS_MAX)
 
 

@@ -99,6 +99,13 @@ class Problem:
             `ExplainService` and alerts read it.
         actions: What helps, the best first; at most 3. Empty: see `next_step`.
         is_new: It has not lasted long enough for an alert.
+        caused_by: The kind and subject of the problem that it follows from, such as "node-down
+            host2". That one is in the same list, and has the advice. Empty: it is a problem of its
+            own.
+        down_sites: The sites that it takes down, each a route's URL or PROJECT/SERVICE:PORT; at
+            most 10.
+        affected_sites: The sites that fail in part or may fail, such as those that depend on its
+            service; at most 10.
     """
 
     kind: str = ""
@@ -118,6 +125,9 @@ class Problem:
     log_lines: tuple[str, ...] = ()
     actions: tuple[NextAction, ...] = ()
     is_new: bool = False
+    caused_by: str = ""
+    down_sites: tuple[str, ...] = ()
+    affected_sites: tuple[str, ...] = ()
 
 
 class Verdict(enum.Enum):
@@ -142,11 +152,13 @@ class Diagnosis:
         problems: What is wrong, likely causes before their effects; at most 500.
         activities: What is under way or not known yet, and no failure so far: "shop/web is
             starting"; at most 500.
+        warnings: What deserves attention, but changes no verdict and sends no alert; at most 500.
     """
 
     verdict: Verdict
     problems: tuple[Problem, ...] = ()
     activities: tuple[Problem, ...] = ()
+    warnings: tuple[Problem, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

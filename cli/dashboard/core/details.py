@@ -238,6 +238,7 @@ def _describe_problem(problem: Problem, now_s: float) -> _StyledLines:
     return [
         (describe_headline(problem, now_s), Tone.BAD),
         (problem.cause, Tone.PLAIN),
+        (problem.caused_by and f"follows from: {problem.caused_by}", Tone.STRONG),
         *(
             (f"{'or' if index else 'next'}: {step}", Tone.STRONG)
             for index, step in enumerate(steps)

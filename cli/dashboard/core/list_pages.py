@@ -391,15 +391,27 @@ _EVENT_COLUMNS: Final = (
         is_wrapped=True,
     ),
 )
+WARNING_KIND: Final = "warning"
+
+
+def _problem_tone(problem: Any) -> Tone:
+    if problem.is_silenced or problem.caused_by:
+        return Tone.DIM
+    return Tone.WARNING if problem.kind == WARNING_KIND else Tone.BAD
+
+
 _PROBLEM_COLUMNS: Final = (
-    _age_column("FOR", lambda problem: problem.since_unix_s),
-    _text_column("SUBJECT", lambda problem: problem.subject),
+    # By default the rows keep the order of the diagnosis, with consequences below their cause.
+    replace(_age_column("FOR", lambda problem: problem.since_unix_s), sort_key=lambda _: 0),
+    _text_column(
+        "SUBJECT", lambda problem: f"↳ {problem.subject}" if problem.caused_by else problem.subject
+    ),
     Column(
         "KIND",
         lambda entry, _: entry.value.kind,
         lambda entry: entry.value.kind,
         drop_priority=1,
-        cell_tone=lambda entry: Tone.DIM if entry.value.is_silenced else Tone.BAD,
+        cell_tone=lambda entry: _problem_tone(entry.value),
     ),
     replace(
         _text_column("CAUSE", lambda problem: problem.cause or problem.message), is_wrapped=True

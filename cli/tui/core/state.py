@@ -91,6 +91,7 @@ class SessionState:
         explanation: The explanation for the selected service.
         problems: The current problems; None if they are unknown.
         activities: What is under way, and no failure so far.
+        warnings: What stands beside the verdict.
     """
 
     def __init__(
@@ -112,6 +113,7 @@ class SessionState:
         self.explanation = Explanation()
         self.problems: Sequence[Problem] | None = None
         self.activities: Sequence[Problem] = ()
+        self.warnings: Sequence[Problem] = ()
         first = PageKind.SERVICES if project and kind is PageKind.PROJECTS else kind
         self.page_stack: list[Page] = [_create_page(PageLocation(first, project=project))]
 

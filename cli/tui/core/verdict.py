@@ -8,6 +8,7 @@ from dray.cli.dashboard.core.list_pages import summarize_slot_states
 from dray.cli.dashboard.core.styled_text import Span, Tone
 from dray.cli.tui.core.state import SessionState
 from dray.cli.views.text import enum_name, list_faults, pluralize
+from dray.cluster.problem_groups import describe_sites, group_problems
 from dray.views import SlotState
 from dray.views.text import join_truncated
 
@@ -26,8 +27,11 @@ def summarize_health(state: SessionState, now_s: float) -> Span:
     if cluster.staleness_warning(now_s):  # the footer says why
         return Span("? The current state is unknown", Tone.WARNING)
     if state.problems:
-        first, count = state.problems[0], pluralize(len(state.problems), "problem")
+        groups = group_problems(state.problems)
+        first, count = groups[0].cause, pluralize(len(groups), "problem")
         text = first.headline or f"{first.subject}: {first.message}"
+        if sites := describe_sites(state.problems):
+            return Span(f"✘ {sites} · {count}: {text}", Tone.BAD, "problems")
         return Span(f"✘ {count}: {text}", Tone.BAD, "problems")
     projects = cluster.displayed.projects.values()
     nodes = [
@@ -48,4 +52,9 @@ def summarize_health(state: SessionState, now_s: float) -> Span:
     text = f"{pluralize(running, 'replica')} running"
     if state.problems is None:
         return Span(text, Tone.DIM)
+    if state.warnings:
+        count = pluralize(len(state.warnings), "warning")
+        return Span(
+            f"✔ No problems; {count}: {state.warnings[0].headline}", Tone.WARNING, "problems"
+        )
     return Span(f"✔ All is well: {text}", Tone.GOOD)

@@ -12313,6 +12313,9 @@ class Problem(_message.Message):
     LOG_LINES_FIELD_NUMBER: _builtins.int
     ACTIONS_FIELD_NUMBER: _builtins.int
     IS_NEW_FIELD_NUMBER: _builtins.int
+    CAUSED_BY_FIELD_NUMBER: _builtins.int
+    DOWN_SITES_FIELD_NUMBER: _builtins.int
+    AFFECTED_SITES_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
     database, route, replication, volume, quorum, cluster, alerts, zone-down, sync, memory and
@@ -12344,6 +12347,10 @@ class Problem(_message.Message):
     """How often it has happened, such as the number of crashes; 0: it is not counted."""
     is_new: _builtins.bool
     """It has not lasted long enough for an alert."""
+    caused_by: _builtins.str
+    """The kind and subject of the problem that it follows from, such as "node-down host2". That one
+    is in the same list, and has the advice. Empty: it is a problem of its own.
+    """
     @_builtins.property
     def change(self) -> Global___RecentChange:
         """Absent: nothing was deployed just before."""
@@ -12357,6 +12364,14 @@ class Problem(_message.Message):
     @_builtins.property
     def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___NextAction]:
         """What helps, the best first; at most 3. Empty: see `next_step`."""
+
+    @_builtins.property
+    def down_sites(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The sites that it takes down, each a route's URL or PROJECT/SERVICE:PORT; at most 10."""
+
+    @_builtins.property
+    def affected_sites(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The sites that fail in part or may fail, such as those that depend on its service; at most 10."""
 
     def __init__(
         self,
@@ -12378,10 +12393,13 @@ class Problem(_message.Message):
         log_lines: _abc.Iterable[_builtins.str] | None = ...,
         actions: _abc.Iterable[Global___NextAction] | None = ...,
         is_new: _builtins.bool = ...,
+        caused_by: _builtins.str = ...,
+        down_sites: _abc.Iterable[_builtins.str] | None = ...,
+        affected_sites: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "cause", b"cause", "change", b"change", "count", b"count", "ended_unix_s", b"ended_unix_s", "headline", b"headline", "is_new", b"is_new", "is_silenced", b"is_silenced", "kind", b"kind", "log_lines", b"log_lines", "message", b"message", "next_step", b"next_step", "node", b"node", "project", b"project", "service", b"service", "since_unix_s", b"since_unix_s", "subject", b"subject"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "affected_sites", b"affected_sites", "cause", b"cause", "caused_by", b"caused_by", "change", b"change", "count", b"count", "down_sites", b"down_sites", "ended_unix_s", b"ended_unix_s", "headline", b"headline", "is_new", b"is_new", "is_silenced", b"is_silenced", "kind", b"kind", "log_lines", b"log_lines", "message", b"message", "next_step", b"next_step", "node", b"node", "project", b"project", "service", b"service", "since_unix_s", b"since_unix_s", "subject", b"subject"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -12398,6 +12416,7 @@ class Diagnosis(_message.Message):
     VERDICT_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     ACTIVITIES_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     verdict: Global___Verdict.ValueType
     """Whether all is well."""
     @_builtins.property
@@ -12408,16 +12427,21 @@ class Diagnosis(_message.Message):
     def activities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
         """What is under way or not known yet, and no failure so far: "shop/web is starting"; at most 500."""
 
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
+        """What deserves attention, but changes no verdict and sends no alert; at most 500."""
+
     def __init__(
         self,
         *,
         verdict: Global___Verdict.ValueType = ...,
         problems: _abc.Iterable[Global___Problem] | None = ...,
         activities: _abc.Iterable[Global___Problem] | None = ...,
+        warnings: _abc.Iterable[Global___Problem] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["activities", b"activities", "problems", b"problems", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activities", b"activities", "problems", b"problems", "verdict", b"verdict", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
+from dray.cluster.problem_groups import identify_problem
 from dray.errors import DrayError
 from dray.scheduler.features.alerts.core import routing
 from dray.scheduler.features.alerts.core.messages import (
-    PROBLEMS_IN_TEXT_MAX,
     TEST_MESSAGE,
     Message,
     build_message,
@@ -24,8 +24,8 @@ from dray.scheduler.features.alerts.core.messages import (
 from dray.scheduler.features.alerts.sender import send_message
 from dray.scheduler.features.projects.log_tails import add_log_tails
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.diagnosis import complete_problem
-from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.state.core.diagnosis import complete_problems
+from dray.scheduler.state.core.symptoms import ProblemKey, Symptom
 from dray.scheduler.state.environment import SchedulerEnvironment, StateProvider
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog, TrackedProblem
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -52,6 +52,8 @@ class _Delivery:
     sent_unix_s: float = 0.0
     failures: int = 0
     error: str = ""
+    # The causes in its messages, so that their ends are grouped alike.
+    cause_by_key: dict[ProblemKey, str] = field(default_factory=dict)
 
 
 class AlertDispatcher:
@@ -119,7 +121,8 @@ class AlertDispatcher:
             wait_s = GROUP_WAIT_MAX_S if is_more_coming else GROUP_WAIT_S
             if now_s >= max(delivery.due_at_s, since_s + wait_s if news else 0.0):
                 delivery.is_sending = True
-                group.create_task(self._deliver(delivery, news), name="alert")
+                known = [item for item in log.problems if target.name in item.notified]
+                group.create_task(self._deliver(delivery, news, known), name="alert")
         return log
 
     def _find_delivery(self, record: AlertTargetRecord) -> _Delivery:
@@ -129,12 +132,15 @@ class AlertDispatcher:
             known if known and (known.record == record or known.is_sending) else _Delivery(record)
         )
 
-    async def _deliver(self, delivery: _Delivery, news: Sequence[TrackedProblem]) -> None:
+    async def _deliver(
+        self, delivery: _Delivery, news: Sequence[TrackedProblem], known: Sequence[TrackedProblem]
+    ) -> None:
+        """Send the news; `known` are the lasting problems that the target has received."""
         target, log = delivery.record.target, self._environment.log
         try:
             async with self._sends:
                 url = self._environment.sealer.unseal(delivery.record).url.decode()
-                message = await self._write_message(target, news) if news else TEST_MESSAGE
+                message = await self._write_message(delivery, news, known) if news else TEST_MESSAGE
                 await send_message(url, message, target.service_name)
         except DrayError as error:
             log.warning("alert not sent", target=target.name, error=error.message)
@@ -151,29 +157,57 @@ class AlertDispatcher:
             delay_s = HEARTBEAT_INTERVAL_S if target.is_heartbeat else MESSAGE_INTERVAL_MIN_S
         delivery.is_sending, delivery.due_at_s = False, self._clock.monotonic_s() + delay_s
 
-    async def _write_message(self, target: AlertTarget, news: Sequence[TrackedProblem]) -> Message:
+    async def _write_message(
+        self, delivery: _Delivery, news: Sequence[TrackedProblem], known: Sequence[TrackedProblem]
+    ) -> Message:
         state = self._states.current()
-        problems = self._diagnose(state, news)
-        if target.omits_logs:
-            problems = list(map(omit_output, problems))
+        problems, causes = self._diagnose(state, delivery, news, known)
+        if delivery.record.target.omits_logs:
+            problems, causes = list(map(omit_output, problems)), list(map(omit_output, causes))
         else:
             problems = await add_log_tails(self._environment.relays, state, problems)
         leader = self._environment.leadership.leader()
         node = state.snapshot.nodes.get(leader.node_id) if leader and leader.node_id else None
         name = node.name if node else str(leader.address) if leader else "the leader"
         web = state.snapshot.web
-        return build_message(problems, name, web.host if web else "")
+        return build_message(problems, name, web.host if web else "", causes)
 
-    def _diagnose(self, state: ClusterState, news: Sequence[TrackedProblem]) -> list[Problem]:
-        """Return the problems in the order of a message, with what `dray status` adds to them."""
+    def _diagnose(
+        self,
+        state: ClusterState,
+        delivery: _Delivery,
+        news: Sequence[TrackedProblem],
+        known: Sequence[TrackedProblem],
+    ) -> tuple[list[Problem], list[Problem]]:
+        """Return the news as `dray status` shows them, and their causes that were sent earlier."""
         current = {(symptom.key, symptom.problem.kind): symptom for symptom in self.symptoms[::-1]}
-        topics = {item.problem: item.topic for item in news}
-        problems = sort_problems([item.problem for item in news])
-        for index, stored in enumerate(problems[:PROBLEMS_IN_TEXT_MAX]):
-            symptom = current.get(((topics[stored], stored.subject), stored.kind))
+        failures = []
+        for item in (*news, *known):
+            stored = item.problem
+            symptom = current.get((_get_key(item), stored.kind))
             if symptom is not None and not stored.ended_unix_s:
                 problem = replace(
                     symptom.problem, message=stored.message, since_unix_s=stored.since_unix_s
                 )
-                problems[index] = complete_problem(state, replace(symptom, problem=problem))
-        return problems
+                failures.append(replace(symptom, problem=problem))
+        diagnosed = complete_problems(state, failures)
+        delivery.cause_by_key = {
+            key: diagnosed[key].caused_by
+            if key in diagnosed
+            else delivery.cause_by_key.get(key, "")
+            for key in map(_get_key, (*news, *known))
+        }
+        opened = {_get_key(item) for item in news if not item.problem.ended_unix_s}
+        problems = [problem for key, problem in diagnosed.items() if key in opened]
+        missing = {problem.caused_by for problem in problems} - set(map(identify_problem, problems))
+        causes = [problem for problem in diagnosed.values() if identify_problem(problem) in missing]
+        without_symptom = [
+            replace(item.problem, caused_by=delivery.cause_by_key[_get_key(item)])
+            for item in news
+            if item.problem.ended_unix_s or _get_key(item) not in diagnosed
+        ]
+        return problems + sort_problems(without_symptom), causes
+
+
+def _get_key(item: TrackedProblem) -> ProblemKey:
+    return item.topic, item.problem.subject

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from dray.api.v1 import cluster_pb2
 from dray.cluster.notices import Notice, NoticeKind, format_notices
@@ -57,6 +57,37 @@ _ROUND_WAIT_MAX_S: Final = 2.0  # a round that fails does not report its end
 _T = TypeVar("_T")
 
 
+class _Prediction(NamedTuple):
+    """The risks of the whole cluster, kept for callers that cannot wait for new ones."""
+
+    made_at_s: float
+    layout: int
+    risks: list[Risk]
+
+    def is_current(self, state: ClusterState, now_s: float) -> bool:
+        """Return whether it is recent, and nothing was deployed, moved or lost since."""
+        return now_s - self.made_at_s < CACHE_TTL_S and self.layout == _digest_layout(state)
+
+
+def _digest_layout(state: ClusterState) -> int:
+    snapshot = state.snapshot
+    observed = state.leader_state.observed.nodes if state.leader_state else {}
+    facts = (
+        *(
+            (key, item.revision)
+            for key, item in snapshot.services.items()
+            if not item.spec.dray.run
+        ),
+        *(
+            (key, pin.node_id, pin.replication and pin.replication.holders)
+            for key, pin in snapshot.volume_pins.items()
+        ),
+        *((node_id, node.availability) for node_id, node in snapshot.nodes.items()),
+        *((node_id, node.condition) for node_id, node in observed.items()),
+    )
+    return hash(frozenset(facts))
+
+
 class RiskHandlers(Handlers):
     """The predictions of one scheduler."""
 
@@ -64,7 +95,7 @@ class RiskHandlers(Handlers):
         super().__init__(app)
         self._slice_lock = asyncio.Lock()
         self._admission = asyncio.Semaphore(_CONCURRENT_PREDICTIONS_MAX)
-        self._cached: tuple[float, list[Risk]] | None = None
+        self._cached: _Prediction | None = None
 
     @Rpc("ListRisks", Right.READ, Routing.LEADER, forward_timeout_s=TIMEOUT_S + 3)
     async def list_risks(self, request: cluster_pb2.ListRisksRequest) -> HandlerResult:
@@ -87,9 +118,10 @@ class RiskHandlers(Handlers):
                     if not request.is_quick:
                         project_nodes = await asyncio.to_thread(list_project_nodes, base)
         if risks is not None:
-            self._cached = self._cached if request.project or tenant else (now_s, risks)
-        elif request.is_quick and self._cached and now_s - self._cached[0] < CACHE_TTL_S:
-            age_s, risks = now_s - self._cached[0], self._cached[1]
+            if not (request.project or tenant):
+                self._cached = _Prediction(now_s, _digest_layout(state), risks)
+        elif request.is_quick and self._cached and self._cached.is_current(state, now_s):
+            age_s, risks = now_s - self._cached.made_at_s, self._cached.risks
         else:
             risks = [
                 Risk("", UNKNOWN, "state", "the prediction took too long", "dray cluster risks")

@@ -9,6 +9,7 @@ from typing import Final
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.volumes.copy_search import CopySearch
 from dray.scheduler.features.volumes.core import problems
+from dray.scheduler.features.volumes.core.backups.missing import list_missing_backup_symptoms
 from dray.scheduler.features.volumes.core.host_paths import (
     list_frozen_mirror_symptoms,
     list_host_path_symptoms,
@@ -37,16 +38,18 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
 
 
 def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
-    nodes = state.leader_state.observed.nodes if state.leader_state else {}
+    observed = state.leader_state.observed if state.leader_state else None
+    nodes = observed.nodes if observed else {}
     return {
         "volumes": partial(problems.list_replication_symptoms, state.snapshot),
         "databases": partial(problems.list_server_symptoms, state.snapshot),
         "data": partial(list_data_symptoms, state.snapshot, nodes),
-        "databases in containers": partial(list_layer_symptoms, state.snapshot, nodes),
+        "databases in containers": partial(list_layer_symptoms, state.snapshot, nodes, observed),
         "unused databases": partial(list_unused_copy_symptoms, state.snapshot),
         "host paths": partial(list_host_path_symptoms, state.snapshot, nodes),
         "mirrors": partial(list_frozen_mirror_symptoms, state.snapshot),
         "operations": partial(problems.list_operation_symptoms, state.snapshot),
+        "missing backups": partial(list_missing_backup_symptoms, state.snapshot, nodes),
         "backups": partial(problems.list_backup_symptoms, state.snapshot, state.now_unix_s),
     }
 

@@ -13,6 +13,8 @@ from typing import Final
 
 from dray.model import JOB_KINDS, ServiceKey
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.consequences import REPLICA_KINDS, link_consequences
+from dray.scheduler.state.core.outages import add_sites
 from dray.scheduler.state.core.recent_changes import add_recent_change
 from dray.scheduler.state.core.symptoms import ProblemKey, Symptom
 from dray.scheduler.store.core.alert_records import TrackedProblem
@@ -82,7 +84,34 @@ def diagnose(
     activities = [item for item in activities if item.problem.subject not in down]
     listed = down | {item.problem.subject for item in activities if item.problem.message}
     activities += _list_progress(state, lambda item: item.subject not in listed and is_wanted(item))
-    return _summarize(state, _drop_effects(state, failures), activities)
+    warnings = [item for item in by_key.values() if item.is_warning]
+    diagnosis = _summarize(state, _drop_effects(state, failures), activities)
+    return replace(diagnosis, warnings=_complete_warnings(state, warnings, down))
+
+
+def complete_problems(
+    state: ClusterState, failures: Iterable[Symptom]
+) -> dict[ProblemKey, Problem]:
+    """Return the problems as users see them: in order, and each cause before its consequences."""
+    linked = link_consequences(state, sorted(failures, key=_rank))
+    # The consequences of one cause must not crowd out other causes.
+    kept = sorted(linked, key=lambda item: bool(item.problem.caused_by))[:LISTED_MAX]
+    problems = {
+        symptom.key: complete_problem(state, symptom, with_change=index < CHANGES_MAX)
+        for index, symptom in enumerate(kept)
+    }
+    return {symptom.key: problems[symptom.key] for symptom in linked if symptom.key in problems}
+
+
+def _complete_warnings(
+    state: ClusterState, warnings: list[Symptom], down: set[str]
+) -> tuple[Problem, ...]:
+    """Return the warnings in order, except those about services that have a worse problem."""
+    shown = sorted((item for item in warnings if item.problem.subject not in down), key=_rank)
+    return tuple(
+        complete_problem(state, symptom, with_change=index < CHANGES_MAX)
+        for index, symptom in enumerate(shown[:LISTED_MAX])
+    )
 
 
 def complete_problem(state: ClusterState, symptom: Symptom, *, with_change: bool = True) -> Problem:
@@ -91,6 +120,8 @@ def complete_problem(state: ClusterState, symptom: Symptom, *, with_change: bool
     if not problem.headline:
         headline = _HEADLINE_BY_KIND.get(problem.kind, "{} has a problem").format(problem.subject)
         problem = replace(problem, headline=headline, cause=problem.message)
+    if problem.kind in REPLICA_KINDS:
+        problem = add_sites(state, problem)
     if symptom.may_follow_update and with_change:
         problem = add_recent_change(state, problem)
     if problem.actions and problem.actions[0].kind in ("revert", "scale"):
@@ -101,11 +132,7 @@ def complete_problem(state: ClusterState, symptom: Symptom, *, with_change: bool
 def _summarize(
     state: ClusterState, failures: list[Symptom], activities: list[Symptom]
 ) -> Diagnosis:
-    failures.sort(key=_rank)
-    problems = tuple(
-        complete_problem(state, symptom, with_change=index < CHANGES_MAX)
-        for index, symptom in enumerate(failures[:LISTED_MAX])
-    )
+    problems = tuple(complete_problems(state, failures).values())
     by_subject: dict[str, Problem] = {}
     for symptom in sorted(activities, key=lambda item: not item.is_unknown):
         activity = replace(symptom.problem, headline=symptom.activity, next_step="", actions=())

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from dray.cluster.ingress import PROXY
@@ -20,12 +21,18 @@ from dray.scheduler.state.core.ingress.routes import (
     list_routes,
     request_wait_s,
 )
+from dray.scheduler.state.core.outages import SITES_MAX, is_unavailable, list_dependencies
 from dray.scheduler.state.core.symptoms import Symptom, suggest, suggest_for_service
 from dray.scheduler.state.core.traffic import RequestStats, TrafficRates
 from dray.views import NextAction, Problem, SlotState, Task
 
 FAILURE_RATIO_MIN: Final = 0.9
 FAILURES_MIN: Final = 5  # in the window; one is enough if the port is closed
+# Server errors of a route that still serves some requests.
+LARGE_ERROR_SHARE: Final = 0.2
+NOTABLE_ERROR_SHARE: Final = 0.01
+LASTING_PERIODS_MIN: Final = 5  # of 5 s each; the errors of a restart fill fewer
+RECOVERY_BY_CHANCE_MAX: Final = 0.01
 # With the 30 s in which a dead port's problem ends, its failures have left the window by then.
 FAILURE_GRACE_S: Final = 40.0
 TIMED_OUT_GRACE_S: Final = 5.0  # a request has already waited in vain
@@ -50,9 +57,58 @@ def list_route_symptoms(state: ClusterState, key: ServiceKey) -> Iterator[Sympto
         stats = _get_stats(traffic, key, route)
         tasks = _find_tasks_if_closed(state, key, port) if failing == counted else None
         if tasks is not None:
-            yield _build_dead_port_symptom(state, key, route, stats, tasks)
-        elif failing:
-            yield _build_failure_symptom(state, key, route, stats)
+            yield _with_down_sites(
+                _build_dead_port_symptom(state, key, route, stats, tasks), routes
+            )
+        elif failing and stats.failures >= FAILURES_MIN:
+            yield _with_down_sites(_build_failure_symptom(state, key, route, stats), failing)
+        else:
+            if failing:  # too few requests to open a problem, but they keep one open
+                yield _build_failure_symptom(state, key, route, stats)
+            yield from _list_error_share_symptoms(state, key, counted, traffic)
+
+
+def _with_down_sites(symptom: Symptom, routes: Sequence[IngressRoute]) -> Symptom:
+    urls = tuple(route.url for route in routes[:SITES_MAX])
+    return replace(symptom, problem=replace(symptom.problem, down_sites=urls))
+
+
+def _list_error_share_symptoms(
+    state: ClusterState, key: ServiceKey, routes: Sequence[IngressRoute], traffic: TrafficRates
+) -> Iterator[Symptom]:
+    """Yield a problem or a warning for each route on which some requests get a server error.
+
+    Requests that their clients gave up do not count, since long polling ends like that too.
+    """
+    for route in routes:
+        stats = traffic.routes[key, route.url]
+        if stats.errors < max(FAILURES_MIN, NOTABLE_ERROR_SHARE * stats.requests):
+            continue
+        share = stats.errors / stats.requests
+        symptom = _build_failure_symptom(state, key, route, replace(stats, silent_errors=0))
+        headline = f"{symptom.problem.subject} fails {100 * share:.0f} % of its requests"
+        problem = replace(symptom.problem, headline=headline)
+        if share >= LARGE_ERROR_SHARE and _are_errors_lasting(traffic.periods[key, route.url]):
+            yield replace(symptom, problem=replace(problem, affected_sites=(route.url,)))
+        else:
+            topic = f"errors of {route.url}"
+            yield replace(symptom, topic=topic, grace_s=math.inf, problem=problem, is_warning=True)
+
+
+def _are_errors_lasting(periods: Sequence[RequestStats]) -> bool:
+    """Return whether errors are frequent in many periods, and have not clearly ended since."""
+    bad = [
+        index
+        for index, period in enumerate(periods)
+        if period.errors >= period.requests * LARGE_ERROR_SHARE / 2
+    ]
+    if len(bad) < LASTING_PERIODS_MIN:
+        return False
+    during, after = periods[bad[0] : bad[-1] + 1], periods[bad[-1] + 1 :]
+    share = sum(period.errors for period in during) / sum(period.requests for period in during)
+    # On a quiet route, a few requests in a row succeed by chance.
+    chance = max(0.0, 1 - share) ** sum(period.requests for period in after)
+    return chance > RECOVERY_BY_CHANCE_MAX
 
 
 def describe_failing_routes(state: ClusterState, key: ServiceKey) -> list[str]:
@@ -71,7 +127,7 @@ def _get_stats(traffic: TrafficRates, key: ServiceKey, route: IngressRoute) -> R
 
 def _is_failing(traffic: TrafficRates, key: ServiceKey, route: IngressRoute) -> bool:
     """Return whether nearly all requests of the window have failed, and most of the latest."""
-    stats, latest = traffic.routes[key, route.url], traffic.latest[key, route.url]
+    stats, latest = traffic.routes[key, route.url], traffic.periods[key, route.url][-1]
     return (
         stats.failures >= FAILURE_RATIO_MIN * stats.requests
         and 2 * latest.failures >= latest.requests
@@ -170,7 +226,14 @@ def _build_failure_symptom(
     topic = f"failing port {route.port}"
     if was_dead and any(count.state is SlotState.UNKNOWN for count in state.count_slots([key])):
         topic, _ = build_dead_port_key(key, route.port)  # a silent node ends no problem
-    return Symptom(topic, grace_s, _build_problem(key, message, "logs"), may_follow_update=True)
+    dependencies = list_dependencies(state.snapshot, key)
+    return Symptom(
+        topic,
+        grace_s,
+        _build_problem(key, message, "logs"),
+        may_follow_update=not any(is_unavailable(state, other) for other in dependencies),
+        may_follow_dependency=True,
+    )
 
 
 def _build_problem(key: ServiceKey, message: str, command: str, *fixes: NextAction) -> Problem:

@@ -29,6 +29,12 @@ class Symptom:
         unpublished: The services, as PROJECT/SERVICE, whose ports are all that a node's fault is
             about.
         may_follow_update: A deployment of its service can cause it.
+        may_follow_dependency: The outage of a service that its own depends on can cause it.
+        needed_nodes: The names of the nodes whose absence would explain it, the likeliest first.
+        absent_nodes: The names of the nodes whose absence it reports.
+        is_host_lost: Nothing shows that the absent node's containers still run.
+        waits_for_data: Its service's data is out of reach, and its actions recover that data.
+        is_warning: It is shown beside the verdict; its grace period must be endless.
     """
 
     topic: str
@@ -40,6 +46,12 @@ class Symptom:
     is_effect: bool = False
     unpublished: frozenset[str] = frozenset()
     may_follow_update: bool = False
+    may_follow_dependency: bool = False
+    needed_nodes: tuple[str, ...] = ()
+    absent_nodes: tuple[str, ...] = ()
+    is_host_lost: bool = False
+    waits_for_data: bool = False
+    is_warning: bool = False
 
     @property
     def key(self) -> ProblemKey:

@@ -7,7 +7,7 @@ leader term are part of the totals, but not of any rate.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
@@ -70,13 +70,13 @@ class TrafficRates:
         routes: By service and URL.
         tasks: Request counts by the task that served them.
         window_s: The length of the window; 0: no data yet.
-        latest: For each of `routes`, its last `BUCKET_WIDTH_S` with requests.
+        periods: For each of `routes`, every `BUCKET_WIDTH_S` with requests, oldest first.
     """
 
     routes: Mapping[RouteKey, RequestStats] = field(default_factory=dict)
     tasks: Mapping[TaskId, int] = field(default_factory=dict)
     window_s: float = 0.0
-    latest: Mapping[RouteKey, RequestStats] = field(default_factory=dict)
+    periods: Mapping[RouteKey, Sequence[RequestStats]] = field(default_factory=dict)
 
     def per_second(self, count: int) -> float:
         """Convert a request count to requests per second."""
@@ -171,15 +171,15 @@ class TrafficAggregator:
         while self._buckets and now_s - self._buckets[0].started_s > RATE_WINDOW_S:
             self._buckets.popleft()
         routes: dict[RouteKey, RequestStats] = {}
-        latest: dict[RouteKey, RequestStats] = {}
+        periods: dict[RouteKey, list[RequestStats]] = {}
         tasks: Counter[TaskId] = Counter()
         for bucket in self._buckets:
             tasks.update(bucket.tasks)
-            latest.update(bucket.routes)
             for key, tally in bucket.routes.items():
+                periods.setdefault(key, []).append(tally)
                 routes[key] = routes[key].plus(tally) if key in routes else tally
         passed_s = min(max(BUCKET_WIDTH_S, now_s - self._first_report_at_s), RATE_WINDOW_S)
-        self._cached_rates = TrafficRates(routes, tasks, passed_s, latest)
+        self._cached_rates = TrafficRates(routes, tasks, passed_s, periods)
         self._rates_computed_at_s = now_s
         return self._cached_rates
 

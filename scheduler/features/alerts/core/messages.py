@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Final
 from urllib.parse import urlencode
 
+from dray.cluster.problem_groups import ProblemGroup, describe_sites, group_problems
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.units import format_duration
 from dray.utils.secret_text import hide_secrets
@@ -51,18 +52,27 @@ def omit_output(problem: Problem) -> Problem:
     return replace(problem, message=problem.message.partition(": ")[0], cause="", change=change)
 
 
-def build_message(problems: Sequence[Problem], leader: str, web_host: str = "") -> Message:
+def build_message(
+    problems: Sequence[Problem],
+    leader: str,
+    web_host: str = "",
+    known_causes: Sequence[Problem] = (),
+) -> Message:
     """Return the message for sorted problems; the leader's name tells clusters apart.
 
-    With the dashboard's host name, each problem links to its page.
+    With the dashboard's host name, each problem links to its page. `known_causes` were sent
+    before, and are repeated in the text above their new consequences.
     """
-    urls = {problem: _build_url(problem, web_host) for problem in problems}
-    first, is_firing = problems[0], not problems[0].ended_unix_s
-    count = sum(bool(problem.ended_unix_s) != is_firing for problem in problems)
+    urls = {problem: _build_url(problem, web_host) for problem in (*problems, *known_causes)}
+    lasting = [problem for problem in (*problems, *known_causes) if not problem.ended_unix_s]
+    firing = group_problems(lasting)
+    groups = firing + group_problems([problem for problem in problems if problem.ended_unix_s])
+    first, is_firing, count = groups[0].cause, bool(firing), len(firing or groups)
     more = f" and {count - 1} more" if count > 1 else ""
     title = f"dray{'' if is_firing else ' resolved'}: {first.subject} ({first.kind}){more}"
-    paragraphs = [_describe(p, urls[p]) for p in problems[:PROBLEMS_IN_TEXT_MAX]]
-    rest = problems[PROBLEMS_IN_TEXT_MAX:]
+    paragraphs = [_clean(sites)] if (sites := describe_sites(lasting)) else []
+    paragraphs += (_describe(group, urls[group.cause]) for group in groups[:PROBLEMS_IN_TEXT_MAX])
+    rest = [group.cause for group in groups[PROBLEMS_IN_TEXT_MAX:]]
     for label, is_ended in (("Also affected", False), ("Also resolved", True)):
         if names := [p.subject for p in rest if bool(p.ended_unix_s) == is_ended]:
             hidden = len(names) - _SUBJECTS_SHOWN_MAX
@@ -84,11 +94,14 @@ def _build_url(problem: Problem, web_host: str) -> str:
     return f"https://{web_host}/{page}" if web_host else ""
 
 
-def _describe(problem: Problem, url: str) -> str:
+def _describe(group: ProblemGroup, url: str) -> str:
+    problem, effects = group.cause, group.describe_consequences()
     since = format_time(problem.since_unix_s)
     if problem.ended_unix_s:
         duration = format_duration(round(problem.ended_unix_s - problem.since_unix_s))
-        return _clean(f"Resolved after {duration}: {problem.subject}. It was: {problem.message}")
+        lines = [f"Resolved after {duration}: {problem.subject}. It was: {problem.message}"]
+        lines += [f"Resolved with it: {', '.join(effects)}"] if effects else []
+        return "\n".join(map(_clean, lines))
     lines = [f"{problem.subject}: {problem.message}"]
     if problem.headline:
         count = f" ({problem.count} times)" if problem.count > 1 else ""
@@ -97,6 +110,7 @@ def _describe(problem: Problem, url: str) -> str:
     lines += [f"Changed: {_describe_change(problem.change)}"] if problem.change else []
     steps = list(map(format_action, problem.actions)) or filter(None, [problem.next_step])
     lines += (f"{'Or' if index else 'Next'}: {step}" for index, step in enumerate(steps))
+    lines += (f"Effect: {effect}" for effect in effects)
     lines += [f"Open: {url}"] if url else []
     if problem.log_lines:
         lines += ["Last output:", *(f"  {line}" for line in problem.log_lines)]
@@ -120,6 +134,9 @@ def _to_json(problem: Problem, url: str) -> dict[str, object]:
         "count": problem.count,
         "change": problem.change and _describe_change(problem.change),
         "actions": list(map(asdict, problem.actions)),
+        "caused_by": problem.caused_by,
+        "down_sites": list(problem.down_sites),
+        "affected_sites": list(problem.affected_sites),
         **({"url": url} if url else {}),
     }
 

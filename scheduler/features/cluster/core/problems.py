@@ -43,30 +43,39 @@ def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
         elif record.node_id in observed and (zone := observed[record.node_id].cut_off_zone):
             names_by_zone.setdefault(zone, []).append(name)
         else:
-            problem = _describe_absence(node)
+            is_host_up = record.node_id in observed and bool(observed[record.node_id].is_host_up)
+            is_host_lost = node.condition is NodeCondition.DOWN and not is_host_up
+            problem = _describe_absence(node, is_host_up=is_host_up)
+            symptom = Symptom(
+                "node-down",
+                DISCONNECTED_GRACE_S,
+                problem,
+                absent_nodes=(name,),
+                is_host_lost=is_host_lost,
+            )
             is_unjudged = node.condition is NodeCondition.UNKNOWN
             upgrade = state.snapshot.upgrade
             is_upgrading = upgrade is not None and upgrade.is_running
             is_expected = is_unjudged or (is_upgrading and node.condition is not NodeCondition.DOWN)
             # The longer timer also runs while it changes condition.
-            yield Symptom(
-                "node-down",
-                DISCONNECTED_GRACE_S,
-                problem,
-                activity=problem.headline if is_expected else "",
-                is_unknown=is_expected,
-            )
+            activity = problem.headline if is_expected else ""
+            yield replace(symptom, activity=activity, is_unknown=is_expected)
             if (down_s := _find_earlier_downtime_s(state, node)) is not None:
-                yield Symptom("node-down", DOWN_GRACE_S, problem, down_s)
+                yield replace(symptom, grace_s=DOWN_GRACE_S, earlier_s=down_s)
     for zone, names in sorted(names_by_zone.items()):
-        yield Symptom("zone-down", ZONE_GRACE_S, _describe_zone_outage(zone, names))
+        yield Symptom(
+            "zone-down", ZONE_GRACE_S, _describe_zone_outage(zone, names), absent_nodes=tuple(names)
+        )
 
 
-def _describe_absence(node: Node) -> Problem:
+def _describe_absence(node: Node, *, is_host_up: bool) -> Problem:
     name, headline = node.record.name, describe_condition(node.record.name, node.condition)
     remove = suggest(f"dray node rm {name}", "only if the host is gone for good")
     actions: tuple[NextAction, ...]
-    if node.condition is NodeCondition.DOWN:
+    if node.condition is NodeCondition.DOWN and is_host_up:
+        headline = f"dray on {name} is down, but its host responds"
+        actions = (suggest("dray node doctor", f"on {name}; then start dray, or switch it off"),)
+    elif node.condition is NodeCondition.DOWN:
         actions = (
             suggest(f"dray ps --node {name}", "see what ran there; then check the host"),
             remove,
@@ -179,7 +188,9 @@ def list_cluster_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> It
         problem = _describe_failing_servers(etcd, failing)
         is_expected = len(failing) == 1 < len(etcd) - 1 and _is_in_maintenance(state)
         activity = f"etcd member {failing[0].endpoint} restarts" if is_expected else ""
-        yield Symptom("quorum", DOWN_GRACE_S, problem, activity=activity)
+        # A lost quorum needs its own advice.
+        nodes = () if is_quorum_lost(etcd) else _find_absent_hosts(state, failing)
+        yield Symptom("quorum", DOWN_GRACE_S, problem, activity=activity, needed_nodes=nodes)
     for server in etcd:
         if server.is_healthy and server.problems:
             problem = Problem("cluster", f"etcd {server.endpoint}", message=server.problems[0])
@@ -187,6 +198,21 @@ def list_cluster_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> It
     for message in describe_skipped(state):
         topic = hashlib.sha256(message.partition(":")[0].encode()).hexdigest()[:16]
         yield Symptom(topic, FAULT_GRACE_S, Problem("cluster", "cluster", message=message))
+
+
+def _find_absent_hosts(state: ClusterState, failing: Sequence[EtcdStatus]) -> tuple[str, ...]:
+    """Return the absent nodes that run these etcd servers; none, unless they run all of them."""
+    hosts = {server.endpoint.rpartition(":")[0].strip("[]") for server in failing}
+    observed = state.leader_state.observed.nodes if state.leader_state else {}
+    names = []
+    for node_id, node in observed.items():
+        record = state.snapshot.nodes.get(node_id)
+        if record is None or node.condition is NodeCondition.READY:
+            continue
+        # A new leader does not know the address of a node that has never connected to it.
+        if node.info.advertise_address in hosts if node.info else record.is_manager:
+            names.append(record.name)
+    return tuple(sorted(names)) if len(names) >= len(hosts) else ()
 
 
 def _is_in_maintenance(state: ClusterState) -> bool:

@@ -9,8 +9,15 @@ from typing import Final
 
 from dray.cluster.crash_loops import restart_count
 from dray.cluster.memory import format_memory
-from dray.model import AttemptReport, AttemptState, FaultKind, NodeCondition, ServiceKey
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    FaultKind,
+    NodeCondition,
+    ServiceKey,
+)
 from dray.scheduler.planning import reasons
+from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reason_text import describe, describe_all, describe_volume_loss
 from dray.scheduler.state.core.blockers import describe_dead_dependency
 from dray.scheduler.state.core.cluster import ClusterState
@@ -52,6 +59,9 @@ class Cause:
     is_unknown: bool = False
     is_effect: bool = False
     may_follow_update: bool = True
+    may_follow_dependency: bool = False
+    needed_nodes: tuple[str, ...] = ()
+    waits_for_data: bool = False
 
 
 def find_cause(state: ClusterState, key: ServiceKey, tasks: Sequence[Task]) -> Cause:
@@ -111,15 +121,19 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
     if task.state is SlotState.UNHEALTHY and not task.is_crash_looping:
         if report.awaits_ports:
             fix = suggest("dray up", "after correcting the port in the file")
-            return Cause("does not listen on its port", text, (fix, logs))
+            return Cause(
+                "does not listen on its port", text, (fix, logs), may_follow_dependency=True
+            )
         restart = suggest_for_service("restart", key, "replace its containers")
-        return Cause("is unhealthy", text, (logs, restart))
+        return Cause("is unhealthy", text, (logs, restart), may_follow_dependency=True)
     if report.state is AttemptState.PULLING and report.reason:
         return _blame_image(report.reason)
     if failure := _find_last_failure(state, task, report):
         return _add_failing_dependency(state, key, _blame_attempt(state, key, task, failure))
     if task.is_crash_looping or task.state is SlotState.FAILED:  # a new leader has no history
-        return Cause("keeps crashing", text, (logs,), _count_failures(task))
+        return Cause(
+            "keeps crashing", text, (logs,), _count_failures(task), may_follow_dependency=True
+        )
     is_stuck = state.now_unix_s - report.since_unix_s >= RETRY_PATIENCE_S
     if report.state in _PREPARING_ATTEMPTS and report.reason and is_stuck:
         return replace(_wait(key, text), activity="")
@@ -163,6 +177,7 @@ def _blame_attempt(
 
 def _add_failing_dependency(state: ClusterState, key: ServiceKey, cause: Cause) -> Cause:
     """Point to a dependency that fails too, which is the likely reason for a crash."""
+    cause = replace(cause, may_follow_dependency=cause.count > 0)
     for dependency in state.snapshot.services[key].spec.depends_on if cause.count else ():
         other = ServiceKey(key.project, dependency.service)
         counts = state.count_slots([other]) if other in state.snapshot.services else ()
@@ -179,10 +194,26 @@ def _find_pending_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cau
     if lost := _blame_lost_data(state, key, reason):
         return lost
     if isinstance(reason, _NoRoom):
-        return _blame_placement(key, task.reason)
+        return replace(
+            _blame_placement(key, task.reason), needed_nodes=_list_lost_options(state, key)
+        )
     if dead := describe_dead_dependency(state, key):
         return _blame_dependency(key, dead)
-    return _wait(key, task.reason)
+    return replace(_wait(key, task.reason), may_follow_dependency=True)
+
+
+def _list_lost_options(state: ClusterState, key: ServiceKey) -> tuple[str, ...]:
+    """Return the nodes that could run a service, and have gone down since it was deployed."""
+    record, nodes = state.snapshot.services[key], state.snapshot.nodes
+    if state.leader_state is None:
+        return ()
+    return tuple(
+        nodes[node_id].name
+        for node_id, node in state.leader_state.observed.nodes.items()
+        if node.condition is NodeCondition.DOWN and node_id in nodes
+        if state.wall_clock.to_date(node.condition_since_unix_s) >= record.created_unix_s
+        if may_be_eligible(record.spec, nodes[node_id])
+    )
 
 
 def _find_node_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
@@ -191,11 +222,13 @@ def _find_node_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
     node = memory.observed.nodes.get(task.node_id) if memory and task.node_id else None
     explain = suggest_for_service("explain", key, "see what it waits for")
     cause = Cause("may be down", task.reason, (explain,), is_effect=True, may_follow_update=False)
+    cause = replace(cause, needed_nodes=(task.node_name,))
     is_lost = task.node_id not in state.snapshot.nodes or (
         node is not None and node.condition is NodeCondition.DOWN
     )
     if is_lost:
-        return _blame_lost_data(state, key, None) or replace(cause, effect="has lost its node")
+        lost = _blame_lost_data(state, key, None) or replace(cause, effect="has lost its node")
+        return replace(lost, needed_nodes=lost.needed_nodes or cause.needed_nodes)
     # Its containers may well run; the node has a problem of its own if it is at fault.
     is_judged = node is not None and (
         node.condition not in _UNJUDGED_CONDITIONS
@@ -225,7 +258,15 @@ def _blame_lost_data(
     else:
         text = describe_all(losses)
         actions = (suggest(f"dray volume ls -p {key.project}", "see where its data is"),)
-    return Cause("waits for its data", text, actions, is_effect=True, may_follow_update=False)
+    return Cause(
+        "waits for its data",
+        text,
+        actions,
+        is_effect=True,
+        may_follow_update=False,
+        needed_nodes=tuple(loss.volume.node for loss in volumes),
+        waits_for_data=True,
+    )
 
 
 def _list_recovery_actions(loss: reasons.VolumeLost) -> Iterator[NextAction]:
@@ -259,7 +300,14 @@ def _blame_placement(key: ServiceKey, text: str) -> Cause:
 
 def _blame_dependency(key: ServiceKey, text: str) -> Cause:
     action = suggest(f"dray logs -p {key.project}", "read the dependency's output")
-    return Cause("waits in vain", text, (action,), is_effect=True, may_follow_update=False)
+    return Cause(
+        "waits in vain",
+        text,
+        (action,),
+        is_effect=True,
+        may_follow_update=False,
+        may_follow_dependency=True,
+    )
 
 
 def _wait(key: ServiceKey, text: str) -> Cause:

@@ -21,6 +21,7 @@ from dray.scheduler.state.core.blockers import describe_stuck_runs
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.confirmations import assess_ports, describe_unconfirmed_routes
 from dray.scheduler.state.core.ingress.status import format_time
+from dray.scheduler.state.core.outages import list_sites
 from dray.scheduler.state.core.route_failures import has_started as has_had_time_to_listen
 from dray.scheduler.state.core.symptoms import Symptom, suggest, suggest_for_service
 from dray.scheduler.store.core.records import RunVerdict
@@ -125,7 +126,10 @@ def _list_proxy_symptoms(state: ClusterState, record: ServiceRecord) -> Iterator
     action = suggest("dray ingress enable --nodes NODE", "with your other flags; point DNS there")
     problem = _describe("route", PROXY, "", cause, "runs nowhere, so all routes are down", action)
     activity = "" if is_lost else "the routes have no proxy yet"
-    yield Symptom("proxies", ROUTE_GRACE_S, problem, activity=activity)
+    routed = (key for key, item in snapshot.services.items() if item.spec.dray.ingress)
+    problem = replace(problem, down_sites=list_sites(snapshot, routed))
+    lost = tuple(sorted(snapshot.nodes[node_id].name for node_id in eligible & down))
+    yield Symptom("proxies", ROUTE_GRACE_S, problem, activity=activity, needed_nodes=lost)
 
 
 def _list_update_symptoms(
@@ -221,6 +225,9 @@ def _build_symptom(topic: str, grace_s: float, problem: Problem, cause: Cause) -
         is_unknown=cause.is_unknown,
         is_effect=cause.is_effect,
         may_follow_update=cause.may_follow_update,
+        may_follow_dependency=cause.may_follow_dependency,
+        needed_nodes=cause.needed_nodes,
+        waits_for_data=cause.waits_for_data,
     )
 
 

@@ -18,7 +18,7 @@ from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, l
 from dray.scheduler.features.volumes.core.operations import Kind, describe
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
-from dray.scheduler.planning.reconcile.data.copies import volume_display_name
+from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
 from dray.scheduler.planning.reconcile.data.database_servers import list_server_conflicts
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.users import list_tasks
@@ -55,17 +55,17 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
                 problem = Problem("backup", subject, message=f"{text}: {cause}", next_step=step)
                 problem = replace(problem, headline=f"{subject}: {text}", cause=cause)
                 yield Symptom(topic, BACKUP_GRACE_S, problem)
-    delays = {
-        volume.display_name: _explain_missing_backup(snapshot, volume, now_unix_s)
-        for volume in list_policy_volumes(snapshot)
-    }
+    volumes = {volume.display_name: volume for volume in list_policy_volumes(snapshot)}
     for view in describe_protected_volumes(snapshot, "", {}):
         name = f"{view.project}/{view.volume}"
+        volume = volumes.get(name)
+        delay = _explain_missing_backup(snapshot, volume, now_unix_s) if volume else ""
+        nodes = (pinned_node_name(snapshot, volume.pin),) if volume and volume.pin else ()
         for topic, text, cause, command in (
             (
                 "backup",
                 "it is not backed up",
-                view.backups.problem or delays.get(name, ""),
+                view.backups.problem or delay,
                 "backup",
             ),
             ("verification", "its backup is not verified", view.verifications.problem, "verify"),
@@ -86,7 +86,8 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
                     count=view.backups.failures if topic == "backup" else 0,
                     actions=(suggest(step, _PURPOSE_BY_COMMAND[command]),),
                 )
-                yield Symptom(topic, BACKUP_GRACE_S, problem)
+                needed = nodes if topic == "backup" else ()
+                yield Symptom(topic, BACKUP_GRACE_S, problem, needed_nodes=needed)
 
 
 def _explain_missing_backup(snapshot: Snapshot, volume: PolicyVolume, now_unix_s: float) -> str:
@@ -122,7 +123,12 @@ def list_replication_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
             problem = Problem(
                 "replication", name, pin.project, "", "", pin.replication.problem, step
             )
-            yield Symptom("replication", 0.0, problem)
+            # A failover also needs its witnesses, and the managers' quorum.
+            witnesses = (node for lease in pin.replication.leases for node in lease.witnesses)
+            managers = (node.node_id for node in snapshot.nodes.values() if node.is_manager)
+            node_ids = (pin.node_id, *pin.replication.holders, *witnesses, *managers)
+            nodes = tuple(snapshot.nodes[node].name for node in node_ids if node in snapshot.nodes)
+            yield Symptom("replication", 0.0, problem, needed_nodes=nodes)
 
 
 def _is_replication_wanted(snapshot: Snapshot, pin: VolumePin) -> bool:
@@ -171,4 +177,10 @@ def list_operation_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
             message = f"its operation takes long: {text}"
             grace_s = HOLD_GRACE_S if operation.is_holding else RUN_GRACE_S
         problem = Problem("volume", name, pin.project, "", "", message, step)
-        yield Symptom(topic, grace_s, problem, activity=f"volume {name}: {text}")
+        yield Symptom(
+            topic,
+            grace_s,
+            problem,
+            activity=f"volume {name}: {text}",
+            needed_nodes=(pinned_node_name(snapshot, pin),),
+        )

@@ -52,6 +52,18 @@ def test_a_lost_node_and_a_problem_are_named():
     assert line.endswith("b problems")
 
 
+def test_a_site_comes_before_its_cause_and_a_warning_only_without_problems():
+    """A consequence is not counted."""
+    session = a_session_with(SlotState.RUNNING)
+    session.warnings = (Problem(headline="shop/web fails 5 % of its requests"),)
+    assert read_first_line(session).startswith("✔ No problems; 1 warning: shop/web fails")
+    session.problems = (
+        Problem("node-down", "n2", headline="node n2 is down"),
+        Problem("route", "shop/web", caused_by="node-down n2", down_sites=("https://a.test",)),
+    )
+    assert read_first_line(session).startswith("✘ Down: https://a.test · 1 problem: node n2")
+
+
 def test_all_is_not_said_to_be_well_without_knowing():
     """Not while the problems or the connection are missing, nor during an update."""
     session = a_session_with(SlotState.RUNNING)

@@ -55,6 +55,22 @@ async def test_the_overview_of_a_healthy_cluster_has_nodes_urls_data_and_deploym
     assert "updated by ann" in panels["overview-deployments"]
 
 
+async def test_the_overview_names_the_site_and_puts_a_consequence_below_its_cause():
+    """The two count as one problem."""
+    effect = replace(
+        CRASH,
+        subject="shop/api",
+        headline="shop/api is unhealthy",
+        caused_by=f"{CRASH.kind} {CRASH.subject}",
+        down_sites=("https://shop.test",),
+    )
+    panels = await diagnose(Dashboard(), CRASH, effect).load("/")
+    assert "1 problem<" in panels["status"]
+    heading, card = panels["verdict"].split("<article")
+    assert "Down: https://shop.test" in heading
+    assert "shop/api is unhealthy" in card
+
+
 async def test_a_lost_connection_ends_the_verdict_but_not_the_lists():
     """No call is made, since it would wait for a scheduler."""
     dashboard = diagnose(Dashboard())

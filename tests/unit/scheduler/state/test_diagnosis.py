@@ -464,8 +464,12 @@ def test_a_crash_points_to_a_dependency_that_crashes_too():
     snapshot = a_snapshot(map(a_record, specs), {1: tasks})
     reports = {task.task_id: replace(LOOPING, task_id=task.task_id) for task in tasks}
     memory = LeaderState(ObservedState({node_id(1): READY}, reports))
-    web, app = run_diagnosis(ClusterState(snapshot, TaskIndex(snapshot), memory, NOW_S)).problems
+    state = ClusterState(snapshot, TaskIndex(snapshot), memory, NOW_S)
+    web, app = run_diagnosis(state).problems
     assert (web.subject, app.subject) == ("shop/web", "shop/app")
+    assert (app.caused_by, app.actions) == ("crash-loop shop/web", ())
+    symptoms = list_symptoms(FEATURES, state, ())
+    (app,) = diagnose(state, symptoms, (), is_wanted=lambda item: item.service == "app").problems
     assert [action.command for action in app.actions] == [
         "dray logs shop/web",
         "dray logs shop/app",

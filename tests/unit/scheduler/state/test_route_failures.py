@@ -21,9 +21,10 @@ from dray.scheduler.features.alerts.core.tracking import ProblemTracker
 from dray.scheduler.features.ingress.feature import INGRESS
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.ingress.routes import ingress_targets
 from dray.scheduler.state.core.interfaces import LeaderState
-from dray.scheduler.state.core.route_failures import describe_failing_routes
+from dray.scheduler.state.core.route_failures import describe_failing_routes, list_route_symptoms
 from dray.scheduler.state.core.traffic import TrafficAggregator
 from dray.scheduler.store.core.alert_records import ProblemLog
 from tests.support.builders import a_key, a_record, a_service, a_snapshot, a_task, node_id, task_id
@@ -69,6 +70,12 @@ class Site:
         usage = TaskUsage(task, listening_ports=self.ports or (), has_listening_ports=is_measured)
         leader = LeaderState(observed, {task: usage}, traffic=self.traffic.rates(self.now_s))
         return ClusterState(self.snapshot, TaskIndex(self.snapshot), leader, self.now_s)
+
+    def diagnose(self):
+        """Return the headlines of the problems, and those of the warnings."""
+        state = self.observe()
+        found = diagnose(state, list_route_symptoms(state, a_key()), ())
+        return [[item.headline for item in items] for items in (found.problems, found.warnings)]
 
     @property
     def target(self):
@@ -124,9 +131,34 @@ def test_an_open_port_is_a_problem_while_nearly_all_requests_fail(kind, cause):
     assert not site.run(40, requests=1)
 
 
+def test_a_large_share_of_errors_is_a_warning_until_it_lasts():
+    """One success does not end the problem, but many do."""
+    site, headline = Site((8081,)), "shop/web fails 67 % of its requests"
+    site.run(15, requests=15, errors=10)
+    assert site.diagnose() == [[], [headline]]
+    assert site.run(60, requests=15, errors=10)
+    assert site.diagnose() == [[headline], []]
+    site.run(5, requests=1)
+    assert site.diagnose()[0]
+    site.run(5, requests=15)
+    assert not site.diagnose()[0]
+    assert not site.run(35, requests=15)
+
+
+@pytest.mark.parametrize(
+    ("errors", "warnings"), [(50, ["shop/web fails 5 % of its requests"]), (5, [])]
+)
+def test_a_small_share_of_errors_is_at_most_a_warning(errors, warnings):
+    """However long it lasts."""
+    site = Site((8081,))
+    assert not site.run(120, requests=1_000, errors=errors)
+    assert site.diagnose() == [[], warnings]
+
+
 def test_few_failures_and_client_errors_are_no_problem():
     """Few in number, or as a share."""
-    assert not Site((8081,)).run(120, requests=20, errors=16, client_errors=4)
+    assert not Site((8081,)).run(120, requests=20, errors=3, client_errors=17)
+    assert not Site((8081,)).run(120, requests=20, silent_errors=16)
     site = Site((8081,))
     site.run(5, requests=4, errors=4)
     assert not site.run(50)

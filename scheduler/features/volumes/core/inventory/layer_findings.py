@@ -3,25 +3,46 @@
 from __future__ import annotations
 
 import json
+import math
 import posixpath
 from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
 
 from dray.cluster.node_messages import LayerDatabase
 from dray.model import ServiceKey, has_data
+from dray.names import TaskId
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_owned_volumes
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
 from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
+from dray.scheduler.state.core.ingress.status import format_time
 from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Problem
 
+_TOPIC: Final = "database in container"
+_CLOCK_SKEW_MAX_S: Final = 10.0
 
-def list_layer_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[Symptom]:
-    """Yield a symptom for each service with a database outside its mounts."""
-    databases = {
-        task.slot.service_key: database
-        for node_id, node in nodes.items()
-        for task, database in list_layer_databases(snapshot, node_id, node)
+
+def list_layer_symptoms(
+    snapshot: Snapshot, nodes: NodeObservations, observed: ObservedState | None = None
+) -> Iterator[Symptom]:
+    """Yield a symptom for each service with a database outside its mounts.
+
+    If all its containers are younger than that problem, the database that was found first is gone.
+    """
+    databases: dict[ServiceKey, LayerDatabase] = {}
+    starts_unix_s: dict[ServiceKey, list[float]] = {}
+    for node_id, node in nodes.items():
+        for task, database in list_layer_databases(snapshot, node_id, node):
+            key = task.slot.service_key
+            databases[key] = database
+            starts_unix_s.setdefault(key, []).append(_find_start_unix_s(observed, task.task_id))
+    found_unix_s = {
+        item.problem.subject: item.problem.since_unix_s
+        for item in (snapshot.problem_log.problems if snapshot.problem_log else ())
+        if item.topic == _TOPIC and not item.problem.ended_unix_s
     }
     for key, database in sorted(databases.items()):
         message = (
@@ -29,8 +50,19 @@ def list_layer_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator
             "volume, so the next restart, update or crash deletes it"
         )
         subject, step = f"{key.project}/{key.service}", suggest_volume(snapshot, key, database)
+        headline = f"{subject} will lose its database at the next restart"
+        started_unix_s = min(starts_unix_s[key])
+        if started_unix_s > found_unix_s.get(subject, math.inf) + _CLOCK_SKEW_MAX_S:
+            headline = f"{subject} has lost its database, and will lose the new one too"
+            message += f"; that happened at {format_time(started_unix_s)}"
         problem = Problem("database", subject, key.project, key.service, "", message, step)
-        yield Symptom("database in container", 0.0, problem)
+        yield Symptom(_TOPIC, 0.0, replace(problem, headline=headline, cause=message))
+
+
+def _find_start_unix_s(observed: ObservedState | None, task_id: TaskId) -> float:
+    if observed is None or (report := observed.attempts.get(task_id)) is None:
+        return 0.0
+    return observed.wall_clock.with_dates(report).started_unix_s
 
 
 def suggest_volume(snapshot: Snapshot, key: ServiceKey, database: LayerDatabase) -> str:

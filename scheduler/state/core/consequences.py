@@ -1,0 +1,112 @@
+"""Decides which failures follow from another one, and moves their advice to that cause.
+
+A link is a guess. It changes how a failure is shown, but never hides it or holds back its alert.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from dray.cluster.problem_groups import identify_problem
+from dray.model import ServiceKey
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.outages import is_unavailable, list_dependencies
+from dray.scheduler.state.core.recent_changes import ACTIONS_MAX
+from dray.scheduler.state.core.symptoms import ProblemKey, Symptom, suggest_for_service
+from dray.views import Problem
+
+NOTICED_EARLIER_MAX_S: Final = 90.0  # requests fail before their node counts as down
+REPLICA_KINDS: Final = frozenset({"crash-loop", "replicas"})
+
+
+def link_consequences(state: ClusterState, failures: Sequence[Symptom]) -> list[Symptom]:
+    """Return the failures, with each cause followed by its consequences."""
+    finder = _CauseFinder(state, failures)
+    causes: list[Symptom] = []
+    consequences_by_cause: dict[ProblemKey, list[Symptom]] = {}
+    for symptom in failures:
+        if (cause := finder.find_root(symptom)) is symptom:
+            causes.append(symptom)
+        else:
+            consequences_by_cause.setdefault(cause.key, []).append(symptom)
+    linked = []
+    for cause in causes:
+        consequences = sorted(consequences_by_cause.get(cause.key, ()), key=_rank_consequence)
+        linked.append(_add_recovery_advice(cause, consequences))
+        caused_by = identify_problem(cause.problem)
+        for symptom in consequences:
+            problem = replace(symptom.problem, caused_by=caused_by, next_step="", actions=())
+            linked.append(replace(symptom, problem=problem, may_follow_update=False))
+    return linked
+
+
+def _rank_consequence(symptom: Symptom) -> tuple[bool, bool]:
+    """Put stopped databases first, then other services, and then reduced protection."""
+    return not symptom.waits_for_data, not symptom.problem.service
+
+
+def _add_recovery_advice(cause: Symptom, consequences: Sequence[Symptom]) -> Symptom:
+    """Give a lost node the ways to get back the data that services wait for."""
+    waiting = [symptom.problem for symptom in consequences if symptom.waits_for_data]
+    if not waiting or not cause.is_host_lost:
+        return cause
+    actions = list(waiting[0].actions)
+    if others := [problem for problem in waiting if problem.actions != waiting[0].actions]:
+        purpose = "see the options for its data; likewise for each service that waits"
+        actions.append(suggest_for_service("explain", _get_service(others[0]), purpose))
+    return replace(cause, problem=replace(cause.problem, actions=tuple(actions[:ACTIONS_MAX])))
+
+
+def _get_service(problem: Problem) -> ServiceKey:
+    return ServiceKey(problem.project, problem.service)
+
+
+class _CauseFinder:
+    """The failures of one moment, by the nodes and services that they take away."""
+
+    def __init__(self, state: ClusterState, failures: Sequence[Symptom]) -> None:
+        self._state = state
+        self._by_node = {name: item for item in failures for name in item.absent_nodes}
+        self._by_service: dict[ServiceKey, Symptom] = {}
+        self._waiting_by_project: dict[str, Symptom] = {}
+        for symptom in failures:
+            key, kind = _get_service(symptom.problem), symptom.problem.kind
+            if (record := state.snapshot.services.get(key)) is None:
+                continue
+            is_failed_migration = kind == "job" and not record.spec.dray.schedule
+            if is_failed_migration or (kind in REPLICA_KINDS and is_unavailable(state, key)):
+                self._by_service.setdefault(key, symptom)
+                if symptom.waits_for_data:
+                    self._waiting_by_project.setdefault(key.project, symptom)
+        self._cause_by_key = {item.key: self._find_direct_cause(item) for item in failures}
+
+    def find_root(self, symptom: Symptom) -> Symptom:
+        """Return the first cause in a chain; a failure in a circular chain is its own."""
+        root, seen = symptom, {symptom.key}
+        while (cause := self._cause_by_key[root.key]) is not None:
+            if cause.key in seen:
+                return symptom
+            seen.add(cause.key)
+            root = cause
+        return root
+
+    def _find_direct_cause(self, symptom: Symptom) -> Symptom | None:
+        began_unix_s = symptom.problem.since_unix_s or self._state.now_unix_s
+        for cause in filter(None, self._list_candidates(symptom)):
+            cause_began_unix_s = cause.problem.since_unix_s or self._state.now_unix_s
+            was_failing_before = cause_began_unix_s - began_unix_s > NOTICED_EARLIER_MAX_S
+            if cause is not symptom and not was_failing_before:
+                return cause
+        return None
+
+    def _list_candidates(self, symptom: Symptom) -> Iterator[Symptom | None]:
+        key = _get_service(symptom.problem)
+        yield from map(self._by_node.get, symptom.needed_nodes)
+        if symptom.problem.kind == "route":
+            yield self._by_service.get(key)
+        if symptom.may_follow_dependency:
+            yield from map(self._by_service.get, list_dependencies(self._state.snapshot, key))
+            # Many files declare no `depends_on` for their database.
+            yield self._waiting_by_project.get(key.project)

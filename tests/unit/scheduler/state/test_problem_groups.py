@@ -1,0 +1,206 @@
+"""One cause is one problem, below the sites that it takes down; warnings change no verdict."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from dray.cli.views.diagnosis import diagnosis_to_json
+from dray.cli.views.status_and_explain import StatusView
+from dray.cluster.node_messages import LayerDatabase, TaskLayer
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    BackupPolicy,
+    Dependency,
+    Mount,
+    MountKind,
+    NodeCondition,
+    ProjectSpec,
+)
+from dray.scheduler.features.alerts.core.messages import build_message
+from dray.scheduler.features.alerts.core.tracking import ProblemTracker
+from dray.scheduler.features.alerts.dispatcher import AlertDispatcher
+from dray.scheduler.features.alerts.loop import list_symptoms
+from dray.scheduler.features.risks.feature import _digest_layout, _Prediction
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
+from dray.scheduler.server import FEATURES
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.diagnosis import diagnose
+from dray.scheduler.state.core.interfaces import LeaderState
+from dray.scheduler.store.core.alert_records import ProblemLog
+from dray.scheduler.store.core.records import ProjectRecord, VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeReplication
+from dray.views import EtcdStatus, GetStatusResponse, Verdict
+from tests.support.builders import (
+    a_port,
+    a_record,
+    a_service,
+    a_slot,
+    a_snapshot,
+    a_task,
+    an_info,
+    node_id,
+    task_id,
+)
+
+NOW_S = 1_700_000_000.0
+DOWN = NodeCondition.DOWN
+RUNNING = AttemptReport(task_id(1), 1, AttemptState.RUNNING, started_unix_s=NOW_S - 900)
+CRASHED = replace(RUNNING, state=AttemptState.FAILED, exit_code=1, reason="connection refused")
+ETCD = [EtcdStatus(f"{an_info(n).advertise_address}:7404", n != 2) for n in (1, 2, 3)]
+
+
+def build_shop(web=RUNNING, depends_on=("db",), **second):
+    """Return shop/web on n1, and shop/db with its data on n2, whose observation is `second`."""
+    container = replace(
+        a_service().task.container, mounts=(Mount(MountKind.BIND, "/srv/db", "/data"),)
+    )
+    specs = [
+        replace(
+            a_service(replicas=1, ports=(a_port(80, 8080),)),
+            depends_on=tuple(map(Dependency, depends_on)),
+        ),
+        a_service("db", replicas=1, container=container),
+    ]
+    tasks = {1: [a_task(1, a_slot(1))], 2: [a_task(2, a_slot(1, service="db"))]}
+    nodes = {node_id(n): NodeObservation(NodeCondition.READY, 0.0, an_info(n)) for n in (1, 2)}
+    nodes[node_id(2)] = replace(nodes[node_id(2)], **second)
+    pin, notes = VolumePin("shop", "/srv/db", node_id(2)), {}
+    if second.get("condition") is DOWN:
+        pin = replace(pin, replication=VolumeReplication(is_pooled=True, problem="too old"))
+        volume = reasons.AbsentVolume("shop/data", "n2", reasons.Absence.NODE_DOWN)
+        notes["shop/db"] = (reasons.VolumeLost("db", volume, ("n1",), "", None, "", False, False),)
+    snapshot = a_snapshot(list(map(a_record, specs)), tasks)
+    snapshot = replace(
+        snapshot,
+        projects={"shop": ProjectRecord(ProjectSpec("shop"))},
+        volume_pins={VolumeKey("shop", pin.volume): pin},
+    )
+    reports = {task_id(1): web, task_id(2): replace(RUNNING, task_id=task_id(2))}
+    memory = LeaderState(ObservedState(nodes, reports), planning_notes=notes)
+    return ClusterState(snapshot, TaskIndex(snapshot), memory, NOW_S)
+
+
+def run_diagnosis(state, etcd=(), **options):
+    """Return the diagnosis from all features."""
+    return diagnose(state, list_symptoms(FEATURES, state, etcd), (), **options)
+
+
+def show(diagnosis):
+    """Return the lines of `dray status` above its facts."""
+    lines = StatusView(GetStatusResponse(), 0.0, diagnosis=diagnosis).lines()
+    return lines[: lines.index("")]
+
+
+def list_causes(diagnosis):
+    """Return the subjects of the problems that follow from no other."""
+    return [problem.subject for problem in diagnosis.problems if not problem.caused_by]
+
+
+@pytest.mark.parametrize("depends_on", [("db",), ()])
+def test_a_dead_host_is_one_problem_with_all_the_advice(depends_on):
+    """The database is its first consequence, and JSON still has an entry for each."""
+    diagnosis = run_diagnosis(build_shop(CRASHED, depends_on, condition=DOWN), ETCD)
+    lines = show(diagnosis)
+    assert lines[:2] == ["Not healthy: 1 problem. Down: shop/web:8080", "node n2 is down"]
+    effects = [line for line in lines if line.startswith("  Effect:")]
+    assert "shop/db waits for its data" in effects[0]
+    cause, *others = diagnosis_to_json(diagnosis)["problems"]
+    assert [item["command"] for item in cause["actions"]] == ["", "dray volume failover shop/data"]
+    assert [item["kind"] for item in others] == ["replicas", "replicas", "quorum", "replication"]
+    for item in others:
+        assert (item["caused_by"], item["actions"], item["next_step"]) == ("node-down n2", [], "")
+
+
+def test_a_site_that_still_runs_is_only_affected_by_its_database():
+    """It may serve some pages without it."""
+    assert show(run_diagnosis(build_shop(condition=DOWN)))[0].endswith(". Affected: shop/web:8080")
+
+
+def test_a_host_that_responds_is_not_called_down():
+    """Its database may still write, so neither a failover nor its removal is suggested."""
+    cause = run_diagnosis(build_shop(condition=DOWN, is_host_up=True)).problems[0]
+    assert cause.headline == "dray on n2 is down, but its host responds"
+    assert [action.command for action in cause.actions] == ["dray node doctor"]
+
+
+def test_failures_that_a_dead_host_does_not_explain_keep_their_own_place():
+    """These are an earlier crash, a missing image, and the etcd server of another host."""
+    since = {("replicas", "shop/web"): NOW_S - 600}
+    earlier = run_diagnosis(build_shop(CRASHED, condition=DOWN), since_by_key=since)
+    pulling = replace(RUNNING, state=AttemptState.PULLING, reason="denied")
+    for diagnosis in (earlier, run_diagnosis(build_shop(pulling, condition=DOWN))):
+        assert list_causes(diagnosis) == ["n2", "shop/web"]
+    etcd = [replace(server, is_healthy=server is not ETCD[2]) for server in ETCD]
+    assert list_causes(run_diagnosis(build_shop(condition=DOWN), etcd)) == ["n2", "etcd"]
+
+
+def test_a_project_that_sees_no_nodes_gets_the_advice_with_its_database():
+    """A tenant's diagnosis is like that."""
+    diagnosis = run_diagnosis(build_shop(CRASHED, condition=DOWN), is_wanted=lambda p: p.service)
+    assert list_causes(diagnosis) == ["shop/db"]
+    assert diagnosis.problems[0].actions[1].command == "dray volume failover shop/data"
+
+
+def test_alerts_group_late_consequences_and_ends_below_their_cause():
+    """A webhook gets each start and each end once."""
+    state, tracker, log = build_shop(CRASHED, condition=DOWN), ProblemTracker(), ProblemLog()
+    dispatcher = AlertDispatcher(SimpleNamespace(clock=None), None)
+    dispatcher.symptoms = list_symptoms(FEATURES, state, ETCD)
+    delivery = SimpleNamespace(cause_by_key={})
+
+    def write(news, known=()):
+        problems, causes = dispatcher._diagnose(state, delivery, news, known)
+        return build_message(problems, "n1", known_causes=causes)
+
+    for now_s in (0, 60):
+        log = tracker.advance(log, dispatcher.symptoms, now_s, NOW_S + now_s)
+    late = [item for item in log.problems if item.problem.service == "web"]
+    early = [item for item in log.problems if item not in late]
+    for message, effects, entries in ((write(early), 3, 4), (write(late, early), 1, 1)):
+        assert (message.title, len(message.problems)) == ("dray: n2 (node-down)", entries)
+        assert (message.text.count("Next:"), message.text.count("Effect:")) == (1, effects)
+    assert message.text.startswith("Down: shop/web:8080\n")
+    for now_s in (70, 110):
+        log = tracker.advance(log, (), now_s, NOW_S + now_s)
+    message = write(log.problems)
+    assert (message.title, len(message.problems)) == ("dray resolved: n2 (node-down)", 5)
+
+
+@pytest.mark.parametrize("target", ["offsite", ""], ids=["policy", "opt-out"])
+def test_a_database_without_a_backup_stands_beside_the_verdict(target):
+    """Other data does not."""
+    assert not run_diagnosis(build_shop()).warnings
+    state = build_shop(database_volumes=frozenset({"/srv/db"}))
+    diagnosis = run_diagnosis(state)
+    assert diagnosis.verdict is Verdict.HEALTHY
+    assert show(diagnosis)[1].endswith("/srv/db has no scheduled backup")
+    project = state.snapshot.projects["shop"]
+    spec = replace(project.spec, backups=(BackupPolicy("/srv/db", target),))
+    snapshot = replace(state.snapshot, projects={"shop": replace(project, spec=spec)})
+    assert not run_diagnosis(replace(state, snapshot=snapshot)).warnings
+
+
+@pytest.mark.parametrize(
+    ("found_ago_s", "words"), [(800, "will lose its"), (1_000, "has lost its")]
+)
+def test_a_database_in_a_container_that_is_younger_than_its_problem_was_lost(found_ago_s, words):
+    """The container started 900 s ago."""
+    layer = TaskLayer(task_id(2), databases=(LayerDatabase(path="/app/a.db", engine="SQLite"),))
+    state = build_shop(layers={task_id(2): layer})
+    symptoms = list_symptoms(FEATURES, state, ())
+    log = ProblemTracker().advance(ProblemLog(), symptoms, 0.0, NOW_S - found_ago_s)
+    state = replace(state, snapshot=replace(state.snapshot, problem_log=log))
+    assert run_diagnosis(state).problems[0].headline.startswith(f"shop/db {words}")
+
+
+def test_cached_risks_are_not_shown_after_a_node_is_lost():
+    """`dray status` falls back on them when a prediction takes too long."""
+    prediction = _Prediction(0.0, _digest_layout(build_shop()), [])
+    assert prediction.is_current(build_shop(), 60.0)
+    assert not prediction.is_current(build_shop(condition=DOWN), 60.0)
