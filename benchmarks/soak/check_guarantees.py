@@ -223,6 +223,8 @@ def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
             continue
         if timeline.operations([Kind.POWER_CUT], at, at, [start.host]) and at == container.exited:
             continue
+        if timeline.operations([Kind.HAND_OVER], at, at, [start.host]):
+            continue
         if _could_not_write(timeline, container):
             continue
         others = [other for other in timeline.serving(start.service, at) if other is not container]

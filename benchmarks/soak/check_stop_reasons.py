@@ -62,6 +62,8 @@ def _was_stopped_by_dray(timeline: Timeline, container: Container) -> bool:
     start, at = container.start, container.stopped
     if any(start.container in operation.victims for operation in timeline.all(Operation)):
         return False
+    if timeline.operations([Kind.HAND_OVER], at, at, [start.host]):
+        return False  # its host shuts down, and may lose power before it has reported the stop
     if container.signalled <= at + EVENT_DELAY_S:
         return True
     # The guard and the fence kill without the engine. Redis exits by itself on a full disk.

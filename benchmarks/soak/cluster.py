@@ -25,7 +25,7 @@ from tests.e2e.hosts import add_transfer_block
 from tests.lab import Lab
 from tests.lab.errors import LabError
 from tests.lab.host import Host
-from tests.lab.process import Process, spawn
+from tests.lab.process import Process, program_path, spawn
 from tests.lab.registry import Registry, bcrypt_hash
 from tests.lab.wait import wait_for
 
@@ -35,6 +35,7 @@ COMMAND_TIMEOUT_S: Final = 330.0  # above the longest --timeout that a command i
 TOKEN: Final = re.compile(r"DRAY-1-[A-Z2-7]+")
 _DRAY: Final = (sys.executable, "-P", "-m", "dray.cli")
 _REGISTRY_USER: Final = "shop"
+_STAND_INS: Final = "/run/soak"  # on each host, until it loses power
 _API_SOCKET: Final = "/run/soak-docker.sock"
 DOCKER_TIMEOUT_S: Final = 150  # `docker service update` has none
 # Without cached bytecode each command would compile dray, for about a second.
@@ -180,6 +181,7 @@ class Cluster:
         environment = {
             "LD_PRELOAD": str(self._clock_shift),
             "CLOCK_SHIFT_FILE": str(host.directory / "clock-shift"),
+            "PATH": f"{_STAND_INS}:{program_path()}",
             **_BYTECODE,
         }
         with (host.directory / "dray-run.log").open("ab") as log:
@@ -188,6 +190,13 @@ class Cluster:
                     [*_DRAY, "run"], stdout=log, stderr=log, cwd="/", environment=environment
                 )
             )
+
+    def announce_reboot(self, host: Host) -> None:
+        """Give a host a stand-in for `systemctl`, whose list of jobs shows a reboot."""
+        systemctl = host.outside_path(f"{_STAND_INS}/systemctl")
+        systemctl.parent.mkdir(exist_ok=True)
+        systemctl.write_text("#!/bin/sh\necho 1 reboot.target start waiting\n")
+        systemctl.chmod(0o755)
 
     def shift_clock(self, host: Host, offset_s: int) -> None:
         """Set how far the wall clock of dray's daemons on a host is off."""

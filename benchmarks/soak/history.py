@@ -46,6 +46,7 @@ class Kind(enum.StrEnum):
     BLIP = "blip"
     POWER_CUT = "power_cut"
     FAIL_OVER = "fail_over"
+    HAND_OVER = "hand_over"
     HANG_ENGINE = "hang_engine"
     EXPIRE_LOGIN = "expire_login"
     JUMP_CLOCK = "jump_clock"

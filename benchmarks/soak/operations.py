@@ -63,6 +63,7 @@ ATTEMPTS_MAX: Final = 8  # of commands that a user would repeat until they succe
 RETRY_INTERVAL_S: Final = 5.0
 RESTART_TIMEOUT_S: Final = 60.0
 FAILOVER_TIMEOUT_S: Final = 45.0
+SHUTDOWN_TIMEOUT_S: Final = 120.0
 FENCE_TIMEOUT_S: Final = 20.0
 SETTLE_TIMEOUT_S: Final = 120.0  # for the cluster to finish what an interrupted command began
 QUIET_S: Final = 10.0  # after so long without a sign of it, an operation counts as not begun
@@ -766,6 +767,23 @@ class Operator:
         with self._reserve([host for host in self._cluster.hosts if host.name in names]) as host:
             action.fields["host"] = host.name
             yield host
+
+    def _hand_over(self, action: Action) -> None:
+        """Reboot the replicated volume's host; half of the time, its power fails meanwhile."""
+        with self._target_writer(action) as host:
+            start, is_interrupted = time.time(), action.rng.random() < 0.5
+            self._cluster.announce_reboot(host)
+            for pid in _find_processes(host, r"\0dray\.cli\0run\0"):
+                os.kill(pid, signal.SIGTERM)
+            timeout_s = action.rng.uniform(1, 12) if is_interrupted else SHUTDOWN_TIMEOUT_S
+            self._await(lambda: not _find_daemon(host, "node"), timeout_s)
+            writers = self._observer.running_containers(REPLICATED)
+            has_moved = any(writer.host != host.name for writer in writers)
+            action.fields["detail"] = "handed over" if has_moved else "not handed over"
+            action.fields["succeeded"] = has_moved or is_interrupted
+            with self._powered_off(host):
+                self._cluster.sleep(action.rng.uniform(2, 45))
+            self._recorder.add(Operation(Kind.POWER_CUT, start, time.time(), host.name))
 
     def _kill_fence(self, action: Action) -> None:
         """Kill the fence beside the replicated volume's writer, which must go on."""

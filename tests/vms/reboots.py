@@ -1,4 +1,4 @@
-"""Reboots all machines with one command, under requests and commits."""
+"""Reboots one machine by hand and then all with one command, under requests and commits."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.vms.durability import INSERT, PORTS, Durability
-from tests.vms.machine import Machine
+from tests.vms.machine import BOOT_ID, Machine
 from tests.vms.shared_steps import REFUSED, expect
 
 PAUSE_S = 0.2  # between a client's requests
@@ -26,6 +26,7 @@ class Reboots(Durability):
             "allow": self._allow_addresses,
             "ways": self._try_all_ways,
             "databases": self._deploy_databases,
+            "handover": self._reboot_by_hand,
             "rolling-reboot": self._reboot_in_turn,
             "ways-again": self._try_all_ways,
         }
@@ -40,6 +41,33 @@ class Reboots(Durability):
         )
         expect("dray cluster allow" in self._outside("dray status", REFUSED), "no hint")
         self._outside("dray cluster allow && dray node ls")
+
+    def _reboot_by_hand(self) -> None:
+        machine, done = self._victim, threading.Event()
+        self._out.say(f"`systemctl reboot` on {machine.name}, which has the databases")
+        self._outside("dray node ls")
+        has_booted = f"grep -qv {machine.boot_id()} {BOOT_ID}"
+        with ThreadPoolExecutor(1) as pool:
+            commits = pool.submit(self._commit_until, done)
+            try:
+                machine.run("systemctl reboot")
+                self._wait("it is back", lambda: machine.run(has_booted, 60).returncode == 0)
+            finally:
+                done.set()
+        self._expect_commits(commits.result())
+        self._wait("all nodes are ready", self._is_ready)
+        self._expect_moves(1)
+
+    def _expect_commits(self, commits: Mapping[str, set[str]]) -> None:
+        for service, rows in commits.items():
+            expect(rows <= self._read_rows(service), f"{service} has lost acknowledged commits")
+            self._out.say(f"{service} has all {len(rows)} acknowledged commits")
+
+    def _expect_moves(self, count: int) -> None:
+        events = self._outside("dray events -p bank --tail 1000")
+        for key in PORTS:
+            moves = events.count(f"volume bank/{key} moved from")
+            expect(moves == count, f"{key} has moved {moves} times instead of {count}")
 
     def _reboot_in_turn(self) -> None:
         self._out.say("all machines reboot in turn")
@@ -58,9 +86,8 @@ class Reboots(Durability):
             runs = [(is_ok, len(list(run))) for is_ok, run in itertools.groupby(results.result())]
             self._out.say(f"requests through {machine.name}, as runs of (succeeded, count): {runs}")
             expect(len(runs) <= 3 and runs[-1][0], "a request failed apart from its own reboot")
-        for service, rows in commits.result().items():
-            expect(rows <= self._read_rows(service), f"{service} has lost acknowledged commits")
-            self._out.say(f"{service} has all {len(rows)} acknowledged commits")
+        self._expect_commits(commits.result())
+        self._expect_moves(2)
         nodes = json.loads(self._quietly("dray node ls --format json"))
         expect(all(node["availability"] == "active" for node in nodes), "a node stays drained")
         expect(len({task["node"] for task in self._tasks("hello")}) == 3, "the spread is uneven")
