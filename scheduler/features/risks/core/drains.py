@@ -49,6 +49,7 @@ def check_drain(base: Baseline) -> Steps[CheckDrainResponse]:
     waits = [
         *_list_unfinished_moves(base, nodes, movable),
         *_list_unproven_moves(base, nodes),
+        *_list_obsolete_leases(base, nodes),
         *_list_absent_managers(base, nodes, earlier),
         *_list_absent_peers(base, loss.stopped, nodes, earlier),
         *(risk.effect for risk in risks if risk.severity == UNKNOWN),
@@ -96,6 +97,17 @@ def _list_unfinished_moves(
         busy.update(f"volume {name}" for name in list_movable_volumes(base.snapshot, node_id))
     if busy:
         yield f"{join_truncated(sorted(busy), NAMES_SHOWN_MAX)} must still move or finish"
+
+
+def _list_obsolete_leases(base: Baseline, nodes: Set[NodeId]) -> Iterator[str]:
+    """Yield the volumes that have yet to give up a lease which only these drained nodes renew."""
+    drained = set(filter(base.context.is_drained, nodes))
+    for group in base.volume_groups:
+        if not base.is_ready(group.node_id) or not drained.issuperset(group.holders):
+            continue
+        leases = group.volumes[0].state.leases
+        if any(lease.witnesses and drained.issuperset(lease.witnesses) for lease in leases):
+            yield f"volume {group.display_name} must still give up its write lease"
 
 
 def _list_unproven_moves(base: Baseline, nodes: Set[NodeId]) -> Iterator[str]:

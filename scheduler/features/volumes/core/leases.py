@@ -96,7 +96,7 @@ def _could_fail_over(
     managers = [node_id for node_id, record in view.snapshot.nodes.items() if record.is_manager]
     if group.node_id in managers and len(managers) - 1 < count_needed_managers(view.snapshot):
         return False
-    return any(not view.explain_ineligible(group, node_id) for node_id in holders)
+    return not all(view.is_drained(n) or view.explain_ineligible(group, n) for n in holders)
 
 
 def count_needed_managers(snapshot: Snapshot) -> int:

@@ -1,0 +1,93 @@
+"""Where a handover takes volumes, which tasks follow, and when a lease would protect nothing."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import Availability
+from dray.scheduler.features.reboots.core.machine import RebootFacts, order_nodes
+from dray.scheduler.features.upgrades.core.facts import NodeFacts
+from dray.scheduler.features.volumes.core.handovers import choose_destinations
+from dray.scheduler.features.volumes.core.leases import choose_witnesses
+from dray.scheduler.planning.reconcile.data.handovers import follows_handover
+from dray.scheduler.planning.replication.groups import list_groups
+from dray.scheduler.store.core.volume_records import VolumeOperation
+from dray.views import Reboot, RebootPhase
+from tests.support.builders import a_service, a_slot, an_id
+from tests.unit.scheduler.features.volumes.builders import (
+    DATA,
+    N1,
+    N2,
+    N3,
+    N4,
+    cluster,
+    group_of,
+    protected,
+    service,
+    with_managers,
+    with_record,
+    with_store,
+)
+
+
+def choose(view, **options):
+    """Return the destination of each group."""
+    groups = list_groups(view.snapshot)
+    return list(choose_destinations(view, groups, {g.key: () for g in groups}, **options).values())
+
+
+def test_the_groups_of_a_project_go_to_a_common_holder():
+    """Each one alone would take its first holder."""
+    view = cluster(service(), service("web", ("wal",)))
+    pins = zip(view.snapshot.volume_pins.items(), ((N2, N3), (N4, N3)), strict=True)
+    changed = {
+        key: replace(pin, replication=replace(pin.replication, holders=holders))
+        for (key, pin), holders in pins
+    }
+    assert choose(with_store(view, volume_pins=changed)) == [N3, N3]
+
+
+@pytest.mark.parametrize(
+    ("pending", "expected"), [((N1, N3), N2), ((N1, N2, N3), N4), ((N1, N2, N3, N4), N2)]
+)
+def test_a_rolling_reboot_moves_a_volume_to_a_rebooted_node(pending, expected):
+    """The holder remains the fallback."""
+    view = with_store(protected(), reboot=Reboot(an_id(1), RebootPhase.DRAINING, pending))
+    assert (choose(view), choose(view, holders_only=True)) == ([expected], [N2])
+
+
+def test_a_node_reboots_after_the_holder_of_its_volume():
+    """That holds even if the holder is the leader."""
+    nodes = [NodeFacts(N1, "n1"), NodeFacts(N2, "n2", is_manager=True, is_leader=True)]
+    facts = RebootFacts(None, {}, drain_targets={N1: [{N2}]})
+    assert [node.name for node in order_nodes(nodes, facts)] == ["n2", "n1"]
+
+
+def test_a_task_follows_a_moving_volume_unless_it_would_leave_files_behind():
+    """It also stays while the node has not reported its volumes."""
+    view, slot = cluster(service(), a_service("web")), a_slot(1, "web")
+    node = replace(view.observed.nodes[N1], has_reported_all_volumes=True)
+    assert not follows_handover(view.snapshot, N1, node, slot)
+    pin = replace(view.snapshot.volume_pins[DATA], operation=VolumeOperation("a", "move", "step"))
+    moving = replace(view.snapshot, volume_pins={DATA: pin})
+    assert follows_handover(moving, N1, node, slot)
+    assert not follows_handover(moving, N1, replace(node, anonymous_data={(slot, "/a")}), slot)
+    assert not follows_handover(moving, N1, replace(node, has_reported_all_volumes=False), slot)
+
+
+@pytest.mark.parametrize(
+    ("view", "has_lease"),
+    [
+        (with_managers(protected(), N1, N2), False),
+        (with_managers(protected(), N1, N2, store_signer=""), True),
+        (with_managers(protected(), N1, N2, N3), True),
+        (with_managers(protected(), N2, N3), True),
+        (with_record(protected(), N2, availability=Availability.DRAIN), False),
+    ],
+    ids=["two managers", "external etcd", "three managers", "on a worker", "drained holder"],
+)
+def test_only_a_volume_that_could_fail_over_has_a_lease(view, has_lease):
+    """Otherwise the loss of a witness would stop its writer for nothing."""
+    assert bool(choose_witnesses(view, group_of(view), (N2,), (), ())) == has_lease
