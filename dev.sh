@@ -19,7 +19,7 @@ help() {
 usage: ./dev.sh VERB [ARGUMENTS]
 
   demo      a cluster on this machine, a Compose project on it, failures, and the end (--keep)
-  test      all tests, as in CI (--fast, --layer NAME, --coverage, --bundle, -- PYTEST ARGUMENTS)
+  test      the main suite (--all, --rest, --fast, --layer NAME, --coverage, -- PYTEST ARGUMENTS)
   lint      format and mend what can be mended, then run the static layers
   proto     generate the code of the wire contract, then check its rules
   clients   generate and build the Go and TypeScript clients (go, typescript); needs Go, npm

@@ -10,6 +10,7 @@ from hypothesis import HealthCheck, settings
 pytest_plugins = [
     "tests.support.plugins.guard",
     "tests.support.plugins.report",
+    "tests.support.plugins.suites",
     "tests.texts.plugin",
     "tests.support.plugins.coverage_exclusions",
     "tests.lab.fixtures",

@@ -12,7 +12,8 @@ from typing import Final
 
 import coverage
 
-from tests.tools.runner import COVERAGE, NOTE
+from tests.tools.layers import COVERAGE
+from tests.tools.runner import NOTE
 
 DETAILS: Final = Path(".dev/coverage.txt")
 

@@ -1,10 +1,8 @@
-"""Runs the layers of tests in order, prints a line for each and a final count.
+"""Runs the layers of tests, prints a line for each and a final count.
 
-`python -m tests.tools.runner [--fast] [--layer NAME]... [--bundle [FILE]] [-- PYTEST ARGUMENTS]`
+`python -m tests.tools.runner [--all | --rest | --fast] [--layer NAME]... [-- PYTEST ARGUMENTS]`
 
-Two parts that test real daemons run at a time; more would make them miss their deadlines on two
-cores. They often wait, so two others run beside them, at a lower priority unless they need root.
-The soak test starts when the other tests have ended. What a layer starts and does not end is
+Parts that need no root have a lower priority beside labs. What a layer starts and does not end is
 ended here and fails the run. A layer that runs no test fails, and so does a skipped test that
 `[tool.dray.skips]` of pyproject.toml does not list.
 """
@@ -14,7 +12,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import fcntl
-import functools
+import itertools
 import json
 import os
 import re
@@ -22,9 +20,9 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor, wait
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final
 
@@ -32,11 +30,10 @@ import psutil
 
 from tests.lab import Lab, LabError, bundle
 from tests.lab.state import DEFAULT_STATE_DIRECTORY, state_directory
-from tests.tools import process_cleanup
+from tests.support.plugins.suites import Suite
+from tests.tools import process_cleanup, schedule
+from tests.tools.layers import COVERAGE, LAYERS, Layer
 
-PYTHON: Final = sys.executable
-BIN: Final = Path(sys.executable).parent
-AT_ONCE: Final = 2
 BACKGROUND_NICENESS: Final = 7  # a fifth of the usual share of a busy CPU
 # Linux shares the CPU between sessions first (autogroups), and each layer has its own session.
 LOWER_PRIORITY: Final = (
@@ -44,17 +41,6 @@ LOWER_PRIORITY: Final = (
     *(f'(echo {BACKGROUND_NICENESS} >/proc/self/autogroup) 2>/dev/null; exec "$@"', "sh"),
 )
 NOTE: Final = "note: "  # how a line begins that is shown although all is well
-MAKE_RELEASES: Final = "import sys; from tests.lab import releases; sys.exit(releases.main())"
-SOAK_ARGUMENTS: Final = ("--seed", "58", "--minutes", "2", "--logs", ".dev/soak")
-SOURCES: Final = ("dray", "proto")  # dray has links to the programs
-SCRIPTS: Final = (
-    *("dev.sh", ".ci/run", ".ci/fresh"),
-    *(f"packaging/scripts/{name}" for name in ("preinst", "postinst", "prerm")),
-    "dray/bundle/builder/files/launcher",
-    "cli/workflows/remote/host.sh",
-    "tests/vms/tour.sh",
-    *(f"packaging/github-action/{name}.sh" for name in ("install", "deploy")),
-)
 FAST_ARGUMENTS: Final = ("-m", "not slow and not unmeasured", "--hypothesis-profile=fast")
 FAST_BYTECODE_CACHE: Final = Path(".dev/bytecode")
 LAYER_ALIASES: Final = {"house": "conventions"}
@@ -66,42 +52,6 @@ PROGRESS_INTERVAL_S: Final = 60.0
 # Locked itself: every user may, no file is left over, and systems in chroots share it with us.
 MACHINE_LOCK: Final = Path("/sys/fs/cgroup")
 MACHINE_LOCK_WAIT_S: Final = 3600.0
-
-
-@dataclass(frozen=True, slots=True)
-class Layer:
-    """One layer.
-
-    Attributes:
-        name: What a summary line and `--layer` call it.
-        command: What to run; for a layer of tests the folder, see `is_pytest`.
-        limit_s: After this long it is ended and has failed.
-        is_pytest: Whether it counts tests, or is one check that passes or fails.
-        is_static: Whether `--static` runs it.
-        is_fast: Whether `--fast` runs it.
-        is_optional: Whether it runs only when `--layer` names it, and so never in CI.
-        needs_root: Whether it runs as root.
-        has_labs: Whether it starts hosts with engines.
-        is_in_process: Whether its part without labs runs dray inside the test's process. That part
-            does not count as one that tests real daemons.
-        part: Which part of the layer it is. The parts share a name and a summary line.
-        usual_s: Roughly how long it takes; the longest parts start first.
-        after: The layers that must end before it starts, if they are chosen too.
-    """
-
-    name: str
-    command: Callable[[], list[str]]
-    limit_s: float = 900.0
-    is_pytest: bool = False
-    is_static: bool = False
-    is_fast: bool = False
-    is_optional: bool = False
-    needs_root: bool = False
-    has_labs: bool = False
-    is_in_process: bool = False
-    part: str = ""
-    usual_s: float = 0.0
-    after: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -127,118 +77,6 @@ class Outcome:
             f"{self.layer.name:<15} {self.passed:>5} passed {self.failed:>4} failed "
             f"{self.skipped:>4} skipped {self.seconds:>8.1f} s"
         )
-
-
-def _static(name: str, *command: str) -> Layer:
-    return Layer(name, lambda: list(command), is_static=True, is_fast=True)
-
-
-def _mypy() -> list[str]:
-    """Check as the Python that runs: packages installed for it may be typed for it only."""
-    present = [name for name in SOURCES if any(Path(name).rglob("*.py"))]
-    version = "{}.{}".format(*sys.version_info)
-    return [str(BIN / "mypy"), "--no-error-summary", "--python-version", version, *present]
-
-
-def _tests(name: str, limit_s: float, *, fast: bool = False, root: bool = False) -> Layer:
-    return Layer(
-        name,
-        lambda: [PYTHON, "-m", "pytest", "-q", f"tests/{name}"],
-        limit_s=limit_s,
-        is_pytest=True,
-        is_static=name == "conventions",
-        is_fast=fast,
-        needs_root=root,
-    )
-
-
-def _split_off_labs(layer: Layer, labs: dict[str, float]) -> list[Layer]:
-    """Split a layer of tests into parts, so that they can run side by side.
-
-    Args:
-        layer: The whole layer. What `labs` does not name stays together in a last part.
-        labs: The paths below its directory that start labs, each with its usual seconds.
-    """
-    *pytest, directory = layer.command()
-    paths = {name: f"{directory}/{name}" for name in labs if Path(directory, name).exists()}
-    parts = [
-        replace(
-            layer,
-            command=functools.partial(list, (*pytest, path)),
-            has_labs=True,
-            part=Path(name).stem,
-            usual_s=labs[name],
-        )
-        for name, path in paths.items()
-    ]
-    rest = (*pytest, directory, *(f"--ignore={path}" for path in paths.values()))
-    return [*parts, replace(layer, command=functools.partial(list, rest))]
-
-
-# Measuring doubles a layer's CPU time on Python 3.11, so only the unit layer is measured, and only
-# on request.
-COVERAGE: Final = Layer(
-    "coverage",
-    lambda: [PYTHON, "-m", "tests.tools.coverage_report"],
-    limit_s=900,
-    after=("unit",),
-    is_optional=True,
-)
-LAYERS: Final = (
-    # The file systems of other Debian releases, for hosts of the lab: fetched while others compute.
-    Layer(
-        "releases",
-        lambda: [PYTHON, "-c", MAKE_RELEASES],
-        limit_s=900,
-        needs_root=True,
-    ),
-    _static("format", str(BIN / "ruff"), "format", "--check", "--quiet", "--diff", "."),
-    _static("lint", str(BIN / "ruff"), "check", "--quiet", "--output-format=concise", "."),
-    Layer("types", _mypy, limit_s=2700, is_static=True, is_fast=True),
-    _static("imports", PYTHON, "-m", "tests.tools.import_contracts"),
-    # Lint, format, compatibility with the baseline, and the generated code.
-    _static("proto", PYTHON, "proto/generate.py", "--check"),
-    replace(_static("shell", "shellcheck", "--severity=style", *SCRIPTS), is_fast=False),
-    _tests("conventions", 4500, fast=True),
-    replace(_tests("unit", 4500, fast=True), usual_s=300),
-    _tests("property", 4500, fast=True),
-    _tests("simulation", 4500),
-    COVERAGE,
-    *_split_off_labs(
-        replace(_tests("contract", 2700, root=True), usual_s=600, is_in_process=True),
-        {"runtime": 80},
-    ),
-    replace(_tests("compatibility", 900, root=True), has_labs=True, usual_s=80),
-    *_split_off_labs(
-        replace(_tests("integration", 1800, root=True), usual_s=280),
-        {"network": 500, "cli": 290, "lab": 150, "runtime": 140, "store/test_etcd_network.py": 20},
-    ),
-    *_split_off_labs(
-        replace(_tests("e2e", 4500, root=True), has_labs=True, usual_s=300),
-        {"operating": 1200, "commands": 600},
-    ),
-    Layer(
-        "soak",
-        lambda: [PYTHON, "-m", "benchmarks.soak", *SOAK_ARGUMENTS],
-        limit_s=1200,
-        needs_root=True,
-        has_labs=True,
-        after=(  # it needs most of the CPU
-            *("types", "conventions", "unit", "property", "simulation"),
-            *("contract", "compatibility", "integration", "e2e"),
-        ),
-    ),
-    Layer(
-        "builds",
-        lambda: [PYTHON, "-m", "tests.lab", "build"],
-        limit_s=7200,
-        is_optional=True,
-        needs_root=True,
-    ),
-    replace(
-        _tests("upstream", 7200, root=True), is_optional=True, has_labs=True, after=("builds",)
-    ),
-)
 
 
 class Run:
@@ -279,6 +117,8 @@ class Run:
             self.environment["PYTHONPYCACHEPREFIX"] = str(FAST_BYTECODE_CACHE.resolve())
         self.environment.pop("PYTHONDONTWRITEBYTECODE", None)
         self.running: set[subprocess.Popen[bytes]] = set()
+        self.durations_s: dict[str, float] = {}  # of the parts that have ended
+        self._numbers = itertools.count()
         self._logs_by_part: dict[str, Path] = {}  # of the parts that are running
 
     def describe_progress(self) -> str:
@@ -292,15 +132,15 @@ class Run:
     def layer(self, layer: Layer, *, in_background: bool = False) -> Outcome:
         """Run one layer to its end; in the background it has a lower CPU priority."""
         outcome = Outcome(layer)
-        base = self.folder / f"{layer.name}{layer.part[:4]}"  # short: socket paths lie below it
+        base = self.folder / f"{layer.name}{next(self._numbers)}"  # short, for socket paths
         report, log = base.with_suffix(".json"), base.with_suffix(".log")
         command = self._command(layer, report, in_background)
         start_s = time.monotonic()
-        name = f"{layer.name}/{layer.part}".rstrip("/")
+        name = layer.full_name
         self._logs_by_part[name] = log
         status = self._wait(layer, command, log, outcome)
         del self._logs_by_part[name]
-        outcome.seconds = time.monotonic() - start_s
+        outcome.seconds = self.durations_s[name] = time.monotonic() - start_s
         outcome.output = log.read_text(errors="replace") if log.exists() else ""
         if layer.is_pytest:
             _count(outcome, report, status)
@@ -427,35 +267,42 @@ def _framed(outcome: Outcome) -> str:
     return f"--- {name}: output\n{outcome.output.rstrip()}\n--- {name}: end of output"
 
 
-def _start_order(layer: Layer) -> tuple[bool, bool, float]:
-    """Sort layers that wait for others last, and those that need root first."""
-    return bool(layer.after), not layer.needs_root, -layer.usual_s
-
-
-def run_layers(run: Run, layers: list[Layer]) -> Iterator[Outcome]:
-    """Yield the outcome of every layer, in order, each as soon as it and those before it ended."""
-    has_labs = any(layer.has_labs for layer in layers)
-    futures: dict[str, list[Future[Outcome]]] = {layer.name: [] for layer in layers}
-    with ThreadPoolExecutor(AT_ONCE) as daemon_pool, ThreadPoolExecutor(AT_ONCE) as other_pool:
-
-        def run_in_turn(layer: Layer) -> Outcome:
-            wait([future for name in layer.after for future in futures.get(name, ())])
-            return run.layer(layer, in_background=has_labs and not layer.needs_root)
-
+def _run_parts(run: Run, parts: list[Layer]) -> Iterator[Outcome]:
+    """Start the parts in this order as cores become free, and yield each one's outcome."""
+    has_labs = any(part.has_labs for part in parts)
+    cores = len(os.sched_getaffinity(0))
+    waiting = list(parts)
+    running: dict[Future[Outcome], Layer] = {}
+    start_s = reported_s = time.monotonic()
+    with ThreadPoolExecutor(cores + schedule.DAEMON_PARTS_MAX) as pool:
         try:
-            for layer in sorted(layers, key=_start_order):
-                has_daemons = layer.is_pytest and layer.needs_root and not layer.is_in_process
-                pool = daemon_pool if has_daemons or layer.has_labs else other_pool
-                futures[layer.name].append(pool.submit(run_in_turn, layer))
-            everything = [future for parts in futures.values() for future in parts]
-            for parts in futures.values():
-                while wait(parts, PROGRESS_INTERVAL_S if has_labs else None).not_done:
-                    ended = f"{sum(future.done() for future in everything)} of {len(everything)}"
-                    print(f"({ended} parts ended; running: {run.describe_progress()})", flush=True)
-                yield _merge([future.result() for future in parts])
+            while waiting or running:
+                while part := schedule.choose_next(waiting, running.values(), cores):
+                    waiting.remove(part)
+                    in_background = has_labs and not part.needs_root
+                    running[pool.submit(run.layer, part, in_background=in_background)] = part
+                now_s = time.monotonic()
+                if now_s >= reported_s + PROGRESS_INTERVAL_S:
+                    reported_s = now_s
+                    state = f"{(now_s - start_s) / 60:.0f} min, {len(waiting)} parts waiting"
+                    print(f"({state}; running: {run.describe_progress()})", flush=True)
+                timeout_s = reported_s + PROGRESS_INTERVAL_S - now_s
+                for future in wait(running, timeout_s, FIRST_COMPLETED).done:
+                    del running[future]
+                    yield future.result()
         except BaseException:
             run.stop()  # or the pool would wait for what still runs
             raise
+
+
+def run_layers(run: Run, parts: list[Layer]) -> Iterator[Outcome]:
+    """Yield the outcome of every layer as soon as its last part has ended."""
+    ended: dict[str, list[Outcome]] = {part.name: [] for part in parts}
+    for outcome in _run_parts(run, parts):
+        name = outcome.layer.name
+        ended[name].append(outcome)
+        if len(ended[name]) == sum(part.name == name for part in parts):
+            yield _merge(ended[name])
     if left := run.end_left_over():  # one of them did, and nobody knows which
         outcome = Outcome(Layer("left running", list))
         for text in left:
@@ -529,8 +376,8 @@ def _locked(number: int) -> bool:
     return True
 
 
-def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
-    """Return the chosen layers, the arguments for pytest, and whether `--fast` was given."""
+def _options(arguments: list[str]) -> tuple[list[Layer], list[str], argparse.Namespace]:
+    """Return the chosen parts in their start order, the arguments for pytest, and the options."""
     own, _, extra = _split(arguments)
     parser = argparse.ArgumentParser(prog="./dev.sh test", description="Run the layers.")
     names = list(dict.fromkeys(layer.name for layer in LAYERS))
@@ -541,21 +388,33 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
         choices=names,
         help="only this; repeatable",
     )
-    parser.add_argument("--fast", action="store_true", help="quick checks that need only Python")
+    scope = parser.add_mutually_exclusive_group()
+    scope.add_argument("--all", action="store_true", help="the main suite and the rest")
+    scope.add_argument("--rest", action="store_true", help="what the main suite leaves out")
+    parser.add_argument("--record", action="store_true", help="update the parts' durations")
+    scope.add_argument("--fast", action="store_true", help="quick checks that need only Python")
     parser.add_argument("--coverage", action="store_true", help="add the unit tests' coverage")
     parser.add_argument("--static", action="store_true", help="static layers only")
     parser.add_argument(
         "--bundle", nargs="?", const="", metavar="FILE", help="run e2e from it (default: build one)"
     )
     options = parser.parse_args(own)
+    is_selection = options.layer or options.fast or options.static
+    options.suite = Suite.REST if options.rest else Suite.MAIN
+    if options.all or (is_selection and not options.rest):
+        options.suite = None
+    else:
+        extra = [f"--suite={options.suite}", *extra]
+    if options.record and (options.all or is_selection):
+        parser.error("--record needs one whole suite: give it alone, or with --rest")
     if options.bundle is not None:
         if options.layer != ["e2e"]:
             parser.error("--bundle needs --layer e2e, and no other layer")
         _choose_bundle(options.bundle)
     named = set(options.layer or (layer.name for layer in LAYERS if not layer.is_optional))
     if options.coverage or COVERAGE.name in named:
-        if options.fast or options.static:
-            parser.error("coverage needs all unit tests: leave out --fast and --static")
+        if options.fast or options.static or options.rest:
+            parser.error("coverage needs all unit tests: leave out --fast, --static and --rest")
         named |= {COVERAGE.name, *COVERAGE.after}
     if "upstream" in named:
         named.add("builds")  # a first build would exceed a test's timeout
@@ -565,8 +424,9 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
         if layer.name in named
         and (not options.fast or layer.is_fast)
         and (not options.static or layer.is_static)
+        and (not options.suite or options.suite in layer.suites)
     ]
-    return chosen, extra, options.fast
+    return schedule.sort_parts(chosen, schedule.read_durations(options.suite)), extra, options
 
 
 def _choose_bundle(name: str) -> None:
@@ -592,7 +452,7 @@ def _interrupted(number: int, _frame: object) -> None:
 
 def main(arguments: list[str]) -> int:
     """Run what the arguments choose; return the exit status."""
-    layers, extra, is_fast = _options(arguments)
+    layers, extra, options = _options(arguments)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _interrupted)
     process_cleanup.adopt_orphans()
@@ -600,7 +460,7 @@ def main(arguments: list[str]) -> int:
         process_cleanup.end_stale() + process_cleanup.remove_stale_folders() + sweep_labs(layers)
     ):
         print(f"left by an earlier run, now ended: {text}", flush=True)
-    run = Run(extra, has_coverage=COVERAGE in layers, is_fast=is_fast)
+    run = Run(extra, has_coverage=COVERAGE in layers, is_fast=options.fast)
     outcomes: list[Outcome] = []
     status = 130
     try:
@@ -609,6 +469,8 @@ def main(arguments: list[str]) -> int:
                 outcomes.append(outcome)
                 _show(outcome)
         status = int(any(outcome.failed for outcome in outcomes) or not outcomes)
+        if options.record:
+            schedule.record_durations(options.suite, run.durations_s)
     except KeyboardInterrupt:
         print("interrupted", flush=True)
     finally:

@@ -40,7 +40,7 @@ from benchmarks.soak.history import (
 from benchmarks.soak.plan import list_reachable, plan_lanes
 from benchmarks.soak.timeline import Timeline
 from benchmarks.soak.volume_inspection import read_ledger
-from tests.tools.runner import SOAK_ARGUMENTS
+from tests.tools.layers import SOAK_ARGUMENTS
 
 HOSTS = [f"host{number}" for number in range(1, 6)]
 RUN = Run(100, 400, 420, HOSTS, HOSTS[:3], ["web-1"])

@@ -1,0 +1,57 @@
+"""The two suites together run every test, and the runner keeps no more parts busy than cores."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.support.plugins import suites
+from tests.tools import schedule
+from tests.tools.layers import LAYERS
+
+PARTS = [part for part in LAYERS if not part.is_optional]
+
+
+def is_run_by(path, part):
+    _, _, _, _, top, *flags = part.command()
+    ignored = [flag.removeprefix("--ignore=") for flag in flags]
+    return path.is_relative_to(top) and not any(path.is_relative_to(name) for name in ignored)
+
+
+def test_every_test_is_in_one_part_which_runs_in_its_suite():
+    parts = [part for part in PARTS if part.is_pytest]
+    for layer in {part.name for part in parts}:
+        for path in Path("tests", layer).rglob("test_*.py"):
+            (part,) = (part for part in parts if part.name == layer and is_run_by(path, part))
+            names = re.findall(r"def (test_\w+)", path.read_text())
+            chosen = {suites.choose_suite(path, name, seed) for name in names for seed in (0, 999)}
+            assert chosen <= part.suites, path
+
+
+def test_every_test_that_the_guarantees_name_is_in_the_main_suite():
+    named = set(re.findall(r"`(test_\w+)`", suites.GUARANTEES.read_text()))
+    cited = suites.read_cited_tests()
+    assert named == {name for _, name in cited}
+    assert {suites.choose_suite(path, name) for path, name in cited} == {suites.Suite.MAIN}
+
+
+@pytest.mark.parametrize("cores", [1, 2, 8])
+def test_all_parts_start_within_the_limits_and_the_soak_test_runs_alone(cores):
+    waiting, running = schedule.sort_parts(PARTS, schedule.read_durations(None)), []
+    while waiting:
+        while part := schedule.choose_next(waiting, running, cores):
+            assert part.name != "soak" or not any(other.is_pytest for other in running + waiting)
+            waiting.remove(part)
+            running.append(part)
+        daemon_parts = sum(part.has_daemons for part in running)
+        assert sum(part.has_labs for part in running) <= 2
+        assert len(running) - daemon_parts + daemon_parts // 2 <= cores
+        running.pop(0)
+
+
+def test_the_longest_part_starts_first_unless_one_has_no_recorded_duration():
+    short, long, new, *_ = (part for part in PARTS if part.name == "unit")
+    durations_s = {short.full_name: 1, long.full_name: 2}
+    assert schedule.sort_parts([short, long, new], durations_s) == [new, long, short]
