@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+from benchmarks.applications.differences import format_differences
 from tests.tools.manual import (
     api,
     capabilities,
@@ -31,6 +32,7 @@ MAN: Final = DOCS.parent / "packaging/man/dray.1"
 TABLES: Final[Mapping[str, Callable[[], str]]] = {
     "api.calls": api.calls,
     "api.objects": api.objects,
+    "applications.differences": format_differences,
     "capabilities": capabilities.render_table,
     "commands.all": commands.all_commands,
     "commands.compose": commands.compose_flags,
