@@ -12,6 +12,7 @@ from dray.cli.base.arguments import add_actions, add_format_flag, add_timeout_fl
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.workflows.remote.flags import add_node_add_arguments, validate_node_add_arguments
+from dray.cluster.fixed_phrases import ANONYMOUS_VOLUME
 from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
@@ -223,7 +224,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
             predict = partial(predict_drain_problems, node=node)
             problems = context.call(predict) if is_drained else DrainProblems()
             warnings = _update_node(context, node, availability=wanted)
-            if any("anonymous volume" in warning for warning in warnings):  # printed already
+            if any(ANONYMOUS_VOLUME in warning for warning in warnings):  # printed already
                 problems = problems._replace(data_left_behind_warning="")
             effect = f" ({_EFFECT_BY_AVAILABILITY[name]})" if context.out.isatty() else ""
             print(f"node {node}: {wanted.name.lower()}{effect}", file=context.out)

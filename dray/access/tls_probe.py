@@ -16,6 +16,7 @@ from typing import Final
 from dray.access.identity import CA_ORGANIZATION_NAME
 from dray.addresses import HostPort
 from dray.clock import SystemClock
+from dray.cluster.fixed_phrases import NO_RESPONSE
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.tls import Tls
 
@@ -95,7 +96,7 @@ def _connect(address: HostPort) -> socket.socket:
         if isinstance(error, ConnectionRefusedError):
             reason = "refuses connections: no scheduler runs there"
         elif isinstance(error, TimeoutError):
-            reason = "does not respond"
+            reason = NO_RESPONSE
         else:
             reason = f"cannot be reached: {error.strerror or error}"
         raise Unavailable(
@@ -121,7 +122,7 @@ def _fetch_server_certificate(address: HostPort) -> bytes:
 
 def _make_stalled_error(address: HostPort) -> DrayError:
     return HandshakeStalled(
-        f"{address} accepts connections, but does not respond",
+        f"{address} accepts connections, but {NO_RESPONSE}",
         retryable=False,
         hint="retry; if it lasts, check the load and the scheduler's log on that host",
     )

@@ -600,4 +600,5 @@ def _check_services_exist(project: ProjectSpec, names: Iterable[str]) -> None:
         raise UsageError(
             f"there is no service {unknown[0]!r} in project {project.name}",
             hint=f"its services: {', '.join(known) or 'none'}",
+            context={"missing": "service"},
         )

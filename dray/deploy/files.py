@@ -82,6 +82,7 @@ def build_load_request(
             raise UsageError(
                 f"there is no {DEFAULT_FILE_NAMES[0]} in {base} or above it",
                 hint="name a Compose file with -f",
+                context={"missing": "file"},
             )
     if "-" in paths or paths[0].startswith(PIPE_PATH_PREFIXES):
         if not directory:

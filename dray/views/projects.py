@@ -453,6 +453,10 @@ class Service:
         estimate: What one task needs; None: the scheduler is older.
         awaits_ports: Whether a task without a health check has yet to listen on a port that its
             clients need.
+        has_only_port_problems: Whether each of `problems` is about a port that a node does not
+            publish. None: the scheduler is older, and does not set `awaited_jobs` either.
+        awaited_jobs: While its start or update is held: the services that must complete first; at
+            most 100.
     """
 
     record: ServiceRecord
@@ -467,6 +471,8 @@ class Service:
     unpublished_nodes: int = 0
     estimate: ResourceEstimate | None = None
     awaits_ports: bool = False
+    has_only_port_problems: bool | None = None
+    awaited_jobs: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,6 +66,8 @@ class Task:
             the scheduler is older.
         urls: The URLs of its service's first 4 ingress routes. Empty: none, or the scheduler is
             older.
+        is_queued: Of a slot without a task: it waits for a dependency, a volume operation or its
+            turn, so no node has refused it. None: it has a task, or the scheduler is older.
     """
 
     slot: SlotKey
@@ -88,6 +90,7 @@ class Task:
     is_replaced: bool = False
     job_result: JobResult | None = None
     urls: tuple[str, ...] = ()
+    is_queued: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

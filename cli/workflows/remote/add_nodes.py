@@ -46,6 +46,7 @@ from dray.cli.workflows.remote.setup_steps import (
 from dray.cli.workflows.remote.ssh import STEP_TIMEOUT_S, read_steps
 from dray.client import Client
 from dray.clock import SystemClock
+from dray.cluster.fixed_phrases import NO_RESPONSE
 from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL, is_mesh_address
 from dray.cluster.ports import API_PORT
 from dray.errors import DrayError, FailedPrecondition
@@ -356,7 +357,7 @@ class _Addition:
         try:
             await self._setup.run(host, "run_to_end", "join_cluster", token, *arguments)
         except FailedPrecondition as error:
-            is_blocked = "does not respond" in error.message
+            is_blocked = NO_RESPONSE in error.message
             if is_blocked and self._missed:
                 error.hint = self._describe_missed()
             elif is_blocked and not (args.manager or args.behind_nat):

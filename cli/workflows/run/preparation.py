@@ -65,7 +65,7 @@ def prepare_run(args: argparse.Namespace, context: Context) -> PreparedRun:
         try:
             deployment = _load_files(args, context)
         except UsageError as error:
-            if needs_files or not error.message.startswith("there is no "):  # file, or service
+            if needs_files or error.context.get("missing") not in ("file", "service"):
                 raise
             problem = error
         except InvalidCompose as error:  # with -p alone, the file may be another project's

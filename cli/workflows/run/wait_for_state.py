@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.terminal.status_line import StatusLine
+from dray.cluster import older_wording
 from dray.errors import FailedPrecondition
 from dray.model import AttemptState, DependencyCondition, Health
 from dray.utils.timeouts import cancel_and_wait
@@ -86,7 +87,7 @@ async def wait_for_state(
 
 
 def _check_may_start(run: PreparedRun, task: Task, failure: str) -> None:
-    is_waiting = task.reason.startswith("waits for ")
+    is_waiting = older_wording.is_queued(task.reason) if task.is_queued is None else task.is_queued
     if failure and is_waiting:
         raise FailedPrecondition(
             f"a dependency has failed: {failure}", hint="see `dray logs`, or add --no-deps"

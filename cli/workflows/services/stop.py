@@ -16,6 +16,7 @@ from dray.cli.workflows.services.selection import (
     note_discarded_files,
     select_services,
 )
+from dray.cluster import older_wording
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
@@ -119,7 +120,8 @@ async def _scale_to_zero(
         reply = await client.scale_services(project, replicas, write, is_stop=True)
     except FailedPrecondition as error:
         others = {name: specs[name] for name in replicas if not specs[name].dray.schedule}
-        if len(others) == len(replicas) or "only replicated services" not in error.message:
+        has_schedules = len(others) < len(replicas)
+        if not (has_schedules and older_wording.refuses_to_suspend_schedules(error.message)):
             raise
         for name in sorted(replicas.keys() - others.keys()):
             context.warn(f"{name} keeps its schedule: upgrade the managers to suspend it")

@@ -2459,6 +2459,8 @@ class Service(_message.Message):
     UNPUBLISHED_NODES_FIELD_NUMBER: _builtins.int
     ESTIMATE_FIELD_NUMBER: _builtins.int
     AWAITS_PORTS_FIELD_NUMBER: _builtins.int
+    HAS_ONLY_PORT_PROBLEMS_FIELD_NUMBER: _builtins.int
+    AWAITED_JOBS_FIELD_NUMBER: _builtins.int
     desired: _builtins.int
     """Slots asked for; of a global service, nodes that fit."""
     is_converged: _builtins.bool
@@ -2480,6 +2482,10 @@ class Service(_message.Message):
     """Ready nodes that refuse one of its ports in ingress mode, or have not confirmed them."""
     awaits_ports: _builtins.bool
     """Whether a task without a health check has yet to listen on a port that its clients need."""
+    has_only_port_problems: _builtins.bool
+    """Whether each of `problems` is about a port that a node does not publish. Absent: the scheduler
+    is older, and does not set `awaited_jobs` either.
+    """
     @_builtins.property
     def record(self) -> _state_pb2.ServiceRecord:
         """The revision asked for."""
@@ -2500,6 +2506,10 @@ class Service(_message.Message):
     def estimate(self) -> Global___ResourceEstimate:
         """What one task needs; absent: the scheduler is older."""
 
+    @_builtins.property
+    def awaited_jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """While its start or update is held: the services that must complete first; at most 100."""
+
     def __init__(
         self,
         *,
@@ -2515,12 +2525,16 @@ class Service(_message.Message):
         unpublished_nodes: _builtins.int = ...,
         estimate: Global___ResourceEstimate | None = ...,
         awaits_ports: _builtins.bool = ...,
+        has_only_port_problems: _builtins.bool | None = ...,
+        awaited_jobs: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["estimate", b"estimate", "record", b"record", "rollout", b"rollout"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_only_port_problems", b"_has_only_port_problems", "estimate", b"estimate", "has_only_port_problems", b"has_only_port_problems", "record", b"record", "rollout", b"rollout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_ports", b"awaits_ports", "blocked_reason", b"blocked_reason", "desired", b"desired", "estimate", b"estimate", "failed", b"failed", "is_converged", b"is_converged", "problems", b"problems", "record", b"record", "rollout", b"rollout", "slots", b"slots", "unpublished_nodes", b"unpublished_nodes", "watched_until_unix_s", b"watched_until_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_only_port_problems", b"_has_only_port_problems", "awaited_jobs", b"awaited_jobs", "awaits_ports", b"awaits_ports", "blocked_reason", b"blocked_reason", "desired", b"desired", "estimate", b"estimate", "failed", b"failed", "has_only_port_problems", b"has_only_port_problems", "is_converged", b"is_converged", "problems", b"problems", "record", b"record", "rollout", b"rollout", "slots", b"slots", "unpublished_nodes", b"unpublished_nodes", "watched_until_unix_s", b"watched_until_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__has_only_port_problems: _TypeAlias = _typing.Literal["has_only_port_problems"]  # noqa: Y015
+    _WhichOneofArgType__has_only_port_problems: _TypeAlias = _typing.Literal["_has_only_port_problems", b"_has_only_port_problems"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__has_only_port_problems) -> _WhichOneofReturnType__has_only_port_problems | None: ...
 
 Global___Service: _TypeAlias = Service  # noqa: Y015
 
@@ -4835,6 +4849,7 @@ class Task(_message.Message):
     IS_REPLACED_FIELD_NUMBER: _builtins.int
     JOB_RESULT_FIELD_NUMBER: _builtins.int
     URLS_FIELD_NUMBER: _builtins.int
+    IS_QUEUED_FIELD_NUMBER: _builtins.int
     state: Global___SlotState.ValueType
     """The slot's state."""
     task_id: _builtins.bytes
@@ -4865,6 +4880,10 @@ class Task(_message.Message):
     """Its container keeps exiting and is restarted. `state` tells how the current container is."""
     is_replaced: _builtins.bool
     """It is history: a task that was replaced, or an earlier container of a task."""
+    is_queued: _builtins.bool
+    """Of a slot without a task: it waits for a dependency, a volume operation or its turn, so no
+    node has refused it. Absent: it has a task, or the scheduler is older.
+    """
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
         """The slot."""
@@ -4918,13 +4937,19 @@ class Task(_message.Message):
         is_replaced: _builtins.bool = ...,
         job_result: Global___JobResult | None = ...,
         urls: _abc.Iterable[_builtins.str] | None = ...,
+        is_queued: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_traffic_percent", b"_traffic_percent", "epoch", b"epoch", "job_result", b"job_result", "observed", b"observed", "slot", b"slot", "traffic_percent", b"traffic_percent", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued", "_traffic_percent", b"_traffic_percent", "epoch", b"epoch", "is_queued", b"is_queued", "job_result", b"job_result", "observed", b"observed", "slot", b"slot", "traffic_percent", b"traffic_percent", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_traffic_percent", b"_traffic_percent", "epoch", b"epoch", "image", b"image", "is_crash_looping", b"is_crash_looping", "is_replaced", b"is_replaced", "is_stopping", b"is_stopping", "is_unheard", b"is_unheard", "job_result", b"job_result", "node_id", b"node_id", "node_name", b"node_name", "observed", b"observed", "ports", b"ports", "reason", b"reason", "runs_revision", b"runs_revision", "service_revision", b"service_revision", "slot", b"slot", "state", b"state", "task_id", b"task_id", "traffic_percent", b"traffic_percent", "urls", b"urls", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued", "_traffic_percent", b"_traffic_percent", "epoch", b"epoch", "image", b"image", "is_crash_looping", b"is_crash_looping", "is_queued", b"is_queued", "is_replaced", b"is_replaced", "is_stopping", b"is_stopping", "is_unheard", b"is_unheard", "job_result", b"job_result", "node_id", b"node_id", "node_name", b"node_name", "observed", b"observed", "ports", b"ports", "reason", b"reason", "runs_revision", b"runs_revision", "service_revision", b"service_revision", "slot", b"slot", "state", b"state", "task_id", b"task_id", "traffic_percent", b"traffic_percent", "urls", b"urls", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__is_queued: _TypeAlias = _typing.Literal["is_queued"]  # noqa: Y015
+    _WhichOneofArgType__is_queued: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued"]  # noqa: Y015
     _WhichOneofReturnType__traffic_percent: _TypeAlias = _typing.Literal["traffic_percent"]  # noqa: Y015
     _WhichOneofArgType__traffic_percent: _TypeAlias = _typing.Literal["_traffic_percent", b"_traffic_percent"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_queued) -> _WhichOneofReturnType__is_queued | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__traffic_percent) -> _WhichOneofReturnType__traffic_percent | None: ...
 
 Global___Task: _TypeAlias = Task  # noqa: Y015

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster import older_wording
 from dray.deploy.rollout.stability import CrashTracker, TaskStabilityTracker
 from dray.model import JOB_KINDS, DependencyCondition, PublishedPort
 from dray.views import (
@@ -77,7 +78,6 @@ class ServiceProgress:
 # Parts of a line that change without any progress: the source port of a connection attempt, the
 # bytes of an image pulled so far, and whether a crashing container is running right now.
 _VOLATILE_TEXT_PATTERN: Final = re.compile(r":\d+->|: (\d+ of )?\d+ MB$|it keeps crashing: ")
-_AWAITED_JOB_PATTERN: Final = re.compile(r"waits for (\S+) to complete")  # as the planner words it
 _CONDITION_COMPLETED: Final = DependencyCondition.COMPLETED
 _RUNNING_OR_COMPLETED: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 
@@ -397,7 +397,9 @@ def _lacks_only_ports(service: Service) -> bool:
     if service.watched_until_unix_s or _rollout_in_progress(service) is not None:
         return False
     is_up = _running_or_completed_count(service) == _slot_count(service) == service.desired
-    return is_up and all(problem.startswith("not published on ") for problem in service.problems)
+    if service.has_only_port_problems is None:
+        return is_up and older_wording.are_port_problems(service.problems)
+    return is_up and service.has_only_port_problems
 
 
 def _awaited_jobs(service: Service, revision: int) -> list[str]:
@@ -408,8 +410,11 @@ def _awaited_jobs(service: Service, revision: int) -> list[str]:
     if service.record.revision < revision or is_busy:
         return []
     update = _rollout_in_progress(service)
+    if service.has_only_port_problems is not None:  # the scheduler sends `awaited_jobs`
+        is_earlier_update = update is not None and update.to_revision < revision
+        return [] if is_earlier_update else list(service.awaited_jobs)
     message = update.message if update is not None and update.to_revision >= revision else ""
-    return _AWAITED_JOB_PATTERN.findall(" ".join((message, *service.problems)))
+    return older_wording.parse_awaited_jobs((message, *service.problems))
 
 
 def _rollout_in_progress(service: Service) -> Rollout | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol
+from typing import Final, Protocol
 
 from dray.model import (
     JOB_KINDS,
@@ -15,6 +15,7 @@ from dray.model import (
     Health,
     ServiceKey,
     ServiceRecord,
+    SlotKey,
 )
 from dray.names import NodeId
 from dray.scheduler.planning import reasons
@@ -23,6 +24,8 @@ from dray.scheduler.planning.reconcile.jobs import START_GRACE_S, is_run_outdate
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState, SlotState, Task
+
+AWAITED_JOBS_MAX: Final = 100
 
 
 class _State(Protocol):
@@ -56,6 +59,45 @@ def describe_dead_dependency(state: _State, key: ServiceKey) -> str:
             if other_key not in queue:
                 queue.append(other_key)
     return ""
+
+
+def list_dependencies(snapshot: Snapshot, key: ServiceKey) -> list[ServiceKey]:
+    """Return the services that one requires, directly or through others; the nearest first."""
+    queue, seen = [key], {key}
+    for current in queue:
+        record = snapshot.services.get(current)
+        for dependency in record.spec.depends_on if record else ():
+            other = ServiceKey(key.project, dependency.service)
+            if dependency.required and other not in seen and other in snapshot.services:
+                seen.add(other)
+                queue.append(other)
+    return queue[1:]
+
+
+def list_awaited_jobs(state: _State, key: ServiceKey) -> tuple[str, ...]:
+    """Return the services that must complete before a held start or update can go on."""
+    record = state.snapshot.services.get(key)
+    if record is None or not record.spec.depends_on or not _is_waiting(state, key):
+        return ()
+    notes = state.leader_state.planning_notes if state.leader_state else {}
+    for note in notes.get(f"{key.project}/{key.service}", ()):
+        if isinstance(note, reasons.DependencyWait):
+            return (note.service,) if note.awaited is reasons.Awaited.COMPLETION else ()
+    # A held update has no note. It needs the jobs among its dependencies at any depth.
+    specs = (
+        state.snapshot.services[other].spec for other in list_dependencies(state.snapshot, key)
+    )
+    jobs = (spec.name for spec in specs if spec.mode.kind in JOB_KINDS and not spec.dray.schedule)
+    return tuple(jobs)[:AWAITED_JOBS_MAX]
+
+
+def is_queued(state: _State, slot: SlotKey) -> bool:
+    """Return whether a slot without a task waits for other work, and not for a suitable node."""
+    if (memory := state.leader_state) is None:
+        return False
+    notes = memory.planning_notes.get(f"{slot.project}/{slot.service}", ())
+    reason = memory.pending_reasons.get(slot) or next(iter(notes), None)
+    return reason is None or isinstance(reason, reasons.DependencyWait | reasons.VolumeHeld)
 
 
 def _is_waiting(state: _State, key: ServiceKey) -> bool:

@@ -59,6 +59,8 @@ from dray.scheduler.state.core.blockers import (
     describe_dead_dependency,
     describe_stuck_runs,
     drain_blockers,
+    is_queued,
+    list_awaited_jobs,
 )
 from dray.scheduler.state.core.canary import canary_message, canary_status, traffic_percent
 from dray.scheduler.state.core.confirmations import assess_ports, describe_unconfirmed_routes
@@ -344,6 +346,7 @@ class ClusterState:
             service_revision=record.revision,
             image=record.spec.task.container.image.reference,
             reason=reason or self._pending_reason(slot),
+            is_queued=verdict is None and is_queued(self, slot),
             runs_revision=record.revision,
             ports=record.spec.ports,
             job_result=_job_result_view(verdict) if verdict else None,
@@ -495,19 +498,22 @@ class ClusterState:
         blocked = "" if is_converged else blocked or describe_dead_dependency(self, key)
         others = (*blockers, *ports.problems, *unrouted, *stuck)
         problems = (*self._lost_node_notes(key, tasks), *self._problem_reasons(tasks), *others)
+        problems += tuple(self._certificate_problems(record))
         return Service(
             record,
             _count_by_state((task.state, task.is_crash_looping, task.observed) for task in tasks),
             self._desired_count(key, tasks),
             is_converged,
             rollout,
-            (*problems, *self._certificate_problems(record))[:PROBLEMS_MAX],
+            problems[:PROBLEMS_MAX],
             converged_unix_s if is_watched else 0.0,
             0 if is_rolling else self.count_failed_slots(key, tasks),
             blocked,
             ports.lacking_count,
             ResourceEstimate(*find_need(self.snapshot, key, record.spec)[:3]),
             awaits_ports=bool(closed),
+            has_only_port_problems=len(problems) == len(ports.problems),
+            awaited_jobs=list_awaited_jobs(self, key),
         )
 
     def _blocked_update_reasons(self, key: ServiceKey, tasks: list[Task]) -> list[str]:

@@ -150,7 +150,7 @@ def _describe_host_mode_conflicts(
         if task.node_id is None or node is None or task.state is not SlotState.STARTING:
             continue
         for port in node.busy_ports:
-            is_refused = task.reason.startswith(f"port {port} ")
+            is_refused = port in task.reason.split()  # the node names the port that it waits for
             if is_refused and not _may_free_ports(snapshot, observed, task.node_id):
                 yield f"port {port} is used by another program on node {task.node_name}"
 

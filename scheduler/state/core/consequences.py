@@ -11,8 +11,9 @@ from typing import Final
 
 from dray.cluster.problem_groups import identify_problem
 from dray.model import ServiceKey
+from dray.scheduler.state.core.blockers import list_dependencies
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.outages import is_unavailable, list_dependencies
+from dray.scheduler.state.core.outages import is_unavailable
 from dray.scheduler.state.core.recent_changes import ACTIONS_MAX
 from dray.scheduler.state.core.symptoms import ProblemKey, Symptom, suggest_for_service
 from dray.views import Problem

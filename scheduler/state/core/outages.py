@@ -9,6 +9,7 @@ from typing import Final
 from dray.cluster.crash_loops import is_looping
 from dray.model import JOB_KINDS, AttemptState, Health, NodeCondition, ServiceKey
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.state.core.blockers import list_dependencies
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -41,19 +42,6 @@ def _is_serving(state: ClusterState, assigned: AssignedTask) -> bool | None:
     is_healthy = report.health not in (Health.STARTING, Health.UNHEALTHY)
     is_stable = not is_looping(observed.wall_clock.with_dates(report), state.now_unix_s)
     return report.is_asleep or (report.state is AttemptState.RUNNING and is_healthy and is_stable)
-
-
-def list_dependencies(snapshot: Snapshot, key: ServiceKey) -> list[ServiceKey]:
-    """Return the services that one requires, directly or through others; the nearest first."""
-    queue, seen = [key], {key}
-    for current in queue:
-        record = snapshot.services.get(current)
-        for dependency in record.spec.depends_on if record else ():
-            other = ServiceKey(key.project, dependency.service)
-            if dependency.required and other not in seen and other in snapshot.services:
-                seen.add(other)
-                queue.append(other)
-    return queue[1:]
 
 
 def list_sites(snapshot: Snapshot, keys: Iterable[ServiceKey]) -> tuple[str, ...]:

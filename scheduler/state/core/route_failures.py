@@ -14,6 +14,7 @@ from typing import Final
 
 from dray.cluster.ingress import PROXY
 from dray.model import Health, IngressRoute, ServiceKey
+from dray.scheduler.state.core.blockers import list_dependencies
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import (
     build_dead_port_key,
@@ -21,7 +22,7 @@ from dray.scheduler.state.core.ingress.routes import (
     list_routes,
     request_wait_s,
 )
-from dray.scheduler.state.core.outages import SITES_MAX, is_unavailable, list_dependencies
+from dray.scheduler.state.core.outages import SITES_MAX, is_unavailable
 from dray.scheduler.state.core.symptoms import Symptom, suggest, suggest_for_service
 from dray.scheduler.state.core.traffic import RequestStats, TrafficRates
 from dray.views import NextAction, Problem, SlotState, Task

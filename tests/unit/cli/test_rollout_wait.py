@@ -319,6 +319,8 @@ def test_a_blocked_service_ends_the_wait_and_its_cause_is_named_first() -> None:
         ({}, WaitOutcome.CONVERGED),
         ({"watched_until_unix_s": 5.0}, WaitOutcome.PENDING),
         ({"problems": ("its health check has not succeeded yet",)}, WaitOutcome.PENDING),
+        ({"problems": ("other words",), "has_only_port_problems": True}, WaitOutcome.CONVERGED),
+        ({"has_only_port_problems": False}, WaitOutcome.PENDING),
     ],
 )
 def test_ignores_ports_treats_a_service_with_taken_ports_as_converged(

@@ -476,6 +476,30 @@ def test_a_crash_points_to_a_dependency_that_crashes_too():
     ]
 
 
+@pytest.mark.parametrize("is_update", [False, True])
+def test_a_wait_for_a_job_is_a_value_that_needs_no_message(is_update):
+    """Clients end their own wait when that job fails."""
+    wait = reasons.DependencyWait("migrate", reasons.Awaited.COMPLETION)
+    spec = replace(WEB, depends_on=(Dependency("migrate"),))
+    if is_update:
+        state = build_state(spec=spec, before=build_earlier(), rollout=RolloutState.RUNNING)
+    else:
+        state = build_state(None, spec=spec, planning_notes={"shop/web": (wait,)})
+        assert state.tasks_of(a_key())[0].is_queued
+    job = replace(a_service("migrate"), mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1))
+    state = with_stored(
+        state, services={**state.snapshot.services, a_key("migrate"): a_record(job)}
+    )
+    assert state.service_view(state.snapshot.services[a_key()]).awaited_jobs == ("migrate",)
+
+
+def test_a_slot_that_fits_nowhere_is_neither_queued_nor_a_port_problem():
+    """`dray run` and `dray up` go by these fields."""
+    state = build_state(None, pending_reasons={a_slot(1): reasons.NoSuitableNode("memory")})
+    assert state.tasks_of(a_key())[0].is_queued is False
+    assert state.service_view(state.snapshot.services[a_key()]).has_only_port_problems is False
+
+
 def test_a_long_cause_keeps_its_end():
     """The command stays within the first five lines."""
     failed = replace(CRASHED, reason="a wrapper has failed: " * 20 + "htpd: not found")
