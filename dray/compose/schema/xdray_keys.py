@@ -483,7 +483,7 @@ SERVICE_KEYS: Final = (
         "policy",
         XDrayValueKind.CHOICE,
         "Bin-pack nodes one after another, or spread over all. By default, tasks that "
-        "reserve memory are packed, and others go to the least loaded node.",
+        "reserve memory are packed, and others join their project or the least loaded node.",
         choices=("binpack", "spread"),
     ),
     KeySpec(
