@@ -106,8 +106,9 @@ def measure(counts_calls):
         snapshot, observed = build_cluster(reserved)
         down = replace(observed.nodes[node_id(1)], condition=NodeCondition.DOWN)
         lost = replace(observed, nodes={**observed.nodes, node_id(1): down})
-        affected = [task.slot.service_key for task in snapshot.assignments[node_id(1)].tasks]
+        projects = {task.slot.project for task in snapshot.assignments[node_id(1)].tasks}
         keys = list(snapshot.services)
+        affected = [key for key in keys if key.project in projects]  # as the leader plans them
         time_round(snapshot, observed, keys[-1:])  # imports numpy
         rounds = {
             "deploy all": (replace(snapshot, assignments={}), observed, keys, observed),
