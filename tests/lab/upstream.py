@@ -18,12 +18,14 @@ from tests.lab.cache import made_once
 from tests.lab.errors import LabUnavailable
 from tests.lab.process import program_path
 
-__all__ = ["RECIPES", "build", "build_conda_python"]
+__all__ = ["RECIPES", "build", "build_conda_python", "install_from_conda", "run_tool"]
 
 BUILD_TIMEOUT_S: Final = 3600  # dockerd takes ten minutes on two busy cores
 INSTALL_HINTS: Final = {
     "go": "install Go 1.26 or later",
     "micromamba": "install it as mamba's manual describes",
+    "mvn": "install the package maven, and Java 17 or later",
+    "npm": "install the package npm",
 }
 
 
@@ -107,7 +109,7 @@ def build_conda_python() -> Path:
     """
 
     def make(directory: Path) -> None:
-        _run(
+        run_tool(
             *("micromamba", "create", "--yes", "--quiet", "--prefix", str(directory / "prefix")),
             *("--override-channels", "--channel", "conda-forge", "python=3.12"),
         )
@@ -115,22 +117,27 @@ def build_conda_python() -> Path:
     return made_once("conda-python-3.12", make) / "prefix/bin/python"
 
 
+def install_from_conda(package: str, directory: Path) -> None:
+    """Copy the program NAME of the conda-forge package `NAME==VERSION` into a directory."""
+    _install_conda_packages(Recipe(conda_packages={package.partition("=")[0]: package}), directory)
+
+
 def _compile_go_packages(recipe: Recipe, directory: Path) -> None:
     """Build in an empty module: `go install` refuses modules with `replace`, such as etcd's."""
     with tempfile.TemporaryDirectory() as module:
-        _run("go", "-C", module, "mod", "init", "upstream")
+        run_tool("go", "-C", module, "mod", "init", "upstream")
         pinned = [f"{package}@{recipe.go_version}" for package in recipe.go_packages.values()]
-        _run("go", "-C", module, "get", *pinned)
+        run_tool("go", "-C", module, "get", *pinned)
         for program, package in recipe.go_packages.items():
             flags = (f"-ldflags=-s -w {recipe.linker_flags}", "-o", str(directory / program))
-            _run("go", "-C", module, "build", *flags, package)
+            run_tool("go", "-C", module, "build", *flags, package)
 
 
 def _install_conda_packages(recipe: Recipe, directory: Path) -> None:
     """Copy only the programs: they use the system's libc, and runc its libseccomp."""
     with tempfile.TemporaryDirectory() as temporary:
         prefix = Path(temporary, "prefix")
-        _run(
+        run_tool(
             *("micromamba", "create", "--yes", "--quiet", "--no-deps", "--prefix", str(prefix)),
             *("--override-channels", "--channel", "conda-forge", *recipe.conda_packages.values()),
         )
@@ -138,7 +145,8 @@ def _install_conda_packages(recipe: Recipe, directory: Path) -> None:
             shutil.copy(prefix / "bin" / program, directory)
 
 
-def _run(tool: str, *arguments: str) -> None:
+def run_tool(tool: str, *arguments: str) -> None:
+    """Run a build tool of this machine, or raise LabUnavailable if it is missing or fails."""
     if shutil.which(tool, path=program_path()) is None:
         raise LabUnavailable(f"{tool} is missing: {INSTALL_HINTS[tool]}")
     # Under sudo HOME is still the user's, whose caches must not get files that root owns.

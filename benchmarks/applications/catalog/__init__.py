@@ -2,6 +2,18 @@
 
 from typing import Final
 
-from benchmarks.applications.catalog import celery, radicale
+from benchmarks.applications.catalog import (
+    celery,
+    gitea,
+    keycloak,
+    mosquitto,
+    nodered,
+    rabbitmq,
+    radicale,
+    wordpress,
+)
 
-APPLICATIONS: Final = {module.APPLICATION.name: module.APPLICATION for module in (celery, radicale)}
+APPLICATIONS: Final = {
+    module.APPLICATION.name: module.APPLICATION
+    for module in (celery, gitea, keycloak, mosquitto, nodered, rabbitmq, radicale, wordpress)
+}

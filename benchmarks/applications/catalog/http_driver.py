@@ -26,7 +26,6 @@ class HttpDriver(Driver):
 
     port: ClassVar[int]
     headers: Mapping[str, str] = {}
-    timeout_s: ClassVar[float] = RESPONSE_TIMEOUT_S
 
     def request(
         self,
@@ -42,7 +41,7 @@ class HttpDriver(Driver):
         connection = HTTPConnection(self.address, self.port, timeout=CONNECT_TIMEOUT_S)
         with contextlib.closing(connection):
             connection.connect()
-            connection.sock.settimeout(self.timeout_s)
+            connection.sock.settimeout(RESPONSE_TIMEOUT_S)
             connection.request(method, path, body.encode() or None, headers)
             with connection.getresponse() as response:
                 text = response.read().decode(errors="replace")

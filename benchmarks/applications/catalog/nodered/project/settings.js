@@ -1,0 +1,5 @@
+module.exports = {
+  flowFile: "flows.json",
+  editorTheme: { page: { title: "Home" } },
+  externalModules: { palette: { allowInstall: false }, modules: { allowInstall: false } },
+};

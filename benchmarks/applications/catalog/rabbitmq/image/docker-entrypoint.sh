@@ -1,0 +1,4 @@
+#!/bin/sh
+set -e
+chown -R rabbitmq /var/lib/rabbitmq
+exec run-as rabbitmq "$@"
