@@ -44,11 +44,18 @@ _TRIM: Final = """
 rm -rf /usr/share/doc /usr/share/man /usr/share/locale /var/cache/apt/* /var/lib/apt/lists/* \
   /etc/apt/sources.list* /usr/lib/*/libLLVM* /usr/lib/*/libz3* /usr/lib/postgresql/*/lib/llvmjit*
 """
+# The site needs none of this, which is a third of what each of its hosts would have to load.
+_TRIM_SITE: Final = """
+rm -rf /usr/share/perl* /usr/share/i18n /usr/share/zoneinfo/{right,posix} /usr/bin/perl* \
+  /usr/lib/*/perl* /usr/lib/*/libperl* /usr/lib/*/gconv /usr/lib/postgresql/*/lib/bitcode \
+  /usr/lib/python3/dist-packages/setuptools
+"""
 
 
 def build(image: str) -> Path:
     """Return a tar of an image's files."""
     packages = _PACKAGES[image].split()
+    trim = _TRIM + _TRIM_SITE if image == SITE else _TRIM
 
     def make(directory: Path) -> None:
         root = directory / "root"
@@ -60,11 +67,11 @@ def build(image: str) -> Path:
             debian.run_here(["chroot", str(root), "bash", "-ec", _CONFIGURE])
         if "kafka" in image:
             _fetch_jars(directory / "pom.xml", root / "opt/kafka")
-        debian.run_here(["chroot", str(root), "bash", "-ec", _TRIM])
+        debian.run_here(["chroot", str(root), "bash", "-ec", trim])
         debian.run_here(["tar", "-C", str(root), "-cf", str(directory / "root.tar"), "."])
         shutil.rmtree(root)
 
-    digest = hashlib.sha256(repr((packages, _JARS, _CONFIGURE, _TRIM)).encode()).hexdigest()
+    digest = hashlib.sha256(repr((packages, _JARS, _CONFIGURE, trim)).encode()).hexdigest()
     return made_once(f"clustered-{digest[:12]}", make) / "root.tar"
 
 
