@@ -3,6 +3,10 @@
 All servers run on this host with default settings, and take short turns. A pool's volume gets a
 snapshot at the start of each turn and every 15 s. `--profile` adds variants of the pool.
 
+`--curve` instead runs the nodes' own replication to a second pool, with several least intervals
+between two rounds, and compares each with rounds every 15 s. Continuous replication uses 2 s. The
+holder's pool is in memory, because it stands for another node's disk, but it shares these cores.
+
 The rates need idle cores: btrfs and the loop device pass each commit through kernel threads.
 The flushes and bytes per commit do not, but they include what other programs write to the disk.
 """
@@ -26,18 +30,24 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
+from unittest import mock
 
 from benchmarks.storage.pool_layouts import LAYOUTS, mount_layout, run
 from benchmarks.support.provenance import about
+from dray.cluster.replication import ReplicaAction
 from dray.daemon.log import get_logger
+from dray.node.volumes import pacing
 from dray.node.volumes.capture.mounts import find_mount, read_mounts
 from dray.node.volumes.pool import btrfs
 from dray.node.volumes.pool.pool import Pool
+from tests.integration.runtime.pool_node import DB, MIB, Node, open_node
+from tests.integration.runtime.pool_pair import a_grant, replicate
 
 SNAPSHOT_INTERVAL_S: Final = 15.0
 USER: Final = "nobody"  # PostgreSQL refuses root
 IDLE_SHARE_MIN: Final = 0.75  # of all cores, for a turn to start without waiting
 IDLE_SAMPLE_S: Final = 0.2
+MEMORY_DIRECTORY: Final = "/dev/shm"  # noqa: S108 - only the parent of a temporary directory
 
 
 @dataclass(slots=True)
@@ -226,6 +236,63 @@ async def compare(directory: Path, args: argparse.Namespace) -> dict[str, Any]:
     }
 
 
+async def take_replicated_turn(
+    source: Node, holder: Node, clients: int, duration_s: int
+) -> dict[str, float]:
+    """Measure the source's server while it is replicated; the bytes are those of each pool."""
+    data = source.pool.get_data_directory(DB.spec.name) / "postgres"
+    # Every turn then pays alike for the full pages that follow a checkpoint.
+    await asyncio.to_thread(run_postgres_tool, "psql", "-h", data, "-c", "checkpoint", "postgres")
+    async with replicate(source, holder, [a_grant(DB)]) as (sender, receiver):
+        sectors, _ = await asyncio.to_thread(read_disk_counters, holder.pool.root)
+        replica_s = source.clock.monotonic_s()
+        figures = await asyncio.to_thread(measure_commits, data, data, clients, duration_s)
+        ended_s = source.clock.monotonic_s()
+        sectors = (await asyncio.to_thread(read_disk_counters, holder.pool.root))[0] - sectors
+    taken_s = {c.snapshot_id: at_s for at_s, c in sender.list_executed(ReplicaAction.SNAPSHOT)}
+    losses_s = []
+    for stored_s, command in receiver.list_executed(ReplicaAction.RECEIVE):
+        losses_s.append(stored_s - replica_s)
+        replica_s = taken_s[command.snapshot_id]
+    return figures | {
+        "source_mib_per_s": figures["kib_per_commit"] * figures["commits_per_s"] / 1024,
+        "holder_mib_per_s": sectors * 512 / MIB / duration_s,
+        "rounds": len(losses_s),
+        "worst_loss_s": max([*losses_s, ended_s - replica_s]),
+    }
+
+
+async def measure_curve(directory: Path, args: argparse.Namespace) -> dict[str, Any]:
+    """Replicate one server at each interval in turn, and return the figures."""
+    size_bytes = (2048 + 64 * args.scale) * MIB
+    async with contextlib.AsyncExitStack() as stack:
+        memory = stack.enter_context(tempfile.TemporaryDirectory(dir=args.holder_directory))
+        source = await stack.enter_async_context(open_node(directory, size_bytes=size_bytes))
+        holder = await stack.enter_async_context(open_node(Path(memory), size_bytes=size_bytes))
+        await source.create()
+        data = source.pool.get_data_directory(DB.spec.name) / "postgres"
+        for path in (directory, source.pool.directory, source.pool.root / "volumes"):
+            path.chmod(0o755)
+        await asyncio.to_thread(create_database, data, args.scale)
+        await asyncio.to_thread(stack.enter_context, serve(data))
+        baseline = f"every_{SNAPSHOT_INTERVAL_S:g}s"
+        servers = {key: Server(data, baseline) for key in (SNAPSHOT_INTERVAL_S, *args.curve)}
+        deadline_s = time.monotonic() + args.wait_s
+        for _, clients, interval_s in itertools.product(range(args.runs), args.clients, servers):
+            idle_share = await wait_for_idle_cores(deadline_s)
+            with mock.patch.object(pacing, "ROUND_INTERVAL_MIN_S", interval_s):
+                figures = await take_replicated_turn(source, holder, clients, args.seconds)
+            turns = servers[interval_s].turns.setdefault(clients, [])
+            turns.append(figures | {"idle_before": idle_share})
+    return {"continuous": f"every_{pacing.ROUND_INTERVAL_MIN_S:g}s"} | {
+        f"{clients}_clients": {
+            f"every_{interval_s:g}s": summarize(server, servers[SNAPSHOT_INTERVAL_S], clients)
+            for interval_s, server in servers.items()
+        }
+        for clients in args.clients
+    }
+
+
 async def cancel(task: asyncio.Task[None]) -> None:
     """End a task, and raise its error if it had one."""
     task.cancel()
@@ -243,12 +310,17 @@ def main() -> None:
     parser.add_argument("--directory", help="on the disk to measure (default: the temporary one)")
     parser.add_argument("--profile", action="store_true", help="also measure the pool's variants")
     parser.add_argument("--wait-s", type=int, default=0, help="for idle cores, at most, in all")
+    parser.add_argument(
+        "--curve", type=float, nargs="+", metavar="INTERVAL_S", help="use with --seconds 30"
+    )
+    parser.add_argument("--holder-directory", default=MEMORY_DIRECTORY, help="with --curve")
     args = parser.parse_args()
+    measure = measure_curve if args.curve else compare
     with (
         tempfile.TemporaryDirectory(prefix="dray-pool-", dir=args.directory) as directory,
         contextlib.redirect_stdout(sys.stderr),  # the pool's log
     ):
-        figures = about("pool_commit_rate") | asyncio.run(compare(Path(directory), args))
+        figures = about("pool_commit_rate") | asyncio.run(measure(Path(directory), args))
     print(json.dumps(figures, indent=1))
 
 

@@ -34,6 +34,7 @@ EXAMPLES = {
     "dray volume fork shop/pgdata staging": "give staging a copy of the data",
     "dray volume failover shop/pgdata": "use a replica, or start empty if there is none",
     "dray volume failover shop/pgdata --from n2": "use the stale copy on n2 for a lost volume",
+    "dray volume dismiss shop/pgdata": "stop reporting the writes that its failover lost",
     "dray volume cancel shop/pgdata": "end its operation, if that is stuck",
     "dray volume rm shop/cache": "delete a volume and its data",
 }
@@ -83,6 +84,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     replacement.add_argument(
         "--empty", action="store_true", help="start empty, as a volume without replicas does"
     )
+    dismiss = actions.add_parser("dismiss", help="stop reporting the writes that a failover lost")
+    dismiss.add_argument("volume", metavar=_VOLUME_METAVAR)
     cancel = actions.add_parser("cancel", help="end the move, restore or backup of a volume")
     cancel.add_argument("volume", metavar=_VOLUME_METAVAR)
     remove = actions.add_parser("rm", help="remove volumes with their data")
@@ -197,9 +200,22 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         "backup": _back_up_volume,
         "restore": _restore_volume,
         "move": _move_volume,
+        "dismiss": _dismiss_lost_writes,
         "rm": _remove_volumes,
     }
     return asyncio.run(actions[args.action](args, context))
+
+
+async def _dismiss_lost_writes(args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.base.connection import open_client
+
+    project, _, volume = args.volume.partition("/")
+    if not project or not volume:
+        raise UsageError(f"{args.volume} is not PROJECT/VOLUME", hint="see `dray volume ls`")
+    async with open_client(context) as client:
+        await client.dismiss_lost_writes(project, volume)
+    print(f"the lost writes of {args.volume} are no longer reported", file=context.out)
+    return ExitCode.CONVERGED
 
 
 async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:

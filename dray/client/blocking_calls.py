@@ -22,6 +22,7 @@ class BlockingCalls(BlockingCore):
     create_web_link = wrap_call(Client.create_web_link)
     create_web_session = wrap_call(Client.create_web_session)
     diff_revisions = wrap_call(Client.diff_revisions)
+    dismiss_lost_writes = wrap_call(Client.dismiss_lost_writes)
     download_bundle = wrap_stream(Client.download_bundle)
     end_takeover = wrap_call(Client.end_takeover)
     exchange_deploy_key = wrap_call(Client.exchange_deploy_key)

@@ -94,6 +94,7 @@ def _clear_refused_marks(parts: Sequence[Any], refusal: str) -> bool:
         *((policy, "has_default_monitor") for policy in policies),
         *((spec.dray, "has_explicit_wait") for spec in services),
         *((volume, "has_explicit_single_copy") for part in parts for volume in part.volumes),
+        *((volume, "has_explicit_interval") for part in parts for volume in part.volumes),
     )
     refused = [
         (message, field)

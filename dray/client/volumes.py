@@ -184,6 +184,13 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         replies = self._stream_and_decode(request, views.CancelVolumeOperationResponse)
         return [reply async for reply in replies][-1]
 
+    async def dismiss_lost_writes(
+        self, project: str, volume: str, write: Write = DEFAULT_WRITE
+    ) -> views.DismissLostWritesResponse:
+        """Stop reporting the writes that a volume's failovers have lost; no data is removed."""
+        request = cluster_pb2.DismissLostWritesRequest(project=project, volume=volume)
+        return await self._call_write(request, write, views.DismissLostWritesResponse)
+
     async def list_replicated_volumes(
         self, project: str = ""
     ) -> views.ListReplicatedVolumesResponse:

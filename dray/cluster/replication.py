@@ -77,12 +77,15 @@ class WriteLease:
             never expires.
         is_acquired: The volume's node has reported that it enforces the lease.
         is_revoked: The leader may have revoked it at a witness.
+        extension_s: Each renewal lasts this much longer than 10 s. Nodes before wire minor 18 stop
+            after 10 s.
     """
 
     secret: bytes = field(default=b"", repr=False)
     witnesses: tuple[NodeId, ...] = ()
     is_acquired: bool = False
     is_revoked: bool = False
+    extension_s: float = 0.0
 
     @property
     def lease_id(self) -> str:
@@ -178,19 +181,25 @@ class ReplicaVolume:
 
 @dataclass(frozen=True, slots=True)
 class StandingGrant:
-    """Lets a node send snapshots to a holder whenever the leader's rounds stay away.
+    """Lets a node send snapshots to a holder without the leader.
 
     Attributes:
         transfer: Without an address: the source takes that from gossip.
         volumes: They are snapshotted at one instant.
         interval_s: Between two snapshots.
         snapshot_prefix: Begins the ids of all snapshots for this holder.
+        is_continuous: Changes are sent as they come. Otherwise the node sends only when the
+            leader's round is overdue.
+        file_volumes: Docker's names of other volumes whose changes must reach the holder before
+            each snapshot does.
     """
 
     transfer: TransferGrant
     volumes: tuple[ReplicaVolume, ...]
     interval_s: float
     snapshot_prefix: str
+    is_continuous: bool = False
+    file_volumes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,7 +209,8 @@ class ReplicaCommand:
     Attributes:
         action: What to do.
         volumes: The volumes.
-        snapshot_id: The snapshot: 1 to 64 characters of [a-z0-9-].
+        snapshot_id: The snapshot: 1 to 64 characters of [a-z0-9-]. INSPECT compares the writable
+            copies with it.
         parent_id: SEND: the snapshot that the receiver has; empty: everything is sent.
         remove_ids: PRUNE: the snapshots to remove.
         source: CLONE: Docker's name of the volume with the snapshot; empty: the volume itself.
@@ -210,6 +220,8 @@ class ReplicaCommand:
             remove.
         standing_grants: ASSIGN_LEASES: all that the node is the source or the target of. They
             replace the previous ones.
+        renews_snapshot: INSPECT, on a holder: the current copies still equalled the snapshot after
+            the relay opened, so its age begins again. Since wire minor 18.
     """
 
     action: ReplicaAction
@@ -222,6 +234,7 @@ class ReplicaCommand:
     leases: LeaseAssignment | None = None
     always_keeps: bool = False
     standing_grants: tuple[StandingGrant, ...] = ()
+    renews_snapshot: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,6 +281,10 @@ class ReplicaReport:
         kept_volumes: Keys of the volumes in which the command has kept replaced data.
         paused_s: SNAPSHOT: how long containers were paused.
         pool_warning: Completes "the storage pool …" if it will soon be full; otherwise empty.
+        is_unchanged: INSPECT with a snapshot: nothing was written to the volumes since it was
+            taken.
+        sends_changes: INSPECT with a snapshot: the node itself sends changes to that snapshot's
+            holder as they come.
     """
 
     volumes: tuple[PoolVolume, ...] = ()
@@ -275,6 +292,8 @@ class ReplicaReport:
     kept_volumes: tuple[str, ...] = ()
     paused_s: float = 0.0
     pool_warning: str = ""
+    is_unchanged: bool = False
+    sends_changes: bool = False
 
 
 WRITE_LEASE_S: Final = 10.0  # from when the holder sent the renewal request

@@ -229,6 +229,8 @@ def _export_volume(volume: VolumeSpec) -> _Config:
     exported = _export_resource(volume)
     if exported.pop("has_explicit_single_copy", False):
         exported.setdefault("copies", 1)
+    if exported.pop("has_explicit_interval", False):
+        exported.setdefault("every", "15s")
     for key in ("copies", "every"):
         if key in exported:
             exported.setdefault("x-dray", {})[key] = exported.pop(key)

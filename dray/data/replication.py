@@ -30,6 +30,7 @@ EVERY_WITHOUT_COPIES: Final = ("needs `copies` above 1", "add `copies: 2`, or re
 _INTERVAL_MIN_S: Final = 5.0
 _INTERVAL_MAX_S: Final = 86_400.0
 LOSS_MAX_S: Final = 7 * 86_400.0
+DEFAULT_FAILOVER_SILENCE_S: Final = 30.0  # of a node, before a replica takes over and loses writes
 _LOSS_MARGIN_S: Final = 15.0  # the writer's lease of 10 s, and 5 s to send a snapshot
 
 
@@ -118,6 +119,11 @@ def find_value_problems(project: ProjectSpec) -> Iterator[ReplicationProblem]:
         elif service.dray.volume_loss_max_s and service.dray.volume_loss is VolumeLoss.ACCEPT:
             message = "is both `accept` and a duration"
             yield ReplicationProblem(_loss_path(service), message, "keep one of them")
+
+
+def is_sent_continuously(volume: VolumeSpec) -> bool:
+    """Return whether a volume's changes are sent as they come: its file does not set `every`."""
+    return volume.replication_interval_s == DEFAULT_INTERVAL_S and not volume.has_explicit_interval
 
 
 def find_least_loss_s(volume: VolumeSpec) -> float:

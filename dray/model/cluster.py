@@ -72,6 +72,7 @@ class ClusterRecord:
         zone_failover_delay_s: The failover delay of a zone that is cut off; None: the default.
         instance_ids: The instances that it was restored from, and last its own. Empty: each
             generation is one.
+        has_explicit_failover_delay: A user has set it, so even 0 applies to replicated volumes.
     """
 
     cluster_id: ClusterId
@@ -88,6 +89,7 @@ class ClusterRecord:
     encryption: NetworkEncryption | None = None
     zone_failover_delay_s: float | None = None
     instance_ids: tuple[str, ...] = ()
+    has_explicit_failover_delay: bool = False
 
     def choose_failover_delay_s(
         self, service_delay_s: float | None, *, is_zone_cut_off: bool

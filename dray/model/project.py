@@ -152,6 +152,8 @@ class VolumeSpec:
         copies: Number of nodes that hold its data, including the one that uses it, 1 to 5.
         replication_interval_s: How often a snapshot is sent to the replicas, 5 s to 24 h.
         has_explicit_single_copy: The file says `copies: 1`, so no default applies.
+        has_explicit_interval: The file says `every: 15s`. Without this, that interval means that
+            changes are sent as they come.
         local: It stands for a path beside the Compose file, which is its key: "./data".
     """
 
@@ -166,6 +168,7 @@ class VolumeSpec:
     replication_interval_s: float = 15.0
     has_explicit_single_copy: bool = False
     local: LocalDirectory | None = None
+    has_explicit_interval: bool = False
 
 
 @dataclass(frozen=True, slots=True)

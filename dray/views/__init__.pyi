@@ -164,6 +164,7 @@ from .reboots import RebootPhase as RebootPhase
 from .reboots import StartRebootResponse as StartRebootResponse
 from .reboots import UpdateRebootResponse as UpdateRebootResponse
 from .replicas import CancelVolumeOperationResponse as CancelVolumeOperationResponse
+from .replicas import DismissLostWritesResponse as DismissLostWritesResponse
 from .replicas import ForkVolumeResponse as ForkVolumeResponse
 from .replicas import ListReplicatedVolumesResponse as ListReplicatedVolumesResponse
 from .replicas import PromoteReplicaResponse as PromoteReplicaResponse

@@ -11,6 +11,7 @@ from dray.views.projects import ServiceChange
 
 __all__ = [
     "CancelVolumeOperationResponse",
+    "DismissLostWritesResponse",
     "ForkVolumeResponse",
     "ListReplicatedVolumesResponse",
     "PromoteReplicaResponse",
@@ -94,6 +95,17 @@ class CancelVolumeOperationResponse:
     header: ResponseHeader = NO_HEADER
     kind: str = ""
     has_succeeded: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DismissLostWritesResponse:
+    """Confirms that lost writes are no longer reported.
+
+    Attributes:
+        header: The response header.
+    """
+
+    header: ResponseHeader = NO_HEADER
 
 
 @dataclass(frozen=True, slots=True)

@@ -58,7 +58,8 @@ class LeaseTiming:
     """The protocol's durations, which must be the same on all nodes; tests shorten them.
 
     Attributes:
-        lease_s: How long a renewal lasts, from when its request was sent.
+        lease_s: How long a renewal lasts, from when its request was sent. A lease may have an
+            extension, which the leader waits for in addition to `silence_s`.
         silence_s: A witness revokes only a lease that it has not renewed for this long.
         renew_interval_s: Between two rounds of requests.
         remaining_min_s: No container is started on a lease that expires sooner.
@@ -325,7 +326,7 @@ class LeaseKeeper:
         times_s = sorted(self._confirmations[lease.lease_id].values(), reverse=True)
         if len(times_s) < lease.quorum:
             return float("-inf")
-        return times_s[lease.quorum - 1] + self._timing.lease_s
+        return times_s[lease.quorum - 1] + self._timing.lease_s + lease.extension_s
 
     def _acquire_leases(self, now_s: float) -> None:
         """Choose the newest lease of each volume that has ever had its quorum."""

@@ -73,7 +73,8 @@ def encode_message(message: object) -> bytes:
 
 def _decode_lease(fields: dict[str, Any]) -> WriteLease:
     secret, witnesses = bytes.fromhex(fields["secret"]), tuple(fields["witnesses"])
-    return WriteLease(secret, witnesses, fields["is_acquired"], fields["is_revoked"])
+    extension_s = fields.get("extension_s", 0.0)
+    return WriteLease(secret, witnesses, fields["is_acquired"], fields["is_revoked"], extension_s)
 
 
 def decode_assignment(fields: dict[str, Any]) -> LeaseAssignment:

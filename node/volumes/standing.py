@@ -1,4 +1,7 @@
-"""Keeps replicas up to date under standing grants, whenever the leader's rounds stay away.
+"""Keeps replicas up to date under standing grants, without the leader.
+
+Under a continuous grant the source sends changes as they come. Under any grant it sends when the
+leader's round is overdue, and before a snapshot of a database that may refer to its files.
 
 Neither node can know whether the source still has the current copy, so a round is harmless even if
 it does not. The rules:
@@ -18,9 +21,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections import Counter, defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
 from dray.addresses import HostPort
@@ -37,12 +41,20 @@ from dray.convert import from_bytes, to_bytes
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.names import NodeId
-from dray.node.system.signals import ChangeSignal
+from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.transfer.channel import Channel
 from dray.node.transfer.transport import Transport
+from dray.node.volumes.pacing import (
+    CHANGE_POLL_INTERVAL_S,
+    ROUND_INTERVAL_MIN_S,
+    choose_round_interval_s,
+)
+from dray.utils.backoff import Backoff
 
 TAKEOVER_INTERVALS: Final = 1.5  # after the leader's last snapshot; the rest of two is for sending
 REPORTED_REPLICAS_MAX: Final = 4  # of one volume
+FILES_WAIT_S: Final = 10.0  # a large upload must not keep a database from being replicated
+FAILURES_UNTIL_LOGGED: Final = 2  # a single round fails whenever a grant changes
 STEP_TIMEOUT_S: Final = 600.0  # the holder may have much to flush
 _MESSAGE_BYTES_MAX: Final = 1_048_576
 _ROUND_ACTIONS: Final = (ReplicaAction.SNAPSHOT, ReplicaAction.SEND, ReplicaAction.RECEIVE)
@@ -105,7 +117,31 @@ class _LeaderRound:
     replacement_count: int
     taken_at_s: float
     active_at_s: float
+    snapshot_id: str  # the newest that was sent, also by this node
     is_sent: bool = False
+
+
+@dataclass(slots=True)
+class _Sender:
+    """The state of a grant on its source.
+
+    Attributes:
+        began_s: When its last round began.
+        due_at_s: When it next looks for changes.
+        requests: Counts how often a database has asked for its changes to be sent.
+        served_request: The last of these that needs no further wait.
+        flushed_id: The snapshot that the volumes still equalled after a flush.
+        failures: Failed rounds in a row.
+        logged_error: The last of their errors that was logged.
+    """
+
+    began_s: float = -math.inf
+    due_at_s: float = 0.0
+    requests: ChangeSignal = field(default_factory=ChangeSignal)
+    served_request: int = 0
+    flushed_id: str = ""
+    failures: int = 0
+    logged_error: str = ""
 
 
 class StandingRounds:
@@ -116,6 +152,7 @@ class StandingRounds:
         node_id: NodeId,
         execute: Execute,
         count_replacements: Callable[[str], int],
+        has_changed: Callable[[Sequence[str], str, bool], Awaitable[bool]],
         transport: Transport,
         find_address: Callable[[NodeId], HostPort | None],
         random_bytes: Callable[[int], bytes],
@@ -126,17 +163,21 @@ class StandingRounds:
 
         Args:
             count_replacements: Returns a number that changes when a volume's data may be replaced.
+            has_changed: Compares volumes with a snapshot, if asked after flushing them.
             find_address: Returns a node's gossip address.
         """
         self._node_id = node_id
         self._execute = execute
         self._count_replacements = count_replacements
+        self._has_changed = has_changed
         self._transport = transport
         self._find_address = find_address
         self._random_bytes = random_bytes
         self._clock = clock
         self._log = log
         self._grants: dict[StandingGrant, None] = {}
+        self._senders: dict[StandingGrant, _Sender] = {}
+        self._request_served = ChangeSignal()
         self._version = (0, 0)
         self._changed = ChangeSignal()
         self._leader_rounds: dict[tuple[str, str], _LeaderRound] = {}  # by volume and prefix
@@ -164,7 +205,11 @@ class StandingRounds:
         prefix, now_s = command.snapshot_id.rpartition("-")[0] + "-", self._clock.monotonic_s()
         rounds = {
             (volume.spec.name, prefix): _LeaderRound(
-                volume.lineage, self._count_replacements(volume.spec.name), now_s, now_s
+                volume.lineage,
+                self._count_replacements(volume.spec.name),
+                now_s,
+                now_s,
+                command.snapshot_id,
             )
             for volume in (command.volumes if command.action in _ROUND_ACTIONS else ())
         }
@@ -181,6 +226,9 @@ class StandingRounds:
         finally:
             self._leader_commands -= Counter(rounds.keys())
             self._command_ended.notify()
+            for sender in self._senders.values():
+                if sender.served_request < sender.requests.version:
+                    sender.requests.notify()  # it may have waited for this command
             for key in rounds.keys() & self._leader_rounds.keys():
                 self._leader_rounds[key].active_at_s = self._clock.monotonic_s()
 
@@ -190,6 +238,31 @@ class StandingRounds:
             for volume in command.volumes:
                 if replica_id not in (reported := self._reported_ids[volume.spec.name]):
                     reported.append(replica_id)
+
+    def answer_comparison(self, command: ReplicaCommand, report: ReplicaReport) -> ReplicaReport:
+        """Complete the report from which a leader decides whether its round needs a snapshot."""
+        grant = self._find_grant(command) if command.action is ReplicaAction.INSPECT else None
+        if grant is None or not self._continues_leader_round(grant):
+            return replace(report, is_unchanged=False)  # this node's rounds need one to continue
+        for key in _list_keys(grant):
+            self._leader_rounds[key].taken_at_s = self._clock.monotonic_s()
+        is_working = grant.is_continuous and not self._senders[grant].failures
+        return replace(report, sends_changes=is_working)
+
+    async def send_files_before(self, command: ReplicaCommand) -> None:
+        """Delay a leader's SEND until its holder has the files that the snapshot may refer to."""
+        grant = self._find_grant(command) if command.action is ReplicaAction.SEND else None
+        if grant is not None and command.volumes[0].spec.name == grant.volumes[0].spec.name:
+            await self._send_files(grant)
+
+    def _find_grant(self, command: ReplicaCommand) -> StandingGrant | None:
+        """Return the grant under which this node sends to the holder of a command's snapshot."""
+        names = {volume.spec.name for volume in command.volumes}
+        for grant in self._senders:
+            is_same_holder = command.snapshot_id.startswith(grant.snapshot_prefix)
+            if is_same_holder and names.intersection(_list_names(grant)):
+                return grant
+        return None
 
     async def run(self) -> None:
         """Use the grants until cancelled."""
@@ -209,39 +282,103 @@ class StandingRounds:
     # ---- the source
 
     async def _send_rounds(self, grant: StandingGrant) -> None:
-        due_at_s, last_error = 0.0, ""
-        while True:
-            now_s = self._clock.monotonic_s()
-            if (wait_s := max(due_at_s, self._find_takeover_time(grant, now_s)) - now_s) > 0:
-                # A leader's round that breaks off meanwhile brings that time forward.
-                await self._clock.sleep(min(max(wait_s, 0.01), grant.interval_s / 2))
-                continue
-            due_at_s, holder = now_s + grant.interval_s, grant.transfer.target_name
-            try:
-                async with asyncio.timeout(None) as self._interruptions[grant]:
-                    await self._send_round(grant)
-                last_error = ""
-                self._log.debug("replicated without the leader", node=holder)
-            except TimeoutError:
-                self._log.debug("the leader has taken over a round", node=holder)
-            except DrayError as error:
-                if str(error) != last_error:
-                    volume, last_error = grant.volumes[0].spec.name, str(error)
-                    self._log.warning(
-                        "not replicated without the leader",
-                        volume=volume,
-                        node=holder,
-                        error=last_error,
-                    )
-            finally:
-                self._interruptions.pop(grant, None)
+        sender = self._senders[grant] = _Sender()
+        try:
+            while True:
+                request = sender.requests.version
+                wait_s = await self._send_if_due(grant, sender)
+                await wait_at_most(sender.requests.wait(request), max(wait_s, 0.01))
+        finally:
+            if self._senders.get(grant) is sender:
+                del self._senders[grant]
+            self._serve(sender, sender.requests.version)
 
-    def _find_takeover_time(self, grant: StandingGrant, now_s: float) -> float:
-        """Return when the leader's next round is overdue, or else when to look again."""
+    async def _send_if_due(self, grant: StandingGrant, sender: _Sender) -> float:
+        """Send a round if there is a reason to; return the time until the next decision."""
+        now_s, request = self._clock.monotonic_s(), sender.requests.version
+        is_requested = request > sender.served_request
+        poll_s = (
+            CHANGE_POLL_INTERVAL_S if grant.is_continuous or is_requested else grant.interval_s / 2
+        )
+        is_backing_off = sender.failures > 0 and now_s < sender.due_at_s
+        if is_backing_off or not self._continues_leader_round(grant):
+            self._serve(sender, request)  # files that cannot be sent do not hold up a database
+            return poll_s
         keys = _list_keys(grant)
-        if not self._continues_leader_round(grant) or self._leader_commands.keys() & keys:
-            return now_s + grant.interval_s / 2
-        rounds = [self._leader_rounds[key] for key in keys]
+        overdue_at_s = max(self._find_takeover_time(grant), sender.began_s + grant.interval_s)
+        is_overdue = now_s >= overdue_at_s
+        awaits_leader = not is_overdue and not all(self._leader_rounds[k].is_sent for k in keys)
+        if self._leader_commands.keys() & keys:
+            return poll_s
+        is_wanted = is_requested or (grant.is_continuous and now_s >= sender.due_at_s)
+        if awaits_leader or not (is_overdue or is_wanted):
+            times_s = (at_s - now_s for at_s in (overdue_at_s, sender.due_at_s) if at_s > now_s)
+            return min(poll_s, *times_s)
+        sender.due_at_s = now_s + poll_s
+        try:
+            async with asyncio.timeout(None) as self._interruptions[grant]:
+                if is_overdue or await self._has_unsent_changes(grant, sender):
+                    sender.began_s = now_s
+                    sender.due_at_s = now_s + await self._send_round(grant)
+                    sender.failures, sender.logged_error = 0, ""
+                    if is_requested:  # the database's next round is likely to ask again
+                        sender.due_at_s += CHANGE_POLL_INTERVAL_S / 2
+            if is_overdue:
+                self._log.debug("replicated without the leader", node=grant.transfer.target_name)
+        except TimeoutError:
+            self._log.debug("the leader has taken over a round", node=grant.transfer.target_name)
+            return poll_s
+        except DrayError as error:
+            self._note_failure(grant, sender, error)
+        finally:
+            self._interruptions.pop(grant, None)
+        self._serve(sender, request)
+        return min(poll_s, sender.due_at_s - self._clock.monotonic_s())
+
+    async def _has_unsent_changes(self, grant: StandingGrant, sender: _Sender) -> bool:
+        # One flush after each snapshot finds the writes that overlapped it. More would cost an
+        # idle volume's busy neighbours a commit each.
+        sent_id = self._leader_rounds[_list_keys(grant)[0]].snapshot_id
+        if await self._has_changed(_list_names(grant), sent_id, sender.flushed_id != sent_id):
+            return True
+        sender.flushed_id = sent_id
+        return False
+
+    def _note_failure(self, grant: StandingGrant, sender: _Sender, error: DrayError) -> None:
+        sender.failures += 1
+        delay_s = Backoff(ROUND_INTERVAL_MIN_S, grant.interval_s).step_s(sender.failures)
+        sender.due_at_s = self._clock.monotonic_s() + delay_s
+        if sender.failures >= FAILURES_UNTIL_LOGGED and str(error) != sender.logged_error:
+            sender.logged_error = str(error)
+            self._log.warning(
+                "not replicated without the leader",
+                volume=grant.volumes[0].spec.name,
+                node=grant.transfer.target_name,
+                error=str(error),
+            )
+
+    def _serve(self, sender: _Sender, request: int) -> None:
+        sender.served_request = request
+        self._request_served.notify()
+
+    async def _send_files(self, grant: StandingGrant) -> None:
+        """Wait until the holder has all that was written to a grant's file volumes until now."""
+        requests = []
+        for other, sender in self._senders.items():
+            is_same_holder = other.snapshot_prefix == grant.snapshot_prefix
+            if is_same_holder and other.volumes[0].spec.name in grant.file_volumes:
+                sender.requests.notify()
+                requests.append((sender, sender.requests.version))
+
+        async def wait_until_served() -> None:
+            while any(sender.served_request < request for sender, request in requests):
+                await self._request_served.wait(self._request_served.version)
+
+        await wait_at_most(wait_until_served(), FILES_WAIT_S)
+
+    def _find_takeover_time(self, grant: StandingGrant) -> float:
+        """Return when the leader's next round is overdue."""
+        rounds = [self._leader_rounds[key] for key in _list_keys(grant)]
         idle_at_s = max(last.active_at_s for last in rounds) + grant.interval_s / 2
         if not all(last.is_sent for last in rounds):  # the replica is an interval older
             return idle_at_s
@@ -256,7 +393,9 @@ class StandingRounds:
             for volume in grant.volumes
         )
 
-    async def _send_round(self, grant: StandingGrant) -> None:
+    async def _send_round(self, grant: StandingGrant) -> float:
+        """Send a snapshot; return the time from the start of this round to that of the next."""
+        began_s = self._clock.monotonic_s()
         if (address := self._find_address(grant.transfer.target_node_id)) is None:
             raise Unavailable("gossip does not know the node")
         transfer = replace(grant.transfer, address=address.host, port=address.port)
@@ -272,15 +411,24 @@ class StandingRounds:
             if not all(parent_ids):
                 raise FailedPrecondition("the nodes have no snapshot in common")
             snapshot_id = f"{grant.snapshot_prefix}{_MARK}{self._random_bytes(8).hex()}"
-            await self._execute(ReplicaCommand(ReplicaAction.SNAPSHOT, grant.volumes, snapshot_id))
+            taken = await self._execute(
+                ReplicaCommand(ReplicaAction.SNAPSHOT, grant.volumes, snapshot_id)
+            )
             if not self._continues_leader_round(grant):
                 raise FailedPrecondition("the volume's data was replaced")
+            taken_s = self._clock.monotonic_s()
+            await self._send_files(grant)
+            files_s = self._clock.monotonic_s() - taken_s
             await stream.write_message(snapshot_id.encode())
             for volume, parent_id in zip(grant.volumes, parent_ids, strict=True):
                 send = ReplicaCommand(ReplicaAction.SEND, (volume,), snapshot_id, parent_id)
                 await self._execute(send, stream)
                 await stream.end()
             await stream.read_message()  # the holder has stored it
+        for last in filter(None, map(self._leader_rounds.get, _list_keys(grant))):
+            last.snapshot_id, last.is_sent = snapshot_id, True
+        own_s = self._clock.monotonic_s() - began_s - files_s
+        return choose_round_interval_s(max(own_s, files_s), taken.paused_s, grant.interval_s)
 
     # ---- the holder
 
@@ -321,6 +469,10 @@ class StandingRounds:
         """Remove those of the snapshots that were taken under this grant."""
         if own := tuple(item for item in ids if item.startswith(grant.snapshot_prefix + _MARK)):
             await self._execute(ReplicaCommand(ReplicaAction.PRUNE, (volume,), remove_ids=own))
+
+
+def _list_names(grant: StandingGrant) -> list[str]:
+    return [volume.spec.name for volume in grant.volumes]
 
 
 def _list_keys(grant: StandingGrant) -> list[tuple[str, str]]:

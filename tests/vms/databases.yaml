@@ -15,7 +15,7 @@ services:
     <<: *postgres
     volumes: ["moving:/data"]
     ports: ["5432:5432"]
-    x-dray: {set: false, volume_loss: 10m}
+    x-dray: {set: false, volume_loss: 10m, failover_delay: 0s}
   waiting:
     <<: *postgres
     volumes: ["waiting:/data"]

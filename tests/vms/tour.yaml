@@ -40,7 +40,7 @@ services:
     <<: *service
     volumes: ["data:/data"]
     healthcheck: {test: [CMD, test, -d, /data], interval: 2s}
-    x-dray: {volume_loss: 1m}
+    x-dray: {volume_loss: 1m, failover_delay: 0s}
 
 volumes:
   data:

@@ -114,7 +114,7 @@ services:
     labels: {shop.release: "${CART_RELEASE}"}
     volumes: ["cartdata:/data"]
     ports: ["6380:6379"]
-    x-dray: {volume_loss: 1m}
+    x-dray: {volume_loss: 1m, failover_delay: 0s}
 
   backup:
     image: dray-test/postgres:1

@@ -40,7 +40,7 @@ x-ledger: &ledger
   restart: always
   secrets: [db_password]
   configs: [{{source: bank, target: /bank.py}}, {{source: ledger, target: /ledger.py}}]
-  x-dray: &failover {{volume_loss: {VOLUME_LOSS_S:g}s}}
+  x-dray: &failover {{volume_loss: {VOLUME_LOSS_S:g}s, failover_delay: 0s}}
 services:
   pg:
     image: dray-test/postgres:1

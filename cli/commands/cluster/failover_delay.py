@@ -21,7 +21,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--delay",
         type=parse_duration_s,
         metavar="DURATION",
-        help="the delay of services without x-dray.failover_delay, such as 30s; 0 by default",
+        help="the delay of services without x-dray.failover_delay, such as 30s; by default 0, "
+        "and 30s for those with a replicated volume",
     )
     parser.add_argument(
         "--zone-delay",

@@ -485,6 +485,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationResponse.FromString,
                 _registered_method=True)
+        self.DismissLostWrites = channel.unary_unary(
+                '/dray.api.v1.ClusterService/DismissLostWrites',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.DismissLostWritesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.DismissLostWritesResponse.FromString,
+                _registered_method=True)
         self.ListReplicatedVolumes = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ListReplicatedVolumes',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListReplicatedVolumesRequest.SerializeToString,
@@ -1347,6 +1352,13 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DismissLostWrites(self, request, context):
+        """Ends the problem that reports the writes which a volume's failovers have lost. No data changes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListReplicatedVolumes(self, request, context):
         """Lists the replicated volumes, with the ages of their replicas.
         """
@@ -2100,6 +2112,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.CancelVolumeOperation,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationResponse.SerializeToString,
+            ),
+            'DismissLostWrites': grpc.unary_unary_rpc_method_handler(
+                    servicer.DismissLostWrites,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.DismissLostWritesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.DismissLostWritesResponse.SerializeToString,
             ),
             'ListReplicatedVolumes': grpc.unary_unary_rpc_method_handler(
                     servicer.ListReplicatedVolumes,
@@ -4748,6 +4765,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/CancelVolumeOperation',
             dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DismissLostWrites(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/DismissLostWrites',
+            dray_dot_api_dot_v1_dot_cluster__pb2.DismissLostWritesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.DismissLostWritesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -251,6 +251,8 @@ class ClusterServiceStub:
     """
     CancelVolumeOperation: _grpc.UnaryStreamMultiCallable[_cluster_pb2.CancelVolumeOperationRequest, _cluster_pb2.CancelVolumeOperationResponse]
     """Ends the operation that runs on a volume, and responds when it has ended."""
+    DismissLostWrites: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.DismissLostWritesRequest, _cluster_pb2.DismissLostWritesResponse]
+    """Ends the problem that reports the writes which a volume's failovers have lost. No data changes."""
     ListReplicatedVolumes: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListReplicatedVolumesRequest, _cluster_pb2.ListReplicatedVolumesResponse]
     """Lists the replicated volumes, with the ages of their replicas."""
     PromoteReplica: _grpc.UnaryStreamMultiCallable[_cluster_pb2.PromoteReplicaRequest, _cluster_pb2.PromoteReplicaResponse]
@@ -545,6 +547,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """
     CancelVolumeOperation: _aio.UnaryStreamMultiCallable[_cluster_pb2.CancelVolumeOperationRequest, _cluster_pb2.CancelVolumeOperationResponse]  # type: ignore[assignment]
     """Ends the operation that runs on a volume, and responds when it has ended."""
+    DismissLostWrites: _aio.UnaryUnaryMultiCallable[_cluster_pb2.DismissLostWritesRequest, _cluster_pb2.DismissLostWritesResponse]  # type: ignore[assignment]
+    """Ends the problem that reports the writes which a volume's failovers have lost. No data changes."""
     ListReplicatedVolumes: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListReplicatedVolumesRequest, _cluster_pb2.ListReplicatedVolumesResponse]  # type: ignore[assignment]
     """Lists the replicated volumes, with the ages of their replicas."""
     PromoteReplica: _aio.UnaryStreamMultiCallable[_cluster_pb2.PromoteReplicaRequest, _cluster_pb2.PromoteReplicaResponse]  # type: ignore[assignment]
@@ -1376,6 +1380,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.CancelVolumeOperationResponse], _abc.AsyncIterator[_cluster_pb2.CancelVolumeOperationResponse]]:
         """Ends the operation that runs on a volume, and responds when it has ended."""
+
+    @_abc_1.abstractmethod
+    def DismissLostWrites(
+        self,
+        request: _cluster_pb2.DismissLostWritesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.DismissLostWritesResponse, _abc.Awaitable[_cluster_pb2.DismissLostWritesResponse]]:
+        """Ends the problem that reports the writes which a volume's failovers have lost. No data changes."""
 
     @_abc_1.abstractmethod
     def ListReplicatedVolumes(

@@ -25,43 +25,43 @@ _sym_db = _symbol_database.Default()
 from dray.api.v1 import spec_pb2 as dray_dot_api_dot_v1_dot_spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x64ray/api/v1/replication.proto\x12\x0b\x64ray.api.v1\x1a\x16\x64ray/api/v1/spec.proto\"\x10\n\x0eReplicaSession\"X\n\nWriteLease\x12\x0e\n\x06secret\x18\x01 \x01(\x0c\x12\x11\n\twitnesses\x18\x02 \x03(\x0c\x12\x13\n\x0bis_acquired\x18\x03 \x01(\x08\x12\x12\n\nis_revoked\x18\x04 \x01(\x08\"E\n\nHeldLeases\x12\x0e\n\x06volume\x18\x01 \x01(\t\x12\'\n\x06leases\x18\x02 \x03(\x0b\x32\x17.dray.api.v1.WriteLease\"2\n\x0eWitnessAddress\x12\x0f\n\x07node_id\x18\x01 \x01(\x0c\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\xc8\x01\n\x0fLeaseAssignment\x12\r\n\x05\x65poch\x18\x01 \x01(\x03\x12\x10\n\x08revision\x18\x02 \x01(\x03\x12%\n\x04held\x18\x03 \x03(\x0b\x32\x17.dray.api.v1.HeldLeases\x12*\n\twitnessed\x18\x04 \x03(\x0b\x32\x17.dray.api.v1.WriteLease\x12.\n\taddresses\x18\x05 \x03(\x0b\x32\x1b.dray.api.v1.WitnessAddress\x12\x11\n\tto_revoke\x18\x06 \x03(\t\"Y\n\nLeaseState\x12\x10\n\x08lease_id\x18\x01 \x01(\t\x12\x13\n\x0bis_acquired\x18\x02 \x01(\x08\x12\x12\n\nis_revoked\x18\x03 \x01(\x08\x12\x10\n\x08silent_s\x18\x04 \x01(\x01\"X\n\rReplicaVolume\x12\x0f\n\x07project\x18\x01 \x01(\t\x12%\n\x04spec\x18\x02 \x01(\x0b\x32\x17.dray.api.v1.VolumeSpec\x12\x0f\n\x07lineage\x18\x03 \x01(\t\"\xbe\x02\n\x0eReplicaCommand\x12*\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32\x1a.dray.api.v1.ReplicaAction\x12+\n\x07volumes\x18\x02 \x03(\x0b\x32\x1a.dray.api.v1.ReplicaVolume\x12\x13\n\x0bsnapshot_id\x18\x03 \x01(\t\x12\x11\n\tparent_id\x18\x04 \x01(\t\x12\x12\n\nremove_ids\x18\x05 \x03(\t\x12\x0e\n\x06source\x18\x06 \x01(\t\x12\x0e\n\x06suffix\x18\x07 \x01(\t\x12,\n\x06leases\x18\x08 \x01(\x0b\x32\x1c.dray.api.v1.LeaseAssignment\x12\x14\n\x0c\x61lways_keeps\x18\x14 \x01(\x08\x12\x33\n\x0fstanding_grants\x18\x15 \x03(\x0b\x32\x1a.dray.api.v1.StandingGrant\"\x97\x01\n\rStandingGrant\x12,\n\x08transfer\x18\x01 \x01(\x0b\x32\x1a.dray.api.v1.TransferGrant\x12+\n\x07volumes\x18\x02 \x03(\x0b\x32\x1a.dray.api.v1.ReplicaVolume\x12\x12\n\ninterval_s\x18\x03 \x01(\x01\x12\x17\n\x0fsnapshot_prefix\x18\x04 \x01(\t\"C\n\x0cPoolSnapshot\x12\x13\n\x0bsnapshot_id\x18\x01 \x01(\t\x12\x0f\n\x07lineage\x18\x02 \x01(\t\x12\r\n\x05\x61ge_s\x18\x03 \x01(\x01\"{\n\nPoolVolume\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\t\x12\x13\n\x0bis_writable\x18\x04 \x01(\x08\x12,\n\tsnapshots\x18\x05 \x03(\x0b\x32\x19.dray.api.v1.PoolSnapshot\"\xa0\x01\n\rReplicaReport\x12(\n\x07volumes\x18\x01 \x03(\x0b\x32\x17.dray.api.v1.PoolVolume\x12\'\n\x06leases\x18\x02 \x03(\x0b\x32\x17.dray.api.v1.LeaseState\x12\x14\n\x0ckept_volumes\x18\x03 \x03(\t\x12\x10\n\x08paused_s\x18\x04 \x01(\x01\x12\x14\n\x0cpool_warning\x18\x1e \x01(\t\"\xa9\x01\n\rTransferGrant\x12\x16\n\x0esource_node_id\x18\x01 \x01(\x0c\x12\x16\n\x0etarget_node_id\x18\x02 \x01(\x0c\x12\x0f\n\x07subject\x18\x03 \x01(\t\x12\x0e\n\x06secret\x18\x04 \x01(\x0c\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x0c\n\x04port\x18\x06 \x01(\x05\x12\x13\n\x0bsource_name\x18\x07 \x01(\t\x12\x13\n\x0btarget_name\x18\x08 \x01(\t\"5\n\x0eTransferReport\x12\x0f\n\x07problem\x18\x01 \x01(\t\x12\x12\n\nsent_bytes\x18\x02 \x01(\x03\"\"\n\rTransferRoute\x12\x11\n\tis_direct\x18\x01 \x01(\x08*\xb8\x03\n\rReplicaAction\x12\x1e\n\x1aREPLICA_ACTION_UNSPECIFIED\x10\x00\x12\x1a\n\x16REPLICA_ACTION_INSPECT\x10\x01\x12\x1a\n\x16REPLICA_ACTION_PREPARE\x10\x02\x12!\n\x1dREPLICA_ACTION_MOVE_INTO_POOL\x10\x03\x12#\n\x1fREPLICA_ACTION_MOVE_OUT_OF_POOL\x10\x04\x12\x1b\n\x17REPLICA_ACTION_SNAPSHOT\x10\x05\x12\x17\n\x13REPLICA_ACTION_SEND\x10\x06\x12\x1a\n\x16REPLICA_ACTION_RECEIVE\x10\x07\x12\x18\n\x14REPLICA_ACTION_PRUNE\x10\x08\x12\x18\n\x14REPLICA_ACTION_CLONE\x10\t\x12\x19\n\x15REPLICA_ACTION_DEMOTE\x10\n\x12 \n\x1cREPLICA_ACTION_ASSIGN_LEASES\x10\x0b\x12!\n\x1dREPLICA_ACTION_DELAY_SHUTDOWN\x10\x0c\x12!\n\x1dREPLICA_ACTION_ALLOW_SHUTDOWN\x10\rb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x64ray/api/v1/replication.proto\x12\x0b\x64ray.api.v1\x1a\x16\x64ray/api/v1/spec.proto\"\x10\n\x0eReplicaSession\"m\n\nWriteLease\x12\x0e\n\x06secret\x18\x01 \x01(\x0c\x12\x11\n\twitnesses\x18\x02 \x03(\x0c\x12\x13\n\x0bis_acquired\x18\x03 \x01(\x08\x12\x12\n\nis_revoked\x18\x04 \x01(\x08\x12\x13\n\x0b\x65xtension_s\x18\n \x01(\x01\"E\n\nHeldLeases\x12\x0e\n\x06volume\x18\x01 \x01(\t\x12\'\n\x06leases\x18\x02 \x03(\x0b\x32\x17.dray.api.v1.WriteLease\"2\n\x0eWitnessAddress\x12\x0f\n\x07node_id\x18\x01 \x01(\x0c\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\xc8\x01\n\x0fLeaseAssignment\x12\r\n\x05\x65poch\x18\x01 \x01(\x03\x12\x10\n\x08revision\x18\x02 \x01(\x03\x12%\n\x04held\x18\x03 \x03(\x0b\x32\x17.dray.api.v1.HeldLeases\x12*\n\twitnessed\x18\x04 \x03(\x0b\x32\x17.dray.api.v1.WriteLease\x12.\n\taddresses\x18\x05 \x03(\x0b\x32\x1b.dray.api.v1.WitnessAddress\x12\x11\n\tto_revoke\x18\x06 \x03(\t\"Y\n\nLeaseState\x12\x10\n\x08lease_id\x18\x01 \x01(\t\x12\x13\n\x0bis_acquired\x18\x02 \x01(\x08\x12\x12\n\nis_revoked\x18\x03 \x01(\x08\x12\x10\n\x08silent_s\x18\x04 \x01(\x01\"X\n\rReplicaVolume\x12\x0f\n\x07project\x18\x01 \x01(\t\x12%\n\x04spec\x18\x02 \x01(\x0b\x32\x17.dray.api.v1.VolumeSpec\x12\x0f\n\x07lineage\x18\x03 \x01(\t\"\xd7\x02\n\x0eReplicaCommand\x12*\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32\x1a.dray.api.v1.ReplicaAction\x12+\n\x07volumes\x18\x02 \x03(\x0b\x32\x1a.dray.api.v1.ReplicaVolume\x12\x13\n\x0bsnapshot_id\x18\x03 \x01(\t\x12\x11\n\tparent_id\x18\x04 \x01(\t\x12\x12\n\nremove_ids\x18\x05 \x03(\t\x12\x0e\n\x06source\x18\x06 \x01(\t\x12\x0e\n\x06suffix\x18\x07 \x01(\t\x12,\n\x06leases\x18\x08 \x01(\x0b\x32\x1c.dray.api.v1.LeaseAssignment\x12\x14\n\x0c\x61lways_keeps\x18\x14 \x01(\x08\x12\x33\n\x0fstanding_grants\x18\x15 \x03(\x0b\x32\x1a.dray.api.v1.StandingGrant\x12\x17\n\x0frenews_snapshot\x18\x1e \x01(\x08\"\xc4\x01\n\rStandingGrant\x12,\n\x08transfer\x18\x01 \x01(\x0b\x32\x1a.dray.api.v1.TransferGrant\x12+\n\x07volumes\x18\x02 \x03(\x0b\x32\x1a.dray.api.v1.ReplicaVolume\x12\x12\n\ninterval_s\x18\x03 \x01(\x01\x12\x17\n\x0fsnapshot_prefix\x18\x04 \x01(\t\x12\x15\n\ris_continuous\x18\x05 \x01(\x08\x12\x14\n\x0c\x66ile_volumes\x18\x06 \x03(\t\"C\n\x0cPoolSnapshot\x12\x13\n\x0bsnapshot_id\x18\x01 \x01(\t\x12\x0f\n\x07lineage\x18\x02 \x01(\t\x12\r\n\x05\x61ge_s\x18\x03 \x01(\x01\"{\n\nPoolVolume\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\t\x12\x13\n\x0bis_writable\x18\x04 \x01(\x08\x12,\n\tsnapshots\x18\x05 \x03(\x0b\x32\x19.dray.api.v1.PoolSnapshot\"\xcd\x01\n\rReplicaReport\x12(\n\x07volumes\x18\x01 \x03(\x0b\x32\x17.dray.api.v1.PoolVolume\x12\'\n\x06leases\x18\x02 \x03(\x0b\x32\x17.dray.api.v1.LeaseState\x12\x14\n\x0ckept_volumes\x18\x03 \x03(\t\x12\x10\n\x08paused_s\x18\x04 \x01(\x01\x12\x14\n\x0cpool_warning\x18\x1e \x01(\t\x12\x14\n\x0cis_unchanged\x18( \x01(\x08\x12\x15\n\rsends_changes\x18) \x01(\x08\"\xa9\x01\n\rTransferGrant\x12\x16\n\x0esource_node_id\x18\x01 \x01(\x0c\x12\x16\n\x0etarget_node_id\x18\x02 \x01(\x0c\x12\x0f\n\x07subject\x18\x03 \x01(\t\x12\x0e\n\x06secret\x18\x04 \x01(\x0c\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x0c\n\x04port\x18\x06 \x01(\x05\x12\x13\n\x0bsource_name\x18\x07 \x01(\t\x12\x13\n\x0btarget_name\x18\x08 \x01(\t\"5\n\x0eTransferReport\x12\x0f\n\x07problem\x18\x01 \x01(\t\x12\x12\n\nsent_bytes\x18\x02 \x01(\x03\"\"\n\rTransferRoute\x12\x11\n\tis_direct\x18\x01 \x01(\x08*\xb8\x03\n\rReplicaAction\x12\x1e\n\x1aREPLICA_ACTION_UNSPECIFIED\x10\x00\x12\x1a\n\x16REPLICA_ACTION_INSPECT\x10\x01\x12\x1a\n\x16REPLICA_ACTION_PREPARE\x10\x02\x12!\n\x1dREPLICA_ACTION_MOVE_INTO_POOL\x10\x03\x12#\n\x1fREPLICA_ACTION_MOVE_OUT_OF_POOL\x10\x04\x12\x1b\n\x17REPLICA_ACTION_SNAPSHOT\x10\x05\x12\x17\n\x13REPLICA_ACTION_SEND\x10\x06\x12\x1a\n\x16REPLICA_ACTION_RECEIVE\x10\x07\x12\x18\n\x14REPLICA_ACTION_PRUNE\x10\x08\x12\x18\n\x14REPLICA_ACTION_CLONE\x10\t\x12\x19\n\x15REPLICA_ACTION_DEMOTE\x10\n\x12 \n\x1cREPLICA_ACTION_ASSIGN_LEASES\x10\x0b\x12!\n\x1dREPLICA_ACTION_DELAY_SHUTDOWN\x10\x0c\x12!\n\x1dREPLICA_ACTION_ALLOW_SHUTDOWN\x10\rb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dray.api.v1.replication_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_REPLICAACTION']._serialized_start=1781
-  _globals['_REPLICAACTION']._serialized_end=2221
+  _globals['_REPLICAACTION']._serialized_start=1917
+  _globals['_REPLICAACTION']._serialized_end=2357
   _globals['_REPLICASESSION']._serialized_start=70
   _globals['_REPLICASESSION']._serialized_end=86
   _globals['_WRITELEASE']._serialized_start=88
-  _globals['_WRITELEASE']._serialized_end=176
-  _globals['_HELDLEASES']._serialized_start=178
-  _globals['_HELDLEASES']._serialized_end=247
-  _globals['_WITNESSADDRESS']._serialized_start=249
-  _globals['_WITNESSADDRESS']._serialized_end=299
-  _globals['_LEASEASSIGNMENT']._serialized_start=302
-  _globals['_LEASEASSIGNMENT']._serialized_end=502
-  _globals['_LEASESTATE']._serialized_start=504
-  _globals['_LEASESTATE']._serialized_end=593
-  _globals['_REPLICAVOLUME']._serialized_start=595
-  _globals['_REPLICAVOLUME']._serialized_end=683
-  _globals['_REPLICACOMMAND']._serialized_start=686
-  _globals['_REPLICACOMMAND']._serialized_end=1004
-  _globals['_STANDINGGRANT']._serialized_start=1007
-  _globals['_STANDINGGRANT']._serialized_end=1158
-  _globals['_POOLSNAPSHOT']._serialized_start=1160
-  _globals['_POOLSNAPSHOT']._serialized_end=1227
-  _globals['_POOLVOLUME']._serialized_start=1229
-  _globals['_POOLVOLUME']._serialized_end=1352
-  _globals['_REPLICAREPORT']._serialized_start=1355
-  _globals['_REPLICAREPORT']._serialized_end=1515
-  _globals['_TRANSFERGRANT']._serialized_start=1518
-  _globals['_TRANSFERGRANT']._serialized_end=1687
-  _globals['_TRANSFERREPORT']._serialized_start=1689
-  _globals['_TRANSFERREPORT']._serialized_end=1742
-  _globals['_TRANSFERROUTE']._serialized_start=1744
-  _globals['_TRANSFERROUTE']._serialized_end=1778
+  _globals['_WRITELEASE']._serialized_end=197
+  _globals['_HELDLEASES']._serialized_start=199
+  _globals['_HELDLEASES']._serialized_end=268
+  _globals['_WITNESSADDRESS']._serialized_start=270
+  _globals['_WITNESSADDRESS']._serialized_end=320
+  _globals['_LEASEASSIGNMENT']._serialized_start=323
+  _globals['_LEASEASSIGNMENT']._serialized_end=523
+  _globals['_LEASESTATE']._serialized_start=525
+  _globals['_LEASESTATE']._serialized_end=614
+  _globals['_REPLICAVOLUME']._serialized_start=616
+  _globals['_REPLICAVOLUME']._serialized_end=704
+  _globals['_REPLICACOMMAND']._serialized_start=707
+  _globals['_REPLICACOMMAND']._serialized_end=1050
+  _globals['_STANDINGGRANT']._serialized_start=1053
+  _globals['_STANDINGGRANT']._serialized_end=1249
+  _globals['_POOLSNAPSHOT']._serialized_start=1251
+  _globals['_POOLSNAPSHOT']._serialized_end=1318
+  _globals['_POOLVOLUME']._serialized_start=1320
+  _globals['_POOLVOLUME']._serialized_end=1443
+  _globals['_REPLICAREPORT']._serialized_start=1446
+  _globals['_REPLICAREPORT']._serialized_end=1651
+  _globals['_TRANSFERGRANT']._serialized_start=1654
+  _globals['_TRANSFERGRANT']._serialized_end=1823
+  _globals['_TRANSFERREPORT']._serialized_start=1825
+  _globals['_TRANSFERREPORT']._serialized_end=1878
+  _globals['_TRANSFERROUTE']._serialized_start=1880
+  _globals['_TRANSFERROUTE']._serialized_end=1914
 # @@protoc_insertion_point(module_scope)

@@ -120,6 +120,7 @@ class WriteLease(_message.Message):
     WITNESSES_FIELD_NUMBER: _builtins.int
     IS_ACQUIRED_FIELD_NUMBER: _builtins.int
     IS_REVOKED_FIELD_NUMBER: _builtins.int
+    EXTENSION_S_FIELD_NUMBER: _builtins.int
     secret: _builtins.bytes
     """Random, 32 bytes. Identifies the lease and authenticates its datagrams.
     python: no_repr
@@ -128,6 +129,8 @@ class WriteLease(_message.Message):
     """The volume's node has reported that it enforces the lease."""
     is_revoked: _builtins.bool
     """The leader may have revoked it at a witness."""
+    extension_s: _builtins.float
+    """Each renewal lasts this much longer than 10 s. Nodes before wire minor 18 stop after 10 s."""
     @_builtins.property
     def witnesses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The other nodes that renew it; half of them, rounded up, suffice. Without any, it never
@@ -142,10 +145,11 @@ class WriteLease(_message.Message):
         witnesses: _abc.Iterable[_builtins.bytes] | None = ...,
         is_acquired: _builtins.bool = ...,
         is_revoked: _builtins.bool = ...,
+        extension_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_acquired", b"is_acquired", "is_revoked", b"is_revoked", "secret", b"secret", "witnesses", b"witnesses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["extension_s", b"extension_s", "is_acquired", b"is_acquired", "is_revoked", b"is_revoked", "secret", b"secret", "witnesses", b"witnesses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -345,10 +349,11 @@ class ReplicaCommand(_message.Message):
     LEASES_FIELD_NUMBER: _builtins.int
     ALWAYS_KEEPS_FIELD_NUMBER: _builtins.int
     STANDING_GRANTS_FIELD_NUMBER: _builtins.int
+    RENEWS_SNAPSHOT_FIELD_NUMBER: _builtins.int
     action: Global___ReplicaAction.ValueType
     """What to do."""
     snapshot_id: _builtins.str
-    """The snapshot: 1 to 64 characters of [a-z0-9-]."""
+    """The snapshot: 1 to 64 characters of [a-z0-9-]. INSPECT compares the writable copies with it."""
     parent_id: _builtins.str
     """SEND: the snapshot that the receiver has; empty: everything is sent."""
     source: _builtins.str
@@ -357,6 +362,10 @@ class ReplicaCommand(_message.Message):
     """CLONE, DEMOTE: data that is replaced is kept as the volume NAME.SUFFIX."""
     always_keeps: _builtins.bool
     """CLONE: replaced data is kept even if it equals a snapshot, which a round may remove."""
+    renews_snapshot: _builtins.bool
+    """INSPECT, on a holder: the current copies still equalled the snapshot after the relay opened, so
+    its age begins again. Since wire minor 18.
+    """
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaVolume]:
         """The volumes."""
@@ -386,10 +395,11 @@ class ReplicaCommand(_message.Message):
         leases: Global___LeaseAssignment | None = ...,
         always_keeps: _builtins.bool = ...,
         standing_grants: _abc.Iterable[Global___StandingGrant] | None = ...,
+        renews_snapshot: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["leases", b"leases"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "always_keeps", b"always_keeps", "leases", b"leases", "parent_id", b"parent_id", "remove_ids", b"remove_ids", "snapshot_id", b"snapshot_id", "source", b"source", "standing_grants", b"standing_grants", "suffix", b"suffix", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "always_keeps", b"always_keeps", "leases", b"leases", "parent_id", b"parent_id", "remove_ids", b"remove_ids", "renews_snapshot", b"renews_snapshot", "snapshot_id", b"snapshot_id", "source", b"source", "standing_grants", b"standing_grants", "suffix", b"suffix", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -397,7 +407,7 @@ Global___ReplicaCommand: _TypeAlias = ReplicaCommand  # noqa: Y015
 
 @_typing.final
 class StandingGrant(_message.Message):
-    """Lets a node send snapshots to a holder whenever the leader's rounds stay away.
+    """Lets a node send snapshots to a holder without the leader.
     python: required=transfer,volumes,interval_s,snapshot_prefix
     """
 
@@ -407,10 +417,14 @@ class StandingGrant(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     INTERVAL_S_FIELD_NUMBER: _builtins.int
     SNAPSHOT_PREFIX_FIELD_NUMBER: _builtins.int
+    IS_CONTINUOUS_FIELD_NUMBER: _builtins.int
+    FILE_VOLUMES_FIELD_NUMBER: _builtins.int
     interval_s: _builtins.float
     """Between two snapshots."""
     snapshot_prefix: _builtins.str
     """Begins the ids of all snapshots for this holder."""
+    is_continuous: _builtins.bool
+    """Changes are sent as they come. Otherwise the node sends only when the leader's round is overdue."""
     @_builtins.property
     def transfer(self) -> Global___TransferGrant:
         """Without an address: the source takes that from gossip."""
@@ -419,6 +433,10 @@ class StandingGrant(_message.Message):
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaVolume]:
         """They are snapshotted at one instant."""
 
+    @_builtins.property
+    def file_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Docker's names of other volumes whose changes must reach the holder before each snapshot does."""
+
     def __init__(
         self,
         *,
@@ -426,10 +444,12 @@ class StandingGrant(_message.Message):
         volumes: _abc.Iterable[Global___ReplicaVolume] | None = ...,
         interval_s: _builtins.float = ...,
         snapshot_prefix: _builtins.str = ...,
+        is_continuous: _builtins.bool = ...,
+        file_volumes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["transfer", b"transfer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["interval_s", b"interval_s", "snapshot_prefix", b"snapshot_prefix", "transfer", b"transfer", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file_volumes", b"file_volumes", "interval_s", b"interval_s", "is_continuous", b"is_continuous", "snapshot_prefix", b"snapshot_prefix", "transfer", b"transfer", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -516,10 +536,16 @@ class ReplicaReport(_message.Message):
     KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
     PAUSED_S_FIELD_NUMBER: _builtins.int
     POOL_WARNING_FIELD_NUMBER: _builtins.int
+    IS_UNCHANGED_FIELD_NUMBER: _builtins.int
+    SENDS_CHANGES_FIELD_NUMBER: _builtins.int
     paused_s: _builtins.float
     """SNAPSHOT: how long containers were paused."""
     pool_warning: _builtins.str
     """Completes "the storage pool …" if it will soon be full; otherwise empty."""
+    is_unchanged: _builtins.bool
+    """INSPECT with a snapshot: nothing was written to the volumes since it was taken."""
+    sends_changes: _builtins.bool
+    """INSPECT with a snapshot: the node itself sends changes to that snapshot's holder as they come."""
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PoolVolume]:
         """Those of the command; all of them if it names none."""
@@ -540,10 +566,12 @@ class ReplicaReport(_message.Message):
         kept_volumes: _abc.Iterable[_builtins.str] | None = ...,
         paused_s: _builtins.float = ...,
         pool_warning: _builtins.str = ...,
+        is_unchanged: _builtins.bool = ...,
+        sends_changes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept_volumes", b"kept_volumes", "leases", b"leases", "paused_s", b"paused_s", "pool_warning", b"pool_warning", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_unchanged", b"is_unchanged", "kept_volumes", b"kept_volumes", "leases", b"leases", "paused_s", b"paused_s", "pool_warning", b"pool_warning", "sends_changes", b"sends_changes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

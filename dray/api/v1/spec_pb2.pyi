@@ -3326,6 +3326,7 @@ class VolumeSpec(_message.Message):
     REPLICATION_INTERVAL_S_FIELD_NUMBER: _builtins.int
     HAS_EXPLICIT_SINGLE_COPY_FIELD_NUMBER: _builtins.int
     LOCAL_FIELD_NUMBER: _builtins.int
+    HAS_EXPLICIT_INTERVAL_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The key under `volumes:`."""
     name: _builtins.str
@@ -3342,6 +3343,10 @@ class VolumeSpec(_message.Message):
     """How often a snapshot is sent to the replicas, 5 to 86,400 s. Absent: 15, which is not sent."""
     has_explicit_single_copy: _builtins.bool
     """The file says `copies: 1`, so the cluster's default does not apply."""
+    has_explicit_interval: _builtins.bool
+    """The file says `every: 15s`. Without this, that interval means that changes are sent as they
+    come. Since wire minor 18.
+    """
     @_builtins.property
     def driver_opts(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Options of the driver."""
@@ -3372,10 +3377,11 @@ class VolumeSpec(_message.Message):
         replication_interval_s: _builtins.float | None = ...,
         has_explicit_single_copy: _builtins.bool = ...,
         local: Global___LocalDirectory | None = ...,
+        has_explicit_interval: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "local", b"local", "replication_interval_s", b"replication_interval_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "has_explicit_single_copy", b"has_explicit_single_copy", "key", b"key", "labels", b"labels", "local", b"local", "name", b"name", "replication_interval_s", b"replication_interval_s", "shared_with", b"shared_with"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "has_explicit_interval", b"has_explicit_interval", "has_explicit_single_copy", b"has_explicit_single_copy", "key", b"key", "labels", b"labels", "local", b"local", "name", b"name", "replication_interval_s", b"replication_interval_s", "shared_with", b"shared_with"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copies: _TypeAlias = _typing.Literal["copies"]  # noqa: Y015
     _WhichOneofArgType__copies: _TypeAlias = _typing.Literal["_copies", b"_copies"]  # noqa: Y015

@@ -2147,6 +2147,7 @@ class ClusterRecord(_message.Message):
     ENCRYPTION_FIELD_NUMBER: _builtins.int
     ZONE_FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     INSTANCE_IDS_FIELD_NUMBER: _builtins.int
+    HAS_EXPLICIT_FAILOVER_DELAY_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """Random id, made once by `dray init`."""
     generation: _builtins.int
@@ -2167,6 +2168,8 @@ class ClusterRecord(_message.Message):
     """How long a node must be down before its tasks are replaced, unless their service has a delay."""
     zone_failover_delay_s: _builtins.float
     """The failover delay of nodes whose whole zone is cut off, if it is longer. Absent: 120 s."""
+    has_explicit_failover_delay: _builtins.bool
+    """A user has set `failover_delay_s`, so even 0 applies to replicated volumes."""
     @_builtins.property
     def limits(self) -> Global___ClusterLimits:
         """Limits."""
@@ -2202,10 +2205,11 @@ class ClusterRecord(_message.Message):
         encryption: Global___NetworkEncryption | None = ...,
         zone_failover_delay_s: _builtins.float | None = ...,
         instance_ids: _abc.Iterable[_builtins.str] | None = ...,
+        has_explicit_failover_delay: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "_zone_failover_delay_s", b"_zone_failover_delay_s", "encryption", b"encryption", "generation", b"generation", "limits", b"limits", "node_prefix_length", b"node_prefix_length", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "_zone_failover_delay_s", b"_zone_failover_delay_s", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "encryption", b"encryption", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "instance_ids", b"instance_ids", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "protected_labels", b"protected_labels", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "_zone_failover_delay_s", b"_zone_failover_delay_s", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "encryption", b"encryption", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "has_explicit_failover_delay", b"has_explicit_failover_delay", "instance_ids", b"instance_ids", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "protected_labels", b"protected_labels", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015

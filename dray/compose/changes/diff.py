@@ -123,6 +123,12 @@ _COMPOSE_PATHS_BY_REPLICATION_FIELD: Final = {
     "copies": "x-dray.copies",
     "has_explicit_single_copy": "x-dray.copies",
     "replication_interval_s": "x-dray.every",
+    "has_explicit_interval": "x-dray.every",
+}
+# By the field that marks a default as written in the file: the value's field, and its text.
+_SPELLED_OUT_DEFAULTS: Final = {
+    "has_explicit_single_copy": ("copies", "1"),
+    "has_explicit_interval": ("replication_interval_s", "15s"),
 }
 _ROUTE_ADDRESS_FIELDS: Final = frozenset({"scheme", "host", "path", "port"})
 _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
@@ -381,13 +387,13 @@ def _diff_section(
             yield key, "key", Change(path, "", "there")
         else:
             for field, change in _diff_values(old[key], new[key], "", str):
-                if field == "has_explicit_single_copy":
-                    if old[key].copies != new[key].copies:
-                        continue
-                    texts = ("", "1") if new[key].has_explicit_single_copy else ("1", "")
-                    yield key, field, Change(f"{path}.x-dray.copies", *texts)
-                    continue
                 below = _COMPOSE_PATHS_BY_REPLICATION_FIELD.get(field, change.path)
+                if field in _SPELLED_OUT_DEFAULTS:
+                    value_field, text = _SPELLED_OUT_DEFAULTS[field]
+                    if getattr(old[key], value_field) == getattr(new[key], value_field):
+                        texts = ("", text) if getattr(new[key], field) else (text, "")
+                        yield key, field, Change(f"{path}.{below}", *texts)
+                    continue
                 located = dataclasses.replace(change, path=f"{path}.{below}")
                 yield key, field, _hide_content(located) if change.path == "content" else located
 

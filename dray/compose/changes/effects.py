@@ -162,6 +162,9 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "volumes.replication_interval_s": ChangeRule(
         TaskImpact.IN_PLACE, "applies to the next snapshot"
     ),
+    "volumes.has_explicit_interval": ChangeRule(
+        TaskImpact.IN_PLACE, "applies to the next snapshot"
+    ),
     "configs.key": _RENAME_REPLACES_TASKS,
     "configs.name": _RENAME_REPLACES_TASKS,
     "configs.external": _REPLACES_TASKS,

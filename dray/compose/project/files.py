@@ -37,13 +37,14 @@ def convert_volume(key: str, cursor: ConfigCursor, project: str) -> VolumeSpec:
     extensions = cursor.child(X_DRAY_KEY)  # `convert_shared_with` has validated its keys
     if not extensions.is_set or extensions.path in cursor.state.error_paths_and_ancestors:
         return volume
+    every = extensions.child("every")
+    interval_s = every.as_duration_s(volume.replication_interval_s)
     return replace(
         volume,
         copies=extensions.child("copies").as_int(volume.copies),
         has_explicit_single_copy=extensions.child("copies").as_int(0) == 1,
-        replication_interval_s=extensions.child("every").as_duration_s(
-            volume.replication_interval_s
-        ),
+        replication_interval_s=interval_s,
+        has_explicit_interval=every.is_set and interval_s == volume.replication_interval_s,
     )
 
 

@@ -427,7 +427,8 @@ REPLICATION_KEYS: Final = (
     KeySpec(
         "every",
         XDrayValueKind.STRING,
-        "How often a snapshot is sent to the replicas, 5s to 24h; 15s by default.",
+        "How often a snapshot is sent to the replicas, 5s to 24h. By default, changes are sent "
+        "as they come.",
     ),
 )
 RESOURCE_KEYS_BY_SECTION: Final[dict[str, tuple[KeySpec, ...]]] = {
@@ -544,7 +545,8 @@ SERVICE_KEYS: Final = (
         "failover_delay",
         XDrayValueKind.STRING,
         "How long a node must be down before the service's tasks there are replaced: 30s; at "
-        "most 24h. The cluster's delay by default.",
+        "most 24h. The cluster's delay by default; if neither is set, a replicated volume waits "
+        "for 30s of silence.",
     ),
     KeySpec(
         "rebalance",

@@ -50,6 +50,7 @@ def declare_volumes(node: Node) -> Feature:
         node.identity.node_id,
         partial(_execute_standing, node),
         node.volume_transfers.count_replacements,
+        node.replicas.has_changed,
         node.transport,
         partial(_find_gossip_address, node),
         secrets.token_bytes,
@@ -312,6 +313,7 @@ class _ReplicaRelay:
                 self._node.replicas.last_snapshots.observe(command),
                 self._standing.observe(command),
             ):
+                await self._standing.send_files_before(command)
                 report = await self._node.replicas.execute(
                     command,
                     cluster_id=self._node.cluster_id,
@@ -324,7 +326,7 @@ class _ReplicaRelay:
                 if command.action is ReplicaAction.SEND:
                     await self._relay.end_bytes()
             self._standing.note_report(command, report)
-            return report
+            return self._standing.answer_comparison(command, report)
         if command.leases is None:
             raise InvalidRequest("the command has no leases")
         self._standing.assign(

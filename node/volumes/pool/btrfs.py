@@ -17,6 +17,7 @@ from dray.node.volumes.staging import sync_file_system
 _RESIZE: Final = 0x50009403
 _SUBVOL_CREATE: Final = 0x5000940E
 _SNAP_DESTROY: Final = 0x5000940F
+_TREE_SEARCH: Final = 0xD0009411
 _SNAP_CREATE_V2: Final = 0x50009417
 _FS_INFO: Final = 0x8400941F
 _GET_SUBVOL_INFO: Final = 0x81F8943C
@@ -24,7 +25,11 @@ _SUBVOL_RDONLY: Final = 2  # of `_SNAP_CREATE_V2`
 _ROOT_SUBVOL_RDONLY: Final = 1  # of `_GET_SUBVOL_INFO`
 _VOL_ARGS: Final = struct.Struct("=q4088s")
 _VOL_ARGS_V2: Final = struct.Struct("=q8xQ32x4040s")
-_SUBVOL_INFO: Final = struct.Struct("=288xQ16s16s16sQ152x")
+_SUBVOL_INFO: Final = struct.Struct("=280xQQ16s16s16sQ152x")
+# The tree; the ranges of object ids, offsets, transactions and types; and the number of items.
+_SEARCH_ARGS: Final = struct.Struct("=7Q3I4028x")
+_U64_MAX: Final = 2**64 - 1
+_ITEM_TYPE_MAX: Final = 255
 _SEND_HEADER_BYTES: Final = 17
 _SEND_COMMAND: Final = struct.Struct("<IH4x")
 _SEND_SNAPSHOT: Final = 2
@@ -39,12 +44,14 @@ class Subvolume:
         parent_uuid: That of the subvolume that it is a snapshot of.
         is_received: A `btrfs receive` has completed it, and it is read-only.
         ctransid: The transaction that last changed a file; a snapshot inherits it.
+        generation: The transaction that last changed its tree, as taking a snapshot does.
     """
 
     uuid: str
     parent_uuid: str
     is_received: bool
     ctransid: int
+    generation: int
 
 
 def create_subvolume(path: Path) -> None:
@@ -71,9 +78,9 @@ def read_subvolume(path: Path) -> Subvolume | None:
         info = _ioctl(path, _GET_SUBVOL_INFO, bytes(_SUBVOL_INFO.size))
     except FileNotFoundError:
         return None
-    flags, own, parent, received, ctransid = _SUBVOL_INFO.unpack(info)
+    generation, flags, own, parent, received, ctransid = _SUBVOL_INFO.unpack(info)
     is_received = any(received) and bool(flags & _ROOT_SUBVOL_RDONLY)
-    return Subvolume(own.hex(), parent.hex(), is_received, ctransid)
+    return Subvolume(own.hex(), parent.hex(), is_received, ctransid, generation)
 
 
 def may_be_unchanged(writable: Path, snapshot: Path) -> bool:
@@ -87,6 +94,21 @@ def may_be_unchanged(writable: Path, snapshot: Path) -> bool:
         return False
     is_related = first.uuid == second.parent_uuid or second.uuid == first.parent_uuid
     return is_related and first.ctransid == second.ctransid
+
+
+def has_changed(writable: Path, snapshot: Path) -> bool:
+    """Return whether a subvolume was written to since a snapshot of this boot. Writes nothing.
+
+    It sees new and removed files, and all that was flushed. Other writes count after a `sync`.
+    """
+    committed = read_subvolume(writable)
+    if committed is None or not may_be_unchanged(writable, snapshot):
+        return True
+    # An fsync commits no transaction, so its changes show only as newer blocks in the tree.
+    transactions = (committed.generation + 1, _U64_MAX)
+    query = _SEARCH_ARGS.pack(0, 0, _U64_MAX, 0, _U64_MAX, *transactions, 0, _ITEM_TYPE_MAX, 1)
+    *_, item_count = _SEARCH_ARGS.unpack(_ioctl(writable, _TREE_SEARCH, query))
+    return bool(item_count)
 
 
 def is_empty_difference(stream: bytes) -> bool:

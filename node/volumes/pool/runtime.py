@@ -18,7 +18,6 @@ from dray.node.runtime.core.volumes import build_in_place_request, find_in_place
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.docker.storage import open_volume
 from dray.node.runtime.interface import RefusalKind, Refused, Runtime, StartResult, Volume
-from dray.node.volumes.pool import btrfs
 from dray.node.volumes.pool.blocking import call, measure_directory, run_to_end
 from dray.node.volumes.pool.changes import lock_volumes
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
@@ -221,13 +220,3 @@ async def locate_disk(runtime: Runtime, name: str, directory: str) -> str:
     if (pool := await find_pool(runtime, name)) is None:
         return directory
     return str(pool.directory if pool.is_in_file else pool.root)
-
-
-@contextlib.asynccontextmanager
-async def open_snapshot(pool: Pool, name: str) -> AsyncIterator[str]:
-    """Give a directory with a volume's files as they are now."""
-    await pool.ensure_space()
-    async with pool.stage() as staging:
-        path = staging / "backup"
-        await call(btrfs.create_snapshot, pool.get_subvolume(name), path, is_read_only=True)
-        yield str(path / "data")

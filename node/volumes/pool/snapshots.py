@@ -12,7 +12,15 @@ import errno
 import json
 import os
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
@@ -88,6 +96,22 @@ class Snapshots:
         await call(write_file, staging / _RECORD, json.dumps(asdict(record)).encode())
         async with self._pool.get_volume_lock(f"snapshots/{name}"):
             await call(_rename_durably, staging, self.get_directory(name) / snapshot_id)
+
+    async def renew(self, name: str, snapshot_id: str, record: SnapshotRecord) -> None:
+        """Give a snapshot the later time of a record, if it exists and is of the same copy."""
+        async with self._pool.get_volume_lock(f"snapshots/{name}"):
+            stored = (await self.read_records(name)).get(snapshot_id)
+            if stored and (stored.project, stored.lineage) == (record.project, record.lineage):
+                path = self.get_directory(name) / snapshot_id / _RECORD
+                await call(write_file, path, json.dumps(asdict(record)).encode())
+
+    async def has_changed(self, names: Sequence[str], snapshot_id: str, flushes: bool) -> bool:
+        """Return whether one of some volumes differs from its snapshot of this boot.
+
+        Only with `flushes` does it see writes that are still in the page cache.
+        """
+        pairs = [(self._pool.get_subvolume(n), self.get_subvolume(n, snapshot_id)) for n in names]
+        return await call(_has_any_changed, pairs, flushes=flushes)
 
     async def send(
         self, name: str, snapshot_id: str, parent_id: str, write: Callable[[bytes], Awaitable[None]]
@@ -171,6 +195,15 @@ class Snapshots:
             await self._pool.discard(self.get_directory(name))
 
 
+def _has_any_changed(pairs: Sequence[tuple[Path, Path]], *, flushes: bool) -> bool:
+    if any(btrfs.has_changed(writable, snapshot) for writable, snapshot in pairs):
+        return True
+    if not flushes:
+        return False
+    btrfs.sync(pairs[0][0])
+    return not all(btrfs.may_be_unchanged(writable, snapshot) for writable, snapshot in pairs)
+
+
 def _read_records(directory: Path) -> dict[str, SnapshotRecord]:
     records = {}
     with contextlib.suppress(FileNotFoundError):
@@ -210,14 +243,19 @@ async def snapshot_together(
     runtime: Runtime,
     pauses: PauseRegistry,
     while_paused: PausedStep | None = None,
+    quiet: Sequence[Path] = (),
+    timeout_s: float = PAUSE_TIMEOUT_S,
 ) -> float:
     """Create a read-only snapshot of each subvolume at its target; return the pause in seconds.
+
+    Nothing is paused if at most one subvolume changes meanwhile. That is tried if all others are
+    among `quiet`, the subvolumes that are not expected to change.
 
     Raises:
         DrayError: The snapshots may be missing or inconsistent. No container is left paused.
     """
-    if len(targets) == 1 and while_paused is None:
-        await _create_snapshots(targets, while_paused)
+    may_avoid_pause = while_paused is None and len(targets) - len(quiet) <= 1
+    if may_avoid_pause and await call(_snapshot_without_pause, targets, quiet):
         return 0.0
     directories = [str(subvolume / "data") for subvolume in targets]
     data_root = (await runtime.info()).data_root
@@ -227,12 +265,12 @@ async def snapshot_together(
         if writers:
             async with (
                 pauses.register(writers) as pause,
-                start_freezer(pause.record, PAUSE_TIMEOUT_S) as freezer,
+                start_freezer(pause.record, timeout_s) as freezer,
             ):
                 await call(btrfs.sync, next(iter(targets)))  # leaves little for the pause
                 is_frozen = False
                 with contextlib.suppress(TimeoutError):  # the guard is stopped or stuck
-                    async with asyncio.timeout(2 * PAUSE_TIMEOUT_S):
+                    async with asyncio.timeout(2 * timeout_s):
                         is_frozen = await freezer.freeze(cgroups, pause.to_json())
                 if is_frozen:
                     await _create_snapshots(targets, while_paused)
@@ -241,7 +279,7 @@ async def snapshot_together(
             if report.thawed_container:
                 problem = f"{report.thawed_container} exited or was resumed during the pause"
             elif report.has_timed_out or not is_frozen:
-                problem = f"they did not finish within a pause of {PAUSE_TIMEOUT_S:g} s"
+                problem = f"they did not finish within a pause of {timeout_s:g} s"
         else:
             await _create_snapshots(targets, while_paused)
         known = {(writer.container_id, writer.pid) for writer in writers}
@@ -251,6 +289,18 @@ async def snapshot_together(
     if problem:
         raise FailedPrecondition(f"no consistent snapshots: {problem}", retryable=True)
     return paused_s
+
+
+def _snapshot_without_pause(targets: Mapping[Path, Path], quiet: Sequence[Path]) -> bool:
+    """Return whether all snapshots show the instant of the last one; otherwise remove them."""
+    pairs = sorted(targets.items(), key=lambda pair: pair[0] not in quiet)
+    for source, target in pairs:
+        btrfs.create_snapshot(source, target, is_read_only=True)
+    if len(pairs) == 1 or not _has_any_changed(pairs[:-1], flushes=True):
+        return True
+    for target in targets.values():
+        btrfs.delete_subvolume(target)
+    return False
 
 
 async def _create_snapshots(targets: Mapping[Path, Path], prepare: PausedStep | None) -> None:

@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from pathlib import Path
 from typing import Final, assert_never
 
 from dray.clock import Clock
@@ -52,6 +53,7 @@ from dray.node.volumes.pool.snapshots import (
 from dray.node.volumes.transfers import VolumeTransfers
 
 RECOVERY_RETRY_INTERVAL_S: Final = 5.0
+UNCHANGED_AGE_MAX_S: Final = 600.0  # then a snapshot is sent anyway, in case a change went unseen
 DEFAULT_SUFFIX: Final = "kept"
 _RELEASE_PREFIX: Final = "release-"  # of snapshots from before a deployment, which are not sent
 
@@ -135,10 +137,10 @@ class ReplicaStore:
         """
         check_command(command)
         has_pool = await self._pool.open()
-        kept_keys, paused_s = list[str](), 0.0
+        kept_keys, paused_s, is_unchanged = list[str](), 0.0, False
         match command.action:
             case ReplicaAction.INSPECT:
-                pass
+                is_unchanged = has_pool and await self._check_snapshot(command, opened_boottime_s)
             case ReplicaAction.PREPARE:
                 await self._prepare(command.volumes, cluster_id)
             case ReplicaAction.MOVE_INTO_POOL | ReplicaAction.MOVE_OUT_OF_POOL:
@@ -178,7 +180,39 @@ class ReplicaStore:
             kept_volumes=tuple(filter(None, kept_keys)),
             paused_s=paused_s,
             pool_warning=self._pool.space_warning,
+            is_unchanged=is_unchanged,
         )
+
+    async def has_changed(self, names: Sequence[str], snapshot_id: str, flushes: bool) -> bool:
+        """Return whether a volume differs from its snapshot; see `Snapshots.has_changed`."""
+        return await self._snapshots.has_changed(names, snapshot_id, flushes)
+
+    async def _is_unchanged(self, command: ReplicaCommand) -> bool:
+        names, boot_id = [volume.spec.name for volume in command.volumes], await call(read_boot_id)
+        record = (await self._snapshots.read_records(names[0])).get(command.snapshot_id)
+        if record is None or record.boot_id != boot_id:
+            return False
+        if self._clock.boottime_s() - record.boottime_s > UNCHANGED_AGE_MAX_S:
+            return False
+        if await self.has_changed(names, command.snapshot_id, flushes=True):
+            return False
+        # The journal of a mounted SQLite file changes outside of the volume.
+        return await self._prepare_journals(names) is None
+
+    async def _prepare_journals(self, names: Sequence[str]) -> PausedStep | None:
+        directories = [str(self._pool.get_data_directory(name)) for name in names]
+        return await self._prepare_copy(directories) if self._prepare_copy else None
+
+    async def _check_snapshot(self, command: ReplicaCommand, boottime_s: float) -> bool:
+        """Renew the snapshot that an INSPECT names, or return whether the volumes equal it."""
+        if not command.snapshot_id or not command.volumes:
+            return False
+        if not command.renews_snapshot:
+            return await self._is_unchanged(command)
+        for volume in command.volumes:
+            record = await self._build_record(volume, boottime_s)
+            await self._snapshots.renew(volume.spec.name, command.snapshot_id, record)
+        return False
 
     async def list_replicated(self) -> list[str]:
         """Return the writable volumes of which a snapshot was taken for a holder."""
@@ -300,8 +334,9 @@ class ReplicaStore:
                 await self._reattach(build_volume_request(volume.spec, volume.project, cluster_id))
             existing = [await self._require_volume(volume) for volume in volumes]
         for name in names:
-            with self._transfers.lock(name, is_exclusive=True):
-                pass
+            async with self._lock_snapshots([name]):
+                with self._transfers.lock(name, is_exclusive=True):
+                    pass
             if path := await self._host_paths.find_path_with_disks(name):
                 raise FailedPrecondition(
                     f"another file system is mounted below {path}, and cannot be copied with it",
@@ -335,8 +370,7 @@ class ReplicaStore:
     async def _take_snapshots(self, command: ReplicaCommand) -> float:
         snapshot_id, names = command.snapshot_id, sorted(v.spec.name for v in command.volumes)
         async with contextlib.AsyncExitStack() as stack:
-            for name in names:
-                await stack.enter_async_context(self._pool.get_volume_lock(f"taking/{name}"))
+            await stack.enter_async_context(self._lock_snapshots(names))
             # The volumes' locks are released early: a pause waits for tasks, which wait for them.
             async with lock_volumes(self._pool, self._runtime, names):
                 for volume in command.volumes:
@@ -356,9 +390,9 @@ class ReplicaStore:
             staged = {name: await stack.enter_async_context(self._pool.stage()) for name in names}
             targets = {self._pool.get_subvolume(n): path / SUBVOLUME for n, path in staged.items()}
             started_boottime_s = self._clock.boottime_s()
-            directories = [str(self._pool.get_data_directory(name)) for name in names]
-            step = await self._prepare_copy(directories) if self._prepare_copy else None
-            paused_s = await snapshot_together(targets, self._runtime, self._pauses, step)
+            step = await self._prepare_journals(names)
+            quiet = await self._list_quiet(names) if len(names) > 1 else []
+            paused_s = await snapshot_together(targets, self._runtime, self._pauses, step, quiet)
             for volume in command.volumes:
                 name, record = (
                     volume.spec.name,
@@ -366,6 +400,24 @@ class ReplicaStore:
                 )
                 await self._snapshots.publish(staged[name], name, snapshot_id, record)
         return paused_s
+
+    async def _list_quiet(self, names: Sequence[str]) -> list[Path]:
+        """Return the subvolumes that seem to equal one of their snapshots."""
+        quiet = []
+        for name in names:
+            for snapshot_id in await self._snapshots.read_records(name):
+                if not await self.has_changed([name], snapshot_id, flushes=False):
+                    quiet.append(self._pool.get_subvolume(name))
+                    break
+        return quiet
+
+    @contextlib.asynccontextmanager
+    async def _lock_snapshots(self, names: Sequence[str]) -> AsyncIterator[None]:
+        """Wait for the snapshots that are being taken of some volumes, and allow no others."""
+        async with contextlib.AsyncExitStack() as stack:
+            for name in sorted(names):
+                await stack.enter_async_context(self._pool.get_volume_lock(f"taking/{name}"))
+            yield
 
     async def _clone(self, command: ReplicaCommand, cluster_id: ClusterId) -> list[str]:
         async with self._change(command.volumes) as kept_keys:
@@ -442,6 +494,7 @@ class ReplicaStore:
         names = [volume.spec.name for volume in volumes]
         try:
             async with (
+                self._lock_snapshots(names),
                 lock_volumes(self._pool, self._runtime, names) as kept_keys,
                 contextlib.AsyncExitStack() as stack,
             ):

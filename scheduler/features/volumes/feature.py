@@ -17,6 +17,7 @@ from dray.scheduler.features.volumes.core.host_paths import (
 from dray.scheduler.features.volumes.core.inventory.findings import list_data_symptoms
 from dray.scheduler.features.volumes.core.inventory.layer_findings import list_layer_symptoms
 from dray.scheduler.features.volumes.core.inventory.unused_copies import list_unused_copy_symptoms
+from dray.scheduler.features.volumes.core.lost_writes import list_loss_symptoms
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
 from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
@@ -42,6 +43,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
     nodes = observed.nodes if observed else {}
     return {
         "volumes": partial(problems.list_replication_symptoms, state.snapshot),
+        "lost writes": partial(list_loss_symptoms, state.snapshot),
         "databases": partial(problems.list_server_symptoms, state.snapshot),
         "data": partial(list_data_symptoms, state.snapshot, nodes),
         "databases in containers": partial(list_layer_symptoms, state.snapshot, nodes, observed),

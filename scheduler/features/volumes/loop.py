@@ -14,6 +14,7 @@ from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core import leases, promotion
+from dray.scheduler.features.volumes.core.delays import choose_lease_extension_s
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.handovers import is_handover_due
 from dray.scheduler.features.volumes.core.health import (
@@ -202,6 +203,7 @@ class ReplicationLoop:
         cause = self._explain_delay(view, group, running) or health.operation_problem
         problem = find_problem(view, group, replace(health, operation_problem=cause), now_s)
         volumes, events = [], []
+        extension_s = choose_lease_extension_s(view, group)
         for volume in group.volumes:
             state = replace(
                 volume.state,
@@ -211,7 +213,7 @@ class ReplicationLoop:
             )
             if witnesses is not None:
                 secret = self._term.environment.random_bytes(32)
-                renewed = leases.with_witnesses(state.leases, witnesses, secret)
+                renewed = leases.with_witnesses(state.leases, witnesses, secret, extension_s)
                 addresses = leases.list_addresses(view, renewed, state.addresses)
                 state = replace(state, leases=renewed, addresses=addresses)
             if problem is not None and (event := describe_problem_change(volume, problem)):
@@ -267,7 +269,7 @@ class ReplicationLoop:
                 self._term.refresh(self._term.view(), group),
                 self._term.health_of(group),
             )
-            await run_round(self._term, group, node_id, health, _ignore)
+            await run_round(self._term, group, node_id, health, _ignore, is_periodic=True)
 
     def _start_age_check(self, view: ReplicationView, group: VolumeGroup) -> None:
         """Ask for the replicas of a lost node's group, which no round of this term has seen."""
@@ -287,7 +289,10 @@ class ReplicationLoop:
         health, images = self._term.health_of(group), list_group_images(view.snapshot, group)
         services = (*group.running_services, *list_companions(view.snapshot, group))
         revisions = tuple(view.snapshot.services[key].revision for key in services)
-        for node_id in filter(view.is_connected, health.synced):
+        is_lost = view.is_lost(group.node_id)
+        if is_lost:  # one more check, so that a pruned image is pulled while the failover waits
+            revisions = ()
+        for node_id in filter(view.is_connected, group.holders if is_lost else health.synced):
             check = health.image_checks.get(node_id, ImageCheck())
             is_changed = (images, revisions) != (check.images, check.revisions)
             is_due = is_changed or self._clock.monotonic_s() >= check.due_at_s

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from dray.cluster.replication import PoolVolume, ReplicaAction, ReplicaCommand
 from dray.errors import DrayError
 from dray.names import NodeId
+from dray.scheduler.features.volumes.core.lost_writes import with_kept_volume
 from dray.scheduler.features.volumes.core.promotion import describe_kept
-from dray.scheduler.features.volumes.core.snapshots import plan_cleanup
-from dray.scheduler.features.volumes.term import Term
+from dray.scheduler.features.volumes.core.snapshots import name_diverged_suffix, plan_cleanup
+from dray.scheduler.features.volumes.term import PinChange, Term
 from dray.scheduler.planning.replication.groups import lineage_of
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -91,7 +93,7 @@ class NodeCleanup:
                 kept = (await term.execute(node_id, command)).kept_volumes
                 if command.action is ReplicaAction.CLONE:
                     kept = (command.volumes[0].spec.key, *kept)
-                await term.emit(describe_kept(term.view(), stored.project, node_id, kept))
+                await term.commit_pins(partial(_record_kept, node_id, stored, command, kept))
 
     def _describe(self, view: ReplicationView, node_id: NodeId) -> object:
         roles = self._roles.get(node_id, frozenset())
@@ -118,3 +120,21 @@ class NodeCleanup:
             del self._removed_lineages[next(iter(self._removed_lineages))]
         self._lineages = lineages
         self._roles = {node_id: frozenset(items) for node_id, items in roles.items()}
+
+
+def _record_kept(
+    node_id: NodeId,
+    stored: PoolVolume,
+    command: ReplicaCommand,
+    kept_keys: Sequence[str],
+    view: ReplicationView,
+) -> PinChange:
+    """Return the events for the data that a command has kept, and the pin that says where it is."""
+    events = describe_kept(view, stored.project, node_id, kept_keys)
+    pin = view.snapshot.volume_pins.get(VolumeKey(stored.project, stored.name))
+    if pin is None or pin.replication is None or command.action is not ReplicaAction.DEMOTE:
+        return (), events
+    for promotion in pin.replication.promotions:
+        if command.suffix == name_diverged_suffix(promotion.generation):
+            return [with_kept_volume(pin, promotion.generation, kept_keys)], events
+    return (), events

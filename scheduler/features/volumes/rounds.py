@@ -1,4 +1,8 @@
-"""Runs rounds: each takes a snapshot of a group's volumes, and sends it to one holder."""
+"""Runs rounds: each takes a snapshot of a group's volumes, and sends it to one holder.
+
+The node of a continuously replicated group sends its changes itself. A periodic round then only
+checks the replica, and sends a snapshot if the node has fallen behind.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +29,7 @@ from dray.utils.backoff import Backoff
 
 RETRY_BACKOFF: Final = Backoff(first_s=2.0, max_s=2_048.0)
 RETRY_INTERVAL_MAX_S: Final = 300.0
+CHECK_INTERVAL_MIN_S: Final = 4.0  # a replica that would be due sooner gets its snapshot at once
 SHUTDOWN_INTERVAL_S: Final = 1.0
 SHUTDOWN_FAILURES_MAX: Final = 3  # fewer than it takes to replace a holder
 
@@ -35,13 +40,16 @@ def find_due_time(view: ReplicationView, group: VolumeGroup, holder: HolderHealt
     Rounds follow each other while the group's host shuts down. One sends the last writes, and the
     next shows the node, by its parent, that they have arrived.
     """
-    node = view.observed.nodes.get(group.node_id)
-    is_urgent = node is not None and node.info is not None and node.info.awaits_last_snapshots
-    if not is_urgent or holder.failures >= SHUTDOWN_FAILURES_MAX:
+    if not _is_shutting_down(view, group) or holder.failures >= SHUTDOWN_FAILURES_MAX:
         return holder.due_at_s
     if holder.taken_at_s is None:
         return 0.0
     return min(holder.due_at_s, holder.taken_at_s + SHUTDOWN_INTERVAL_S)
+
+
+def _is_shutting_down(view: ReplicationView, group: VolumeGroup) -> bool:
+    node = view.observed.nodes.get(group.node_id)
+    return node is not None and node.info is not None and node.info.awaits_last_snapshots
 
 
 async def run_round(
@@ -50,19 +58,25 @@ async def run_round(
     holder_id: NodeId,
     health: GroupHealth,
     on_bytes: Callable[[int], None],
+    *,
+    is_periodic: bool = False,
 ) -> str:
     """Bring a holder up to date, record the result in `health`, and return the snapshot's id.
+
+    A periodic round may instead accept a recent replica that lacks the last changes.
 
     Raises:
         DrayError: It failed; the holder still has the replica that it had.
     """
     state = health.holders.setdefault(holder_id, HolderHealth())
     began_s = term.clock.monotonic_s()
+    may_skip = is_periodic and group.is_continuous and not state.failures
+    may_skip = may_skip and not _is_shutting_down(term.view(), group)
     pair = None
     try:
         async with term.connect_pair(group, holder_id) as pair:
             current = _Round(term, group, holder_id, health, pair)
-            snapshot_id = await current.run(on_bytes)
+            snapshot_id = await current.run(on_bytes, may_skip=may_skip)
     except DrayError as error:
         state.is_synced, state.error = False, str(error)
         state.failures += 1
@@ -71,8 +85,9 @@ async def run_round(
         limit_s = RETRY_INTERVAL_MAX_S if state.holder_failures else group.interval_s
         state.due_at_s = term.clock.monotonic_s() + min(delay_s, limit_s)
         raise
+    taken_at_s = began_s - current.accepted_age_s
     health.holders[holder_id] = HolderHealth(
-        began_s, is_synced=True, error=current.warning, due_at_s=began_s + group.interval_s
+        taken_at_s, is_synced=True, error=current.warning, due_at_s=taken_at_s + group.interval_s
     )
     return snapshot_id
 
@@ -82,6 +97,7 @@ class _Round:
 
     Attributes:
         warning: What will soon make the volume's writes fail; empty: nothing.
+        accepted_age_s: The age of the replica that it has left as it was; otherwise 0.
     """
 
     def __init__(
@@ -93,6 +109,7 @@ class _Round:
         pair: NodePair,
     ) -> None:
         self.warning = ""
+        self.accepted_age_s = 0.0
         self._term = term
         self._group = group
         self._holder_id = holder_id
@@ -101,14 +118,15 @@ class _Round:
         self._source = pair.source
         self._holder = pair.holder
 
-    async def run(self, on_bytes: Callable[[int], None]) -> str:
+    async def run(self, on_bytes: Callable[[int], None], *, may_skip: bool) -> str:
         """Prune both nodes, take the snapshot, and send it."""
         volumes, state = self._group.replicated, self._health.holders[self._holder_id]
         inspect = ReplicaCommand(ReplicaAction.INSPECT, tuple(item.for_node for item in volumes))
         on_holder = await self._holder.execute(inspect)
         replica = find_replica(volumes, on_holder)
         state.taken_at_s = self._term.clock.monotonic_s() - replica.age_s if replica else None
-        on_source = await self._source.execute(inspect)
+        compare = replace(inspect, snapshot_id=replica.snapshot_id if replica and may_skip else "")
+        on_source = await self._source.execute(compare)
         await self._require_pooled(volumes, on_source)
         others = [node for node in self._group.holders if node != self._holder_id]
         plans = plan_round(
@@ -128,12 +146,14 @@ class _Round:
                 await self._source.execute(replace(prune, remove_ids=plan.obsolete_on_source))
             if plan.obsolete_on_holder:
                 await self._holder.execute(replace(prune, remove_ids=plan.obsolete_on_holder))
+        if replica and await self._accept_replica(compare, on_source):
+            self._note_warning(on_source)
+            return replica.snapshot_id
         snapshot_id = name_snapshot(self._holder_id, self._term.environment.random_bytes(8).hex())
         report = await self._source.execute(
             replace(inspect, action=ReplicaAction.SNAPSHOT, snapshot_id=snapshot_id)
         )
-        if report.pool_warning:
-            self.warning = f"the storage pool of {self._source.name} {report.pool_warning}"
+        self._note_warning(report)
         # The holder's parent may be damaged. If it is merely full, the difference may still fit.
         is_full = state.holder_failures > 0 and state.holder_failures % 2 == 0
         for plan in plans:
@@ -147,6 +167,23 @@ class _Round:
             pause_ms=round(report.paused_s * 1000),
         )
         return snapshot_id
+
+    async def _accept_replica(self, compare: ReplicaCommand, on_source: ReplicaReport) -> bool:
+        """Return whether the holder has a recent replica without another snapshot."""
+        if not on_source.is_unchanged and not on_source.sends_changes:
+            return False
+        report = await self._holder.execute(
+            replace(compare, renews_snapshot=on_source.is_unchanged)
+        )
+        replica = find_replica(self._group.replicated, report)
+        if replica is None or replica.age_s > self._group.interval_s - CHECK_INTERVAL_MIN_S:
+            return False  # also if the holder's release cannot renew a snapshot
+        self.accepted_age_s = replica.age_s
+        return True
+
+    def _note_warning(self, report: ReplicaReport) -> None:
+        if report.pool_warning:
+            self.warning = f"the storage pool of {self._source.name} {report.pool_warning}"
 
     async def _require_pooled(self, volumes: Sequence[GroupVolume], report: ReplicaReport) -> None:
         """Refuse a volume that is not in its node's pool, and have a plain one converted again."""

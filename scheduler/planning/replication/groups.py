@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from dray.cluster.replication import ReplicaVolume
 from dray.data.kinds import DataKind, classify_mount, classify_volume
+from dray.data.replication import is_sent_continuously
 from dray.images import is_sent
 from dray.model import (
     JOB_KINDS,
@@ -157,8 +158,13 @@ class VolumeGroup:
         return max(volume.spec.copies for volume in self.volumes)
 
     @property
+    def is_continuous(self) -> bool:
+        """Return whether its changes are sent as they come."""
+        return any(is_sent_continuously(volume.spec) for volume in self.replicated)
+
+    @property
     def interval_s(self) -> float:
-        """Return the time between two snapshots for one holder."""
+        """Return the longest time between two snapshots for one holder."""
         return min(v.spec.replication_interval_s for v in self.replicated or self.volumes)
 
 

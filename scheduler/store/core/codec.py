@@ -15,7 +15,9 @@ from dray.convert import from_bytes, register, to_bytes
 from dray.errors import InvalidRequest
 from dray.model import Assignment
 from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment, unpack_assignment
+from dray.scheduler.store.core.extended_leases import add_marker, remove_marker
 from dray.scheduler.store.core.keys import ParsedKey, parse_key
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
 
@@ -46,7 +48,7 @@ def encode(value: StoredValue) -> bytes:
         return value.encode()
     if isinstance(value, Assignment):
         return pack_assignment(value)
-    return to_bytes(value)
+    return to_bytes(add_marker(value) if isinstance(value, VolumePin) else value)
 
 
 def decode(item: Item) -> tuple[ParsedKey, StoredValue] | None:
@@ -74,6 +76,8 @@ def decode_as(item: Item, cls: type[_StoredT]) -> _StoredT:
             value = item.value.decode()
         elif cls is Assignment:
             value = unpack_assignment(item.value, item.mod_revision)
+        elif cls is VolumePin:
+            value = remove_marker(from_bytes(item.value, VolumePin))
         else:
             value = from_bytes(item.value, cls)
     except (DamagedValue, InvalidRequest, UnicodeDecodeError) as error:

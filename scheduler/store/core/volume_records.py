@@ -46,6 +46,24 @@ class ReplicaPromotion:
 
 
 @dataclass(frozen=True, slots=True)
+class LostWrites:
+    """The writes that a failover has left behind on a volume's earlier node.
+
+    Attributes:
+        generation: That of the earlier copy.
+        since_unix_s: When the promoted snapshot was taken, at the earliest.
+        until_unix_s: When the node stopped writing, at the latest.
+        kept_volume: The key of the volume that has them; empty: the node has not reported one.
+    """
+
+    generation: int = 0
+    node_name: str = ""
+    since_unix_s: float = 0.0
+    until_unix_s: float = 0.0
+    kept_volume: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class VolumeReplication:
     """The replication state of a volume's current copy.
 
@@ -62,6 +80,7 @@ class VolumeReplication:
         has_host_outlived_daemon: Its node's host has responded long after its daemon, and the
             node has not connected since.
         conversion_error: Why its conversion failed. Until the next apply, none stops its services.
+        lost_writes: What failovers have lost and no user has dismissed, oldest first, at most 16.
     """
 
     is_pooled: bool = False
@@ -75,6 +94,7 @@ class VolumeReplication:
     conversion_error: str = ""
     anonymous_paths: tuple[AnonymousPath, ...] = ()
     has_host_outlived_daemon: bool = False
+    lost_writes: tuple[LostWrites, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

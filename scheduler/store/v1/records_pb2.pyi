@@ -969,6 +969,44 @@ class ReplicaPromotion(_message.Message):
 Global___ReplicaPromotion: _TypeAlias = ReplicaPromotion  # noqa: Y015
 
 @_typing.final
+class LostWrites(_message.Message):
+    """The writes that a failover has left behind on a volume's earlier node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GENERATION_FIELD_NUMBER: _builtins.int
+    NODE_NAME_FIELD_NUMBER: _builtins.int
+    SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
+    UNTIL_UNIX_S_FIELD_NUMBER: _builtins.int
+    KEPT_VOLUME_FIELD_NUMBER: _builtins.int
+    generation: _builtins.int
+    """Of the earlier copy."""
+    node_name: _builtins.str
+    """The name of its node."""
+    since_unix_s: _builtins.float
+    """When the promoted snapshot was taken, at the earliest."""
+    until_unix_s: _builtins.float
+    """When the node stopped writing, at the latest."""
+    kept_volume: _builtins.str
+    """The key of the volume in which the node has kept them; empty: it has not reported one."""
+    def __init__(
+        self,
+        *,
+        generation: _builtins.int = ...,
+        node_name: _builtins.str = ...,
+        since_unix_s: _builtins.float = ...,
+        until_unix_s: _builtins.float = ...,
+        kept_volume: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "kept_volume", b"kept_volume", "node_name", b"node_name", "since_unix_s", b"since_unix_s", "until_unix_s", b"until_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LostWrites: _TypeAlias = LostWrites  # noqa: Y015
+
+@_typing.final
 class VolumeReplication(_message.Message):
     """The replication state of a volume's current copy."""
 
@@ -978,6 +1016,7 @@ class VolumeReplication(_message.Message):
     HOLDERS_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
     PROMOTIONS_FIELD_NUMBER: _builtins.int
+    LOST_WRITES_FIELD_NUMBER: _builtins.int
     IS_HELD_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
@@ -1013,6 +1052,10 @@ class VolumeReplication(_message.Message):
         """The earlier copies that it continues, oldest first, at most 16."""
 
     @_builtins.property
+    def lost_writes(self) -> _containers.RepeatedCompositeFieldContainer[Global___LostWrites]:
+        """What failovers have lost and no user has dismissed, oldest first, at most 16."""
+
+    @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_replication_pb2.WitnessAddress]:
         """Where the witnesses of `leases` were last seen."""
 
@@ -1027,6 +1070,7 @@ class VolumeReplication(_message.Message):
         holders: _abc.Iterable[_builtins.bytes] | None = ...,
         leases: _abc.Iterable[_replication_pb2.WriteLease] | None = ...,
         promotions: _abc.Iterable[Global___ReplicaPromotion] | None = ...,
+        lost_writes: _abc.Iterable[Global___LostWrites] | None = ...,
         is_held: _builtins.bool = ...,
         problem: _builtins.str = ...,
         addresses: _abc.Iterable[_replication_pb2.WitnessAddress] | None = ...,
@@ -1037,7 +1081,7 @@ class VolumeReplication(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "conversion_error", b"conversion_error", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "problem", b"problem", "promotions", b"promotions", "reverting_to", b"reverting_to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "conversion_error", b"conversion_error", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "lost_writes", b"lost_writes", "problem", b"problem", "promotions", b"promotions", "reverting_to", b"reverting_to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

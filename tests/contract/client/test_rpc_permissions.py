@@ -62,7 +62,7 @@ TABLE = {
     "InspectImages MoveVolume RecoverVolume CopyVolume ListBackups BackUpVolume RestoreVolume "
     "VerifyBackup": WRITERS,
     "LocateDirectories SendDirectory UpdateDirectory": WRITERS,
-    "TransferVolume CancelVolumeOperation "
+    "TransferVolume CancelVolumeOperation DismissLostWrites "
     "PromoteReplica ForkVolume SnapshotProject RevertProjectData": WRITERS,
     "SetSync": "admin deployer tenant",
     "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",

@@ -126,7 +126,7 @@ def test_a_replicated_volume_fails_over_with_its_service(lab_factory):
         shop.up()
         shop.append("plain")
         assert "x-dray: {copies: 2} on volume data" in shop.dray("risks")
-        shop.up("volume_loss: 1m", "copies: 2, every: 5s")
+        shop.up("volume_loss: 1m, failover_delay: 0s", "copies: 2, every: 5s")
         first = shop.wait_until_armed()
         shop.wait_for_words("plain")
         assert not made.json(shop.manager, "status")["relayed_transfers"]
@@ -154,6 +154,15 @@ def test_a_replicated_volume_fails_over_with_its_service(lab_factory):
         wait_for(lambda: "data.diverged-2" in shop.volumes(), "the writes are kept", deadline_s=60)
         shop.dray("volume", "cp", "shop/data.diverged-2:/words", "/run/words")
         assert shop.manager.exec(["tail", "-1", "/run/words"]).stdout == "diverged\n"
+        wait_for(
+            lambda: (
+                "kept in volume shop/data.diverged-2"
+                in " ".join(shop.dray("status", check=False).split())
+            ),
+            "the loss is reported",
+            deadline_s=60.0,
+        )
+        shop.dray("volume", "dismiss", "shop/data")
         shop.dray("volume", "rm", "shop/data.diverged-2", "-y")
 
         with block_direct_transfers(second):

@@ -162,6 +162,8 @@ async def play_overlapping_faults(world: World) -> None:
         node = rng.choice((world.checker.home, rng.choice(list(world.nodes.values()))))
         fault = rng.choice(FAULTS)
         duration_s = rng.uniform(*rng.choice(((0.2, 4.0), (8.0, 16.0), (16.0, 45.0))))
+        if world.failover_delay_s is None:  # its leases last about twice as long
+            duration_s *= 2
         world.trace("FAULT", fault.__name__, node.name, f"for {duration_s:.1f} s")
         await fault(world, node, duration_s)
         world.checker.check_disks()
@@ -175,6 +177,12 @@ async def play_overlapping_faults(world: World) -> None:
     world.datagram_loss = world.relay_fault_rate = 0.0
     _set_store_quality(world, 0.004, 0.0)
     await world.settle()
+
+
+async def play_faults_with_defaults(world: World) -> None:
+    """Let faults overlap, with continuous replication and extended leases."""
+    world.use_defaults()
+    await play_overlapping_faults(world)
 
 
 def _set_store_quality(world: World, latency_s: float, fault_rate: float) -> None:
@@ -219,4 +227,6 @@ async def wait_for_takeover(world: World, timeout_s: float) -> None:
 
 def run_seed(seed: int) -> World:
     """Run the world of a seed."""
+    if seed % 5 == 4:
+        return run_story(seed, play_faults_with_defaults)
     return run_story(seed, play_single_faults if seed % 5 == 0 else play_overlapping_faults)

@@ -88,6 +88,7 @@ class SimPeer:
             node.node_id,
             self._execute,
             node.pool.count_replacements,
+            self._has_changed,
             self,
             lambda _: HostPort("127.0.0.1", 1),
             world.peer_rng.randbytes,
@@ -104,6 +105,10 @@ class SimPeer:
     def _note_end(self, task):
         if not task.cancelled():
             self._world.checker.fail(f"crash: {task.exception()!r}")
+
+    async def _has_changed(self, names, snapshot_id, flushes):
+        self._node.flush()
+        return self._node.pool.has_changed(names, snapshot_id)
 
     async def _execute(self, command, stream=None):
         node, world = self._node, self._world

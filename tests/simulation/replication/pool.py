@@ -9,7 +9,7 @@ import itertools
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from dray.cluster.replication import (
     PoolSnapshot,
@@ -64,6 +64,21 @@ class Pool:
     def count_replacements(self, name: str) -> int:
         """Return how often a volume's data may have been replaced."""
         return self.replacements[name]
+
+    def has_changed(self, names: Iterable[str], snapshot_id: str) -> bool:
+        """Return whether a volume differs from its snapshot, or lacks it."""
+        pairs = ((self.volumes.get(name), self.snapshots[name].get(snapshot_id)) for name in names)
+        return not all(
+            volume and taken and volume.writes == taken.writes for volume, taken in pairs
+        )
+
+    def compare(self, command: ReplicaCommand, opened_s: float) -> ReplicaReport:
+        """Execute an INSPECT that names a snapshot."""
+        names, snapshot_id = [volume.spec.name for volume in command.volumes], command.snapshot_id
+        for stored in (self.snapshots[name] for name in names if command.renews_snapshot):
+            if snapshot_id in stored:
+                stored[snapshot_id] = replace(stored[snapshot_id], dated_s=opened_s)
+        return replace(self.report(command), is_unchanged=not self.has_changed(names, snapshot_id))
 
     def execute(self, command: ReplicaCommand) -> ReplicaReport:
         """Execute a command that has no stream."""

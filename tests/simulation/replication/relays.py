@@ -131,6 +131,10 @@ class SimRelay:
             node.flush()
         with node.peer.rounds.observe(command):
             report = node.pool.execute(command)
+        if command.action is ReplicaAction.INSPECT and command.snapshot_id:
+            node.flush()
+            report = node.pool.compare(command, self._opened_s)
+            report = node.peer.rounds.answer_comparison(command, report)
         node.peer.rounds.note_report(command, report)
         if command.action is ReplicaAction.INSPECT and command.volumes:
             self._world.checker.note_inspection(node, report)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import Mount, MountKind, ProjectSpec, VolumeSpec
+from dray.model import ClusterRecord, Mount, MountKind, ProjectSpec, VolumeSpec
 from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.records import ProjectRecord
@@ -15,7 +15,7 @@ from dray.scheduler.store.core.volume_records import ProtectionRecord
 from dray.views import ProtectionDefaults
 from tests.simulation.replication import faults
 from tests.simulation.replication.world import World, run_story
-from tests.support.builders import PROJECT, a_container, a_key, a_record, a_service
+from tests.support.builders import CLUSTER_ID, PROJECT, a_container, a_key, a_record, a_service
 
 
 class WorldWithDefaults(World):
@@ -24,7 +24,7 @@ class WorldWithDefaults(World):
     is_mounted = True
 
     def deploy(self) -> None:
-        """Store the project and the defaults."""
+        """Store the project, the defaults, and a failover delay of 0."""
         pairs = zip(self.volume_keys, self.volume_names, strict=True)
         spec = ProjectSpec(PROJECT, volumes=tuple(VolumeSpec(*pair) for pair in pairs))
         mounted = self.volume_keys if self.is_mounted else self.volume_keys[:1]
@@ -32,6 +32,7 @@ class WorldWithDefaults(World):
         service = a_service("db", container=replace(a_container(), mounts=mounts))
         defaults = ProtectionDefaults("", self.copies, self.loss_max_s)
         self._put(keys.PROTECTION_KEY, ProtectionRecord((defaults,)))
+        self._put(keys.CLUSTER_KEY, ClusterRecord(CLUSTER_ID, has_explicit_failover_delay=True))
         self._put(keys.project_key(PROJECT), ProjectRecord(spec))
         self._put(keys.service_key(a_key("db")), a_record(service))
         self.allow_conversions()

@@ -72,6 +72,8 @@ class World:
         self.drift = rng.choice((0.0, 0.05))
         self.detection_s = rng.choice((0.0, 1.0, 3.0))
         self.transfer_s = rng.choice((0.05, 0.3, 0.8))
+        self.is_continuous = False
+        self.failover_delay_s: float | None = 0.0
         self.datagram_loss = self.relay_fault_rate = 0.0
         self.datagram_delay_max_s = 15.0
         self.is_registry_down = False
@@ -82,6 +84,10 @@ class World:
         self.volume_names: list[str] = []
         self.backups: dict[StoredSnapshot, Writes] = {}
         self.on_command: Callable[[], None] = lambda: None  # after a node has executed one
+
+    def use_defaults(self) -> None:
+        """Set neither `every` nor a failover delay."""
+        self.is_continuous, self.interval_s, self.failover_delay_s = True, 15.0, None
 
     def trace(self, *parts: object) -> None:
         """Record a line for `format_history`."""
@@ -197,14 +203,22 @@ class World:
         """Store the project with the present `copies` and `loss_max_s`."""
         self.trace("deploy: copies", self.copies, "volume_loss", self.loss_max_s)
         volumes = tuple(
-            VolumeSpec(key, name, copies=self.copies, replication_interval_s=self.interval_s)
+            VolumeSpec(
+                key,
+                name,
+                copies=self.copies,
+                replication_interval_s=self.interval_s,
+                has_explicit_interval=not self.is_continuous,
+            )
             for key, name in zip(self.volume_keys, self.volume_names, strict=True)
         )
         mounts = tuple(Mount(MountKind.VOLUME, key, f"/{key}") for key in self.volume_keys)
         service = a_service(
             "db",
             container=replace(a_container(), mounts=mounts),
-            dray=ServiceExtensions(volume_loss_max_s=self.loss_max_s),
+            dray=ServiceExtensions(
+                volume_loss_max_s=self.loss_max_s, failover_delay_s=self.failover_delay_s
+            ),
         )
         self._put(keys.project_key(PROJECT), ProjectRecord(ProjectSpec(PROJECT, volumes=volumes)))
         self._put(keys.service_key(a_key("db")), a_record(service))

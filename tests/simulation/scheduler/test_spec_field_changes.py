@@ -147,6 +147,7 @@ VALUES: Final[dict[str, Any]] = {
     "volumes.copies": 2,
     "volumes.local": LocalDirectory(),
     "volumes.has_explicit_single_copy": True,
+    "volumes.has_explicit_interval": True,
     "volumes.external": True,
     "volumes.driver": "other",
     "volumes.driver_opts": LABELS,

@@ -36,6 +36,7 @@ _NOT_IN_FILES: Final = (
     "services.ports.takes_over",
     "secrets.stored_key",
     "volumes.has_explicit_single_copy",
+    "volumes.has_explicit_interval",
 )
 _OF_FILE: Final = ("include", "jobs", "models", "name", "version")
 _OF_PROJECT: Final = {"name": "name"}

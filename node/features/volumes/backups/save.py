@@ -24,7 +24,8 @@ from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.node.agent.tasks.lifecycle import execute_hook
 from dray.node.features.volumes.backups.context import JobContext
 from dray.node.volumes.capture import CaptureSource, capture_directories
-from dray.node.volumes.pool.runtime import find_pool, locate_disk, locate_scratch, open_snapshot
+from dray.node.volumes.pool.runtime import find_pool, locate_disk, locate_scratch
+from dray.node.volumes.pool.snapshots import SUBVOLUME, snapshot_together
 from dray.restic.repository import Repository, Snapshot
 
 _CANCELLED_HOOKS_TIMEOUT_S: Final = 10.0  # the daemon may be stopping
@@ -58,13 +59,25 @@ async def back_up_volumes(context: JobContext, job: VolumeBackupJob) -> None:
                 for source, directory in directories.items():
                     await _upload(context, source, directory, unix_s=now_s)
             return
-        source, directory = next(iter(directories.items()))
-        needs_pause = len(directories) > 1 or add_journals is not None
-        if not needs_pause and (pool := await find_pool(context.runtime, source.name)):
+        pools = [await find_pool(context.runtime, source.name) for source in directories]
+        if (pool := pools[0]) and all(pools):
+            await pool.ensure_space()
+            paths = {
+                s: await stack.enter_async_context(pool.stage()) / SUBVOLUME for s in directories
+            }
+            targets = {pool.get_subvolume(source.name): path for source, path in paths.items()}
             async with _run_hooks_around(context, job):
-                snapshot = await stack.enter_async_context(open_snapshot(pool, source.name))
+                paused_s = await snapshot_together(
+                    targets,
+                    context.runtime,
+                    context.agent.pauses,
+                    add_journals,
+                    list(targets),
+                    job.pause_s,
+                )
                 now_s = context.clock.unix_s()
-            await _upload(context, source, directory, now_s, snapshot)
+            for source, directory in directories.items():
+                await _upload(context, source, directory, now_s, f"{paths[source]}/data", paused_s)
             return
         copies = {}
         for source, directory in directories.items():

@@ -130,7 +130,8 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.IpamPool: _classify("subnet ip_range gateway aux_addresses"),
     model.LocalDirectory: _classify("digest is_file"),
     model.VolumeSpec: _classify(
-        "key local external shared_with replication_interval_s has_explicit_single_copy",
+        "key local external shared_with replication_interval_s has_explicit_single_copy "
+        "has_explicit_interval",
         name=_judge_with("name", values.judge_volume_name),
         driver=_require_each("driver", "volume_driver", "local"),
         driver_opts=_judge_with("driver_opts", values.judge_volume_options),

@@ -72,6 +72,7 @@ def _keep_replication(older: VolumeSpec, current: VolumeSpec | None) -> VolumeSp
         older,
         copies=current.copies,
         replication_interval_s=current.replication_interval_s,
+        has_explicit_interval=current.has_explicit_interval,
         has_explicit_single_copy=current.has_explicit_single_copy,
     )
 

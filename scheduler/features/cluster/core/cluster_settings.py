@@ -50,7 +50,9 @@ def update_cluster(
     cluster = _edit_protected_labels(snapshot.cluster, protected, unprotected)
     if failover_delay_s is not None:
         _check_delay("failover_delay_s", failover_delay_s)
-        cluster = replace(cluster, failover_delay_s=failover_delay_s)
+        cluster = replace(
+            cluster, failover_delay_s=failover_delay_s, has_explicit_failover_delay=True
+        )
     if zone_failover_delay_s is not None:
         _check_delay("zone_failover_delay_s", zone_failover_delay_s)
         cluster = replace(cluster, zone_failover_delay_s=zone_failover_delay_s)

@@ -29,6 +29,7 @@ from dray.scheduler.features.risks.core.facts import Facts
 from dray.scheduler.features.risks.core.headroom import Headroom
 from dray.scheduler.features.risks.core.rehearsal import Rehearsal, Steps
 from dray.scheduler.features.volumes.core.health import explain_no_failover
+from dray.scheduler.features.volumes.core.leases import find_lease_duration_s
 from dray.scheduler.nodes.core.image_sources import can_copy_by_name
 from dray.scheduler.planning.placement import PlacementRules, TaskGroup
 from dray.scheduler.planning.placement.conditions import RESOURCE_SHORTAGE_REASONS
@@ -402,7 +403,7 @@ def _promote_replica(base: Baseline, loss: Loss, group: VolumeGroup) -> None:
         for n, s in ages_s.items()
         if not view.explain_unsuitable(group, n, with_sidecars=False)
     )
-    loss.failovers.update(dict.fromkeys(keys, age_s + WRITE_LEASE_S))
+    loss.failovers.update(dict.fromkeys(keys, age_s + find_lease_duration_s(group)))
     rehearsal.store_pins(
         [pin_volume_to_node(view.snapshot, k, holder, view.now_unix_s, is_made=True) for k in keys]
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -9,7 +10,6 @@ from typing import Final
 
 from dray.cluster.ports import LEASE_PORT
 from dray.cluster.replication import (
-    WRITE_LEASE_S,
     LeaseState,
     PoolSnapshot,
     PoolVolume,
@@ -19,6 +19,7 @@ from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.leases import (
     count_needed_managers,
+    find_lease_duration_s,
     is_armed,
     measure_stopped_s,
 )
@@ -229,9 +230,10 @@ def _explain_lasting_obstacle(
     ages_s = _measure_ages_s(health, now_s)
     if not health.synced or not ages_s.keys() >= set(group.holders):
         return ""
-    if min(ages_s.values()) + WRITE_LEASE_S > group.loss_max_s + GRACE_S:
+    lease_s = find_lease_duration_s(group)
+    if min(ages_s.values()) + lease_s > group.loss_max_s + GRACE_S:
         return "sending a snapshot is stalled, or takes longer than volume_loss allows"
-    return explain_no_failover(view, group, dict.fromkeys(ages_s, -WRITE_LEASE_S))  # any age
+    return explain_no_failover(view, group, dict.fromkeys(ages_s, -lease_s))  # any age
 
 
 def _explain_missing_image(
@@ -347,7 +349,7 @@ def _explain_no_takeover(
     connected = filter(view.is_connected, group.holders)
     reports = {node_id: build_report(ages_s.get(node_id)) for node_id in connected}
     # A node that is cut off now writes for one more lease.
-    takeover = choose_takeover(view, group, group.holders, reports, -WRITE_LEASE_S)
+    takeover = choose_takeover(view, group, group.holders, reports, -find_lease_duration_s(group))
     return takeover if isinstance(takeover, str) else explain_excess_loss(view, group, takeover)
 
 
@@ -355,7 +357,10 @@ def _explain_no_revocation(view: ReplicationView, group: VolumeGroup) -> str:
     for leases in (volume.state.leases for volume in group.volumes):
         if not is_armed(leases):
             return f"{view.name_of(group.node_id)} has no write lease yet"
-        revoked = {item.lease_id: LeaseState(item.lease_id, is_revoked=True) for item in leases}
+        revoked = {
+            item.lease_id: LeaseState(item.lease_id, is_revoked=True, silent_s=math.inf)
+            for item in leases
+        }
         witnesses = {node_id for lease in leases for node_id in lease.witnesses}
         reports = dict.fromkeys(filter(view.is_connected, witnesses), revoked)
         if measure_stopped_s(leases, reports) is None:

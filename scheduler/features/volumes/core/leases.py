@@ -8,6 +8,8 @@ rules that rule out two writers:
 2. A replica takes over only if the node has reported that it enforces one of them, and too few
    witnesses of each are left to renew it. The commit fails if the list has changed meanwhile.
 3. A lease is marked as revoked before any witness is asked, so that every leader replaces it.
+4. The leader waits for a lease's extension, which witnesses do not know. A leader that does not
+   know it either finds the volume unarmed (`dray.scheduler.store.core.extended_leases`).
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from dray.cluster.replication import (
 )
 from dray.model import NodeCondition
 from dray.names import NodeId
+from dray.scheduler.features.volumes.core.delays import find_expiry_silence_s
 from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
@@ -107,15 +110,19 @@ def count_needed_managers(snapshot: Snapshot) -> int:
 
 
 def with_witnesses(
-    leases: Sequence[WriteLease], witnesses: tuple[NodeId, ...], secret: bytes
+    leases: Sequence[WriteLease],
+    witnesses: tuple[NodeId, ...],
+    secret: bytes,
+    extension_s: float = 0.0,
 ) -> tuple[WriteLease, ...]:
-    """Return the list with a new lease, unless its newest has these witnesses and is in force."""
+    """Return the list with a new lease, unless its newest has these terms and is in force."""
     if len(leases) >= LEASES_MAX:
         witnesses = ()  # such a lease is acquired at once, which empties the list
     newest = leases[-1] if leases else WriteLease()
-    if set(newest.witnesses) == set(witnesses) and not (newest.is_revoked and witnesses):
+    is_outdated = newest.is_revoked or newest.extension_s != extension_s
+    if set(newest.witnesses) == set(witnesses) and not (is_outdated and witnesses):
         return tuple(leases)
-    return (*leases, WriteLease(secret, witnesses))
+    return (*leases, WriteLease(secret, witnesses, extension_s=extension_s if witnesses else 0.0))
 
 
 def with_acquired(
@@ -134,11 +141,13 @@ def is_armed(leases: Sequence[WriteLease]) -> bool:
     return any(lease.is_acquired for lease in leases) and all(lease.witnesses for lease in leases)
 
 
-def assume_revoked(reports: WitnessReports) -> WitnessReports:
-    """Return what the witnesses would have said if they had been asked to revoke."""
+def assume_revoked(
+    reports: WitnessReports, silence_s: float = REVOCATION_SILENCE_S
+) -> WitnessReports:
+    """Return what the witnesses would have said if those with this silence had revoked."""
     return {
         node_id: {
-            lease_id: replace(state, is_revoked=state.silent_s >= REVOCATION_SILENCE_S)
+            lease_id: replace(state, is_revoked=state.is_revoked or state.silent_s >= silence_s)
             for lease_id, state in states.items()
         }
         for node_id, states in reports.items()
@@ -149,15 +158,28 @@ def measure_stopped_s(leases: Sequence[WriteLease], reports: WitnessReports) -> 
     """Return for how long nothing has written, at least; None: something may still write."""
     if not is_armed(leases):
         return None
-    silences = []
+    stopped_s = []
     for lease in leases:
         states = (reports.get(node, {}).get(lease.lease_id) for node in lease.witnesses)
-        revoked = sorted(state.silent_s for state in states if state and state.is_revoked)
+        revoked = sorted(state.silent_s for state in states if state and has_expired(lease, state))
         needed = len(lease.witnesses) - lease.quorum + 1
         if len(revoked) < needed:
             return None
-        silences.append(revoked[-needed])  # every quorum has one of these
-    return max(0.0, min(silences) - WRITE_LEASE_S)
+        silent_s = revoked[-needed]  # every quorum has one of these witnesses
+        stopped_s.append(silent_s - WRITE_LEASE_S - lease.extension_s)
+    return max(0.0, min(stopped_s))
+
+
+def has_expired(lease: WriteLease, state: LeaseState) -> bool:
+    """Return whether a witness has revoked a lease, and its last renewal is no longer in force."""
+    is_extension_over = not lease.extension_s or state.silent_s >= find_expiry_silence_s(lease)
+    return state.is_revoked and is_extension_over
+
+
+def find_lease_duration_s(group: VolumeGroup) -> float:
+    """Return for how long a group's node may still write once it is cut off."""
+    extensions_s = (lease.extension_s for v in group.volumes for lease in v.state.leases)
+    return WRITE_LEASE_S + max(extensions_s, default=0.0)
 
 
 def list_addresses(

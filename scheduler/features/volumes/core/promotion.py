@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.replication import PoolSnapshot, ReplicaReport
 from dray.model import JOB_KINDS, AttemptState, EventKind, EventLevel
 from dray.names import NodeId
+from dray.scheduler.features.volumes.core.delays import find_start_delay_s
 from dray.scheduler.features.volumes.core.snapshots import find_replica
 from dray.scheduler.planning.reconcile.data.copies import (
     current_copy,
@@ -34,7 +35,7 @@ from dray.scheduler.planning.replication.remains import (
 from dray.scheduler.planning.rollout.advance import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import drain_key
-from dray.scheduler.store.core.volume_records import ReplicaPromotion, VolumeReplication
+from dray.scheduler.store.core.volume_records import LostWrites, ReplicaPromotion, VolumeReplication
 from dray.units import format_duration
 
 PROMOTIONS_MAX: Final = 16
@@ -48,11 +49,13 @@ class Takeover:
         snapshot: Its id and age.
         loss_max_s: It lacks at most this many seconds of writes; None: the old node may still
             write.
+        chosen_unix_s: When the snapshot had that age; 0: now.
     """
 
     node_id: NodeId
     snapshot: PoolSnapshot
     loss_max_s: float | None
+    chosen_unix_s: float = field(default=0.0, compare=False)
 
 
 def format_seconds(duration_s: float) -> str:
@@ -142,14 +145,7 @@ def is_failover_due(view: ReplicationView, group: VolumeGroup) -> bool:
         return False
     if group.node_id not in view.snapshot.nodes:
         return True
-    is_zone_cut_off = bool(view.observed.nodes[group.node_id].cut_off_zone)
-    delay_s = max(
-        view.snapshot.cluster.choose_failover_delay_s(
-            spec.dray.failover_delay_s, is_zone_cut_off=is_zone_cut_off
-        )
-        for spec in running
-    )
-    return view.seconds_in_condition(group.node_id) >= delay_s
+    return view.seconds_in_condition(group.node_id) >= find_start_delay_s(view, group)
 
 
 def choose_takeover(
@@ -182,7 +178,7 @@ def choose_takeover(
             reasons.append(reason)
         else:
             loss_max_s = None if stopped_s is None else max(0.0, replica.age_s - stopped_s)
-            takeovers.append(Takeover(node_id, replica, loss_max_s))
+            takeovers.append(Takeover(node_id, replica, loss_max_s, view.now_unix_s))
     if takeovers:
         return min(takeovers, key=lambda takeover: takeover.snapshot.age_s)
     reasons += [
@@ -236,9 +232,26 @@ def promote_volumes(
             item if item.generation in stale else replace(item, leases=())
             for item in (*volume.state.promotions, promotion)[-PROMOTIONS_MAX:]
         )
-        state = VolumeReplication(is_pooled=True, holders=others, promotions=promotions)
+        losses = (*volume.state.lost_writes, *_list_lost_writes(view, volume, takeover))
+        state = VolumeReplication(
+            is_pooled=True,
+            holders=others,
+            promotions=promotions,
+            lost_writes=losses[-PROMOTIONS_MAX:],
+        )
         promoted.append(GroupVolume(volume.spec, replace(pin, replication=state)))
     return promoted
+
+
+def _list_lost_writes(
+    view: ReplicationView, volume: GroupVolume, takeover: Takeover
+) -> list[LostWrites]:
+    if takeover.loss_max_s == 0:
+        return []
+    since_unix_s = (takeover.chosen_unix_s or view.now_unix_s) - takeover.snapshot.age_s
+    until_unix_s = since_unix_s + (takeover.loss_max_s or takeover.snapshot.age_s)
+    node_name = pinned_node_name(view.snapshot, volume.pin)
+    return [LostWrites(volume.pin.generation, node_name, since_unix_s, until_unix_s)]
 
 
 def describe_failover(

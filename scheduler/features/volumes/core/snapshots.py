@@ -35,6 +35,11 @@ def name_snapshot(holder: NodeId, unique: str) -> str:
     return f"{holder[-_HOLDER_CHARS:]}-{unique}"
 
 
+def name_diverged_suffix(generation: int) -> str:
+    """Return the suffix of the volume that keeps a copy from which a replica has taken over."""
+    return f"diverged-{generation}"
+
+
 def find_in_report(report: ReplicaReport, name: str) -> PoolVolume:
     """Return what a node has of a volume, which may be nothing."""
     return next((item for item in report.volumes if item.name == name), PoolVolume(name))
@@ -115,6 +120,8 @@ def plan_round(
         parent_id = next((item for item in reversed(received) if item in sent), "")
         promoted = [promotion.snapshot_id for promotion in volume.state.promotions[-1:]]
         on_source = {parent_id, *(() if are_others_synced else promoted)}
+        if source.sends_changes and parent_id:  # the node may be sending a later one
+            on_source.update(sent[sent.index(parent_id) :])
         on_holder = {parent_id, *received[-1:], replica.snapshot_id if replica else ""}
         plans.append(
             RoundPlan(
@@ -184,7 +191,7 @@ def _retire(
                     ReplicaAction.DEMOTE,
                     (_name_for_node(stored),),
                     promotion.snapshot_id,
-                    suffix=f"diverged-{copy.generation}",
+                    suffix=name_diverged_suffix(copy.generation),
                 )
     elif stored.snapshots and node_id not in state.holders:
         yield from keep_remnant(pin, stored)

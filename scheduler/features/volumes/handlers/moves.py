@@ -8,8 +8,8 @@ from typing import Final
 
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2
-from dray.cluster.replication import REVOCATION_SILENCE_S
 from dray.convert.fields import LIST_ITEMS_MAX
+from dray.data.replication import DEFAULT_FAILOVER_SILENCE_S
 from dray.errors import FailedPrecondition, NotFound, NotLeader, Unavailable
 from dray.names import ID_BYTES, NodeId, check_project_name
 from dray.scheduler.access.core.permissions import Right
@@ -26,6 +26,7 @@ from dray.scheduler.features.volumes.core.intents import (
     find_transfer_source,
 )
 from dray.scheduler.features.volumes.core.inventory.unowned import with_found_copy
+from dray.scheduler.features.volumes.core.lost_writes import dismiss_lost_writes
 from dray.scheduler.features.volumes.core.moves import (
     check_move,
     describe_moved_member,
@@ -68,7 +69,7 @@ from dray.views import (
     TransferVolumeResponse,
 )
 
-LEASE_WAIT_S: Final = REVOCATION_SILENCE_S + 3.0
+LEASE_WAIT_S: Final = DEFAULT_FAILOVER_SILENCE_S + 3.0  # no lease lasts longer
 _POLL_INTERVAL_S: Final = 0.5
 
 
@@ -216,6 +217,17 @@ class ReplicationHandlers(VolumeHandlers):
         volumes.sort(key=lambda volume: (volume.project, volume.name))
         listed = tuple(islice(volumes, LIST_ITEMS_MAX))
         return HandlerResult(ListReplicatedVolumesResponse(volumes=listed), state)
+
+    @Rpc("DismissLostWrites", Right.DEPLOY)
+    async def dismiss_lost_writes(
+        self, request: cluster_pb2.DismissLostWritesRequest
+    ) -> HandlerResult:
+        """Stop reporting the writes that a volume's failovers have lost."""
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return dismiss_lost_writes(snapshot, request.project, request.volume, call)
+
+        return await self._writer.commit_or_dry_run(request, draft)
 
     @Rpc("PromoteReplica", Right.DEPLOY, Routing.LEADER)
     async def promote_replica(self, request: cluster_pb2.PromoteReplicaRequest, emit: Emit) -> None:

@@ -18,7 +18,8 @@ from dray.cluster.replication import (
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.names import NodeId
 from dray.scheduler.features.volumes.attempt import Attempt
-from dray.scheduler.features.volumes.core import leases, promotion
+from dray.scheduler.features.volumes.core import delays, leases, promotion
+from dray.scheduler.features.volumes.core.file_order import list_database_groups
 from dray.scheduler.features.volumes.core.handovers import is_handover_due, list_preparing_moves
 from dray.scheduler.features.volumes.core.health import HolderHealth
 from dray.scheduler.features.volumes.core.intents import choose_destination
@@ -237,6 +238,8 @@ class Failover:
         """
         async with self._slots:
             group, operation = attempt.find_group(self._term.view()), attempt.operation
+            if operation.kind == Kind.FAILOVER:
+                await self._require_turn(group)
             stopped_s = await self._stop_writers(group, is_dry_run=False)
             if operation.kind == Kind.FAILOVER and isinstance(stopped_s, str):
                 raise FailedPrecondition(stopped_s)
@@ -249,6 +252,20 @@ class Failover:
                 except DrayError:
                     if not candidates:
                         raise
+
+    async def _require_turn(self, group: VolumeGroup) -> None:
+        """Raise `Unavailable` while an automatic failover has to wait; nothing is revoked yet."""
+        view = self._term.view()
+        if silence_s := delays.find_default_silence_s(view, group):
+            reports = await self._lease_sync.ask_witnesses(group, revoke=False)
+            _measure_stop(view, group, leases.assume_revoked(reports, silence_s), silence_s)
+        # If the node returned between the two failovers, its rows would lack their files.
+        for database in list_database_groups(group, self._term.list_groups(view.snapshot)):
+            if promotion.is_failover_due(view, database):
+                raise Unavailable(
+                    f"it waits for the failover of {database.display_name}, whose data may refer "
+                    "to its files"
+                )
 
     async def _promote(self, attempt: Attempt, group: VolumeGroup, takeover: Takeover) -> None:
         def describe(view: ReplicationView, now: VolumeGroup) -> list[EventDraft]:
@@ -301,23 +318,34 @@ class Failover:
         reports = await self._lease_sync.ask_witnesses(group, revoke=not is_dry_run)
         if is_dry_run:
             reports = leases.assume_revoked(reports)
-        stopped = [leases.measure_stopped_s(v.state.leases, reports) for v in group.volumes]
-        if None not in stopped:
-            return min(value for value in stopped if value is not None)
-        view, all_leases = term.view(), [x for v in group.volumes for x in v.state.leases]
-        for node_id, states in reports.items():
-            for lease in all_leases:
-                state = states.get(lease.lease_id)
-                if state and not state.is_revoked and state.silent_s < REVOCATION_SILENCE_S:
-                    raise Unavailable(
-                        f"{old} may still be writing: {view.name_of(node_id)} has heard from it "
-                        f"within the last {REVOCATION_SILENCE_S:g} s",
-                        hint="retry in a moment, or switch it off",
-                    )
-        absent = {view.name_of(n) for x in all_leases for n in x.witnesses if n not in reports}
-        return (
-            f"{old} may still be writing, since its witness {', '.join(sorted(absent))} is silent"
-        )
+        return _measure_stop(term.view(), group, reports, REVOCATION_SILENCE_S)
+
+
+def _measure_stop(
+    view: ReplicationView, group: VolumeGroup, reports: leases.WitnessReports, silence_s: float
+) -> float | str:
+    """Return for how long nothing has written to a group, or why something may.
+
+    Raises:
+        Unavailable: A witness has heard from the node within `silence_s`, or within its lease.
+    """
+    stopped = [leases.measure_stopped_s(v.state.leases, reports) for v in group.volumes]
+    if None not in stopped:
+        return min(value for value in stopped if value is not None)
+    old = view.name_of(group.node_id)
+    all_leases = [lease for volume in group.volumes for lease in volume.state.leases]
+    for node_id, states in reports.items():
+        for lease in all_leases:
+            state = states.get(lease.lease_id)
+            needed_s = max(silence_s, delays.find_expiry_silence_s(lease))
+            if state and not leases.has_expired(lease, state) and state.silent_s < needed_s:
+                raise Unavailable(
+                    f"{old} may still be writing: {view.name_of(node_id)} has heard from it "
+                    f"within the last {needed_s:g} s",
+                    hint="retry in a moment, or switch it off",
+                )
+    absent = {view.name_of(n) for x in all_leases for n in x.witnesses if n not in reports}
+    return f"{old} may still be writing, since its witness {', '.join(sorted(absent))} is silent"
 
 
 def _list_leases(group: VolumeGroup) -> Mapping[VolumeKey, list[str]]:

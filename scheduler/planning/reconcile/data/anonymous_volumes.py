@@ -120,5 +120,6 @@ def declare_volume(snapshot: Snapshot, service: ServiceKey, label: str, name: st
         name,
         copies=model.copies,
         replication_interval_s=model.replication_interval_s,
+        has_explicit_interval=model.has_explicit_interval,
         has_explicit_single_copy=model.has_explicit_single_copy,
     )

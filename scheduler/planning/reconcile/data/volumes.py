@@ -26,6 +26,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.data.kinds import DataKind, classify_mount
+from dray.data.replication import DEFAULT_FAILOVER_SILENCE_S
 from dray.model import (
     GLOBAL_KINDS,
     MountKind,
@@ -312,8 +313,14 @@ def _may_abandon_lost_volume(
     is_removed = not context.is_registered(pin.node_id)
     return is_removed or (
         failover_unix_s is not None
-        and context.has_passed_else_wake_at(failover_unix_s + VOLUME_LOSS_GRACE_S)
+        and context.has_passed_else_wake_at(failover_unix_s + _find_loss_grace_s(pin))
     )
+
+
+def _find_loss_grace_s(pin: VolumePin) -> float:
+    """Return when a lost volume starts empty: not before a replica has had time to take over."""
+    may_fail_over = pin.replication is not None and bool(pin.replication.leases)
+    return VOLUME_LOSS_GRACE_S + (DEFAULT_FAILOVER_SILENCE_S if may_fail_over else 0.0)
 
 
 def _accepts_volume_loss(context: PlanningContext, service: ServiceKey) -> bool:
@@ -588,7 +595,7 @@ def _explain_lost_volume(
         volume,
         holders=tuple(map(context.node_name, replication.holders)),
         problem=replication.problem,
-        starts_empty_after_s=VOLUME_LOSS_GRACE_S if accepts_loss else None,
+        starts_empty_after_s=_find_loss_grace_s(pin) if accepts_loss else None,
         refusing_service=refusing.service if refusing else "",
         has_backup=bool(status and status.backups.succeeded_unix_s),
         has_rejoined=namesake not in (None, pin.node_id)

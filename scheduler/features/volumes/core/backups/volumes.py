@@ -169,7 +169,8 @@ def require_pin(volume: PolicyVolume) -> VolumePin:
 def group_with(snapshot: Snapshot, volume: PolicyVolume) -> list[PolicyVolume]:
     """Return the volumes that are saved at the same moment as one, beginning with it.
 
-    These share a task and a schedule with it, as a database's data and its log may.
+    These have its node and its schedule. They share a task with it, as a database's data and its
+    log may, or they are saved from snapshots as it is, which adds almost nothing to the pause.
     """
     pin = require_pin(volume)
     candidates = [
@@ -180,6 +181,17 @@ def group_with(snapshot: Snapshot, volume: PolicyVolume) -> list[PolicyVolume]:
         and (other.pin.node_id, other.pin.export) == (pin.node_id, "")
         and _timing_of(other.policy) == _timing_of(volume.policy)
     ]
+    group = _list_sharing(snapshot, volume, candidates)
+    for other in candidates if all(map(_needs_only_snapshot, group)) else ():
+        if other not in group:
+            sharing = _list_sharing(snapshot, other, candidates)
+            group += sharing if all(map(_needs_only_snapshot, sharing)) else ()
+    return group
+
+
+def _list_sharing(
+    snapshot: Snapshot, volume: PolicyVolume, candidates: Sequence[PolicyVolume]
+) -> list[PolicyVolume]:
     group = [volume]
     for member in group if candidates else ():  # it grows
         names = {name for user in _describe_users(snapshot, member) for name in user.names}
@@ -187,6 +199,13 @@ def group_with(snapshot: Snapshot, volume: PolicyVolume) -> list[PolicyVolume]:
             other for other in candidates if other.name_on_node in names and other not in group
         ]
     return group
+
+
+def _needs_only_snapshot(volume: PolicyVolume) -> bool:
+    """Return False also for a volume with hooks, whose failure must not prevent other backups."""
+    policy, state = volume.policy, volume.pin.replication if volume.pin else None
+    has_hooks = policy.before is not None or policy.after is not None
+    return state is not None and state.is_pooled and policy.is_consistent and not has_hooks
 
 
 def list_saved_together(snapshot: Snapshot, volume: PolicyVolume) -> list[VolumeKey]:

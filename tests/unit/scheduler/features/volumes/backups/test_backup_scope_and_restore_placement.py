@@ -320,3 +320,12 @@ def test_a_volume_does_not_get_the_policy_of_another_projects_same_named_volume(
     """Both have the same key."""
     volume = volumes.find_policy_volume(SHOP.snapshot, "bank", "data")
     assert (volume.key, volume.policy.target) == (VolumeKey("bank", "bank_data"), "")
+
+
+def test_pooled_volumes_of_a_project_are_backed_up_together_without_a_shared_task():
+    """A plain one is left out: copying it would lengthen the database's pause."""
+    view = add_pins(
+        SHOP, *(on(1, name, replication=POOLED.replication) for name in ("pg", "shop_archive"))
+    )
+    keys = volumes.list_saved_together(view.snapshot, find("data", view))
+    assert [key.volume for key in keys] == ["pg", "shop_archive"]

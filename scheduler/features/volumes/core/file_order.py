@@ -1,0 +1,60 @@
+"""Finds the volumes that must never be older than a database, because its rows may refer to them.
+
+Volumes that one service mounts form a group, which has one instant. Across a project's groups, the
+files are snapshotted after the database, reach the holder before it, and fail over after it.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Sequence
+
+from dray.data.databases import has_database_files, is_known_server
+from dray.scheduler.planning.replication.groups import VolumeGroup
+
+
+class _Rank(enum.IntEnum):
+    DATABASE = 0
+    DEPENDENCY = 1  # of another group's service, and so perhaps a database that is not well known
+    FILES = 2
+
+
+def list_file_groups(database: VolumeGroup, groups: Iterable[VolumeGroup]) -> list[VolumeGroup]:
+    """Return the groups of the same project and node that must be as new as this one."""
+    neighbours = _list_neighbours(database, groups)
+    return [other for other in neighbours if _refers_to(database, other, neighbours)]
+
+
+def list_database_groups(files: VolumeGroup, groups: Iterable[VolumeGroup]) -> list[VolumeGroup]:
+    """Return the groups of the same project and node that must not be newer than this one."""
+    neighbours = _list_neighbours(files, groups)
+    return [other for other in neighbours if _refers_to(other, files, neighbours)]
+
+
+def _list_neighbours(group: VolumeGroup, groups: Iterable[VolumeGroup]) -> list[VolumeGroup]:
+    place = (group.key.project, group.node_id)
+    return [other for other in groups if (other.key.project, other.node_id) == place]
+
+
+def _refers_to(database: VolumeGroup, files: VolumeGroup, groups: Sequence[VolumeGroup]) -> bool:
+    # A user who replicates the files less often than the database accepts that they are older.
+    keeps_pace = files.is_continuous or (
+        not database.is_continuous and files.interval_s <= database.interval_s
+    )
+    is_other = database.key != files.key
+    return is_other and keeps_pace and _rank(database, groups) < _rank(files, groups)
+
+
+def _rank(group: VolumeGroup, groups: Sequence[VolumeGroup]) -> _Rank:
+    containers = (spec.task.container for spec in group.services.values())
+    if any(has_database_files(item) or is_known_server(item) for item in containers):
+        return _Rank.DATABASE
+    dependencies = {
+        dependency.service
+        for other in groups
+        if other.key != group.key
+        for spec in other.services.values()
+        for dependency in spec.depends_on
+    }
+    is_dependency = any(key.service in dependencies for key in group.services)
+    return _Rank.DEPENDENCY if is_dependency else _Rank.FILES

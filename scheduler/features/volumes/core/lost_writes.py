@@ -1,0 +1,93 @@
+"""Reports the writes that failovers have lost, until a user dismisses them."""
+
+from __future__ import annotations
+
+import datetime
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from dray.errors import NotFound
+from dray.names import check_project_name
+from dray.scheduler.access.core.policy.enforcement import check_tenant_volume
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
+from dray.scheduler.features.volumes.core.moves import pin_draft
+from dray.scheduler.features.volumes.core.snapshots import name_diverged_suffix
+from dray.scheduler.planning.reconcile.data.copies import volume_display_name
+from dray.scheduler.state.core.symptoms import Symptom, suggest
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import LostWrites
+from dray.views import DismissLostWritesResponse, Problem
+
+
+def with_kept_volume(pin: VolumePin, generation: int, kept_keys: Sequence[str]) -> VolumePin:
+    """Return a pin after a node has set an earlier copy aside.
+
+    The node keeps nothing only if its copy equalled the promoted snapshot, so nothing was lost.
+    """
+    if pin.replication is None:
+        return pin
+    losses = []
+    for loss in pin.replication.lost_writes:
+        if loss.generation != generation or loss.kept_volume:
+            losses.append(loss)
+        elif kept_keys:
+            losses.append(replace(loss, kept_volume=kept_keys[-1]))
+    return replace(pin, replication=replace(pin.replication, lost_writes=tuple(losses)))
+
+
+def dismiss_lost_writes(snapshot: Snapshot, project: str, name: str, call: WriteContext) -> Draft:
+    """Forget what a volume's failovers have lost; the volumes that have those writes stay.
+
+    Raises:
+        NotFound: No lost writes are reported for the volume.
+    """
+    volume = find_policy_volume(snapshot, check_project_name(project), name)
+    check_tenant_volume(snapshot, call.user, project, volume.key.volume)
+    pin = volume.pin
+    if pin is None or pin.replication is None or not pin.replication.lost_writes:
+        raise NotFound(
+            f"no lost writes are reported for {volume.display_name}", hint="see `dray status`"
+        )
+    dismissed = replace(pin, replication=replace(pin.replication, lost_writes=()))
+    return pin_draft(snapshot, dismissed, DismissLostWritesResponse())
+
+
+def list_loss_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
+    """Yield a symptom for each failover that may have lost writes."""
+    for pin in snapshot.volume_pins.values():
+        for loss in pin.replication.lost_writes if pin.replication and not pin.is_removed else ():
+            problem = _describe_loss(pin.project, volume_display_name(snapshot, pin), loss)
+            yield Symptom(f"lost writes {loss.generation}", 0.0, problem)
+
+
+def _describe_loss(project: str, name: str, loss: LostWrites) -> Problem:
+    since = datetime.datetime.fromtimestamp(loss.since_unix_s, datetime.UTC)
+    until = datetime.datetime.fromtimestamp(math.ceil(loss.until_unix_s), datetime.UTC)
+    end = f"{until:%T}" if until.date() == since.date() else f"{until:%F %T}"
+    writes = f"what was written between {since:%F %T} and {end} UTC"
+    step = f"dray volume dismiss {name}"
+    actions = [suggest(step, "stop reporting this; no data is removed")]
+    if loss.kept_volume:
+        kept = f"{project}/{loss.kept_volume}"
+        summary = "lost writes in a failover"
+        cause = f"{writes} was kept in volume {kept} on {loss.node_name}"
+        actions.insert(0, suggest(f"dray volume cp {kept}:/ ./diverged", "copy the old data"))
+    else:
+        summary = "may have lost writes in a failover"
+        cause = (
+            f"{writes} is only on {loss.node_name}, which keeps it as volume "
+            f"{name}.{name_diverged_suffix(loss.generation)} if it returns with its disk"
+        )
+    return Problem(
+        "volume",
+        name,
+        project,
+        message=f"it {summary}: {cause}",
+        next_step=step,
+        headline=f"volume {name} {summary}",
+        cause=cause,
+        actions=tuple(actions),
+    )

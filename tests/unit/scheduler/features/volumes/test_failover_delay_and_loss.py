@@ -1,0 +1,113 @@
+"""The wait before a failover, the lease that covers it, the order of volumes, and the report."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.convert import from_bytes
+from dray.model import Dependency, VolumeSpec
+from dray.scheduler.features.volumes.core import delays, leases, lost_writes, promotion
+from dray.scheduler.features.volumes.core.file_order import list_database_groups, list_file_groups
+from dray.scheduler.planning.replication.groups import list_groups
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.extended_leases import remove_marker
+from dray.scheduler.store.core.records import VolumePin
+from tests.support.builders import an_info
+from tests.unit.scheduler.features.volumes.builders import (
+    DATA,
+    LEASE,
+    N1,
+    N2,
+    cluster,
+    declare,
+    group_of,
+    lose,
+    protected,
+    service,
+    take_over,
+    with_container,
+    with_extensions,
+    with_managers,
+    with_node,
+    with_state,
+    with_store,
+)
+
+
+@pytest.mark.parametrize(
+    ("service_keys", "cluster_keys", "silence_s", "extension_s"),
+    [
+        ({}, {}, 30.0, 16.0),
+        ({"volume_loss_max_s": 35.0}, {}, 30.0, 5.0),
+        ({"failover_delay_s": 0.0}, {"failover_delay_s": 60.0}, 0.0, 0.0),
+        ({"failover_delay_s": 21.0}, {}, 0.0, 8.0),
+        ({}, {"failover_delay_s": 600.0}, 0.0, 16.0),
+        ({}, {"has_explicit_failover_delay": True}, 0.0, 0.0),
+    ],
+)
+def test_a_users_delay_wins_and_the_lease_fits_it(
+    service_keys, cluster_keys, silence_s, extension_s
+):
+    """The lease also stays within `volume_loss`."""
+    view = lose(protected(with_extensions(service(), **service_keys)))
+    view = with_store(view, cluster=replace(view.snapshot.cluster, **cluster_keys))
+    assert delays.find_default_silence_s(view, group_of(view)) == silence_s
+    assert delays.choose_lease_extension_s(view, group_of(view)) == extension_s
+
+
+def test_no_lease_is_extended_beside_an_older_manager():
+    """As the leader, it could not fail over."""
+    view = with_node(
+        with_managers(protected(), N1, N2), N2, info=replace(an_info(2), wire_minor=17)
+    )
+    assert delays.choose_lease_extension_s(view, group_of(view)) == 0.0
+
+
+def test_an_older_leader_cannot_fail_over_until_the_node_has_a_short_lease():
+    """Nor can a later one, once the older one has rewritten the pin without the extension."""
+    view = with_state(protected(), leases=(replace(LEASE, extension_s=16.0),))
+    pin = view.snapshot.volume_pins[DATA]
+    stored = from_bytes(encode(pin), VolumePin)
+    assert remove_marker(stored) == pin
+    known = tuple(replace(lease, extension_s=0.0) for lease in stored.replication.leases)
+    rewritten = with_state(view, leases=known).snapshot.volume_pins[DATA]
+    assert not leases.is_armed(remove_marker(rewritten).replication.leases)
+    assert leases.with_acquired(known, {LEASE.lease_id}) == (LEASE,)
+
+
+@pytest.mark.parametrize(
+    ("db", "web"),
+    [
+        (with_container(service(), command=("postgres",)), service("web", ("wal",))),
+        (service(), replace(service("web", ("wal",)), depends_on=(Dependency("db"),))),
+    ],
+)
+def test_files_follow_a_database_unless_they_are_replicated_less_often(db, web):
+    """An unknown database is recognised by the services that depend on it."""
+    view = cluster(db, web)
+    database, files = groups = list_groups(view.snapshot)
+    assert (list_file_groups(database, groups), list_file_groups(files, groups)) == ([files], [])
+    assert list_database_groups(files, groups) == [database]
+    slower = VolumeSpec("wal", "shop_wal", copies=2, has_explicit_interval=True)
+    groups = list_groups(declare(view, database.volumes[0].spec, slower).snapshot)
+    assert list_file_groups(groups[0], groups) == []
+
+
+def test_lost_writes_are_a_problem_with_their_time_span_and_their_volume():
+    """Only the old node's proof that it had nothing more ends it without a user."""
+    view = lose(protected())
+    (promoted,) = promotion.promote_volumes(view, group_of(view), take_over(view, 10.0, n2=40.0))
+
+    def list_causes(pin):
+        symptoms = lost_writes.list_loss_symptoms(
+            with_store(view, volume_pins={DATA: pin}).snapshot
+        )
+        return [symptom.problem.cause for symptom in symptoms]
+
+    assert "1970-01-01 00:16:00 and 00:16:30 UTC" in list_causes(promoted.pin)[0]
+    kept = lost_writes.with_kept_volume(promoted.pin, 1, ["data.diverged-1-2"])
+    assert "shop/data.diverged-1-2" in list_causes(kept)[0]
+    assert lost_writes.with_kept_volume(kept, 1, []) == kept
+    assert list_causes(lost_writes.with_kept_volume(promoted.pin, 1, [])) == []
