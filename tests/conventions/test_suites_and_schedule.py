@@ -15,12 +15,14 @@ PARTS = [part for part in LAYERS if not part.is_optional]
 
 
 def is_run_by(path, part):
+    """Return whether a part's command includes a test file."""
     _, _, _, _, top, *flags = part.command()
     ignored = [flag.removeprefix("--ignore=") for flag in flags]
     return path.is_relative_to(top) and not any(path.is_relative_to(name) for name in ignored)
 
 
 def test_every_test_is_in_one_part_which_runs_in_its_suite():
+    """No test leaves CI by the split into parts and suites."""
     parts = [part for part in PARTS if part.is_pytest]
     for layer in {part.name for part in parts}:
         for path in Path("tests", layer).rglob("test_*.py"):
@@ -31,6 +33,7 @@ def test_every_test_is_in_one_part_which_runs_in_its_suite():
 
 
 def test_every_test_that_the_guarantees_name_is_in_the_main_suite():
+    """A citation in another form would leave its test out unnoticed."""
     named = set(re.findall(r"`(test_\w+)`", suites.GUARANTEES.read_text()))
     cited = suites.read_cited_tests()
     assert named == {name for _, name in cited}
@@ -39,6 +42,7 @@ def test_every_test_that_the_guarantees_name_is_in_the_main_suite():
 
 @pytest.mark.parametrize("cores", [1, 2, 8])
 def test_all_parts_start_within_the_limits_and_the_soak_test_runs_alone(cores):
+    """Two parts that test daemons count as one core."""
     waiting, running = schedule.sort_parts(PARTS, schedule.read_durations(None)), []
     while waiting:
         while part := schedule.choose_next(waiting, running, cores):
@@ -52,6 +56,7 @@ def test_all_parts_start_within_the_limits_and_the_soak_test_runs_alone(cores):
 
 
 def test_the_longest_part_starts_first_unless_one_has_no_recorded_duration():
+    """A new part may be long."""
     short, long, new, *_ = (part for part in PARTS if part.name == "unit")
     durations_s = {short.full_name: 1, long.full_name: 2}
     assert schedule.sort_parts([short, long, new], durations_s) == [new, long, short]
