@@ -5,11 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from dray.model import JOB_KINDS, AttemptState, Health, RestartCondition, ServiceKey, ServiceSpec
+from dray.model import (
+    JOB_KINDS,
+    AttemptState,
+    Health,
+    NodeCondition,
+    RestartCondition,
+    ServiceKey,
+    ServiceSpec,
+)
 from dray.names import NodeId
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reasons import Reason
-from dray.scheduler.planning.reconcile.data.project_groups import list_awaited_members
+from dray.scheduler.planning.reconcile.data.project_groups import (
+    list_awaited_members,
+    list_service_pins,
+)
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
@@ -83,13 +94,34 @@ def find_project_wait_end(
     awaited = list_awaited_members(snapshot, key, node_id)
     if not awaited or snapshot.services[key].spec.dray.failover_delay_s is not None:
         return None
-    ends = []
+    cluster, ends = snapshot.cluster, []
+    has_cluster_delay = cluster.failover_delay_s or cluster.has_explicit_failover_delay
     for member in awaited:
         has_own_delay = snapshot.services[member].spec.dray.failover_delay_s is not None
-        has_delay = has_own_delay or snapshot.cluster.failover_delay_s or node.cut_off_zone
+        has_delay = has_own_delay or has_cluster_delay or node.cut_off_zone
         due_unix_s = context.failover_due_unix_s(node_id, member) or 0.0
         ends.append(due_unix_s if has_delay else due_unix_s + PROJECT_WAIT_S)
     return None if context.has_passed_else_wake_at(max(ends)) else max(ends)
+
+
+def awaits_data_destination(context: PlanningContext, key: ServiceKey, node_id: NodeId) -> bool:
+    """Return whether a service stays on a drained node until its project's data has a destination.
+
+    That is not known in advance with several replicas, or in a rolling reboot. The wait ends when
+    the move is stored, or when the volume gets a problem because it cannot move.
+    """
+    snapshot, node = context.snapshot, context.node_observation(node_id)
+    if node is None or node.condition is not NodeCondition.READY:
+        return False
+    is_rebooting = snapshot.reboot is not None and snapshot.reboot.is_running
+    members = list_awaited_members(snapshot, key, node_id)
+    for pin in (pin for member in members for pin in list_service_pins(snapshot, member)):
+        state = pin.replication
+        if state and state.is_pooled and not (state.problem or pin.running_operation):
+            holder_count = sum(map(context.is_schedulable, state.holders))
+            if holder_count > 1 or (holder_count == 1 and is_rebooting):
+                return True
+    return False
 
 
 def list_failover_delays(context: PlanningContext, service: ServiceKey) -> Iterator[Reason]:

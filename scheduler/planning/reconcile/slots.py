@@ -40,6 +40,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StopTask,
 )
 from dray.scheduler.planning.reconcile.failover import (
+    awaits_data_destination,
     find_project_wait_end,
     is_blocked_by_full_disk,
     is_blocked_by_unresponsive_engine,
@@ -396,7 +397,10 @@ def _move_task_if_needed(
 ) -> list[Action]:
     """Return the move of a slot's only live task, if there is a reason for it."""
     reason = _reason_to_move(context, slot, keep)
-    if reason is None or find_project_wait_end(context, slot.key.service_key, keep.node_id):
+    key = slot.key.service_key
+    if reason is None or find_project_wait_end(context, key, keep.node_id):
+        return []
+    if reason is ActionReason.NODE_DRAINED and awaits_data_destination(context, key, keep.node_id):
         return []
     target = slot.pinned_to
     if reason is ActionReason.REBALANCED:

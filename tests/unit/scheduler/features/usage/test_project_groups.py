@@ -196,10 +196,11 @@ def test_a_failover_delay_of_zero_does_not_wait_for_the_data():
     assert _locate(cluster) == [1, 1, 1, 2]
 
 
-def test_a_drain_takes_the_group_to_the_node_of_its_replica():
+@pytest.mark.parametrize("holders", [(3,), (2, 3)])
+def test_a_drain_takes_the_group_to_the_node_that_gets_its_data(holders):
     """The second node is just as empty."""
     cluster = _deploy_site()
-    _replicate(cluster, 1, 3)
+    _replicate(cluster, 1, *holders)
     _change_node(cluster, 1, availability=Availability.DRAIN)
     _replicate(cluster, 3, 1)
     cluster.settle()
