@@ -30,6 +30,7 @@ class Store:
         hints: Files that its directory has, but that other programs write too.
         is_cache: It usually holds only what can be computed again.
         runs_in_directory: The working directory of its server is its data directory.
+        ports: The default TCP ports of its server, unless other programs commonly use them.
     """
 
     name: str
@@ -43,10 +44,12 @@ class Store:
     hints: tuple[str, ...] = ()
     is_cache: bool = False
     runs_in_directory: bool = False
+    ports: tuple[int, ...] = ()
 
 
 POSTGRESQL: Final = Store(
     "PostgreSQL",
+    ports=(5432,),
     images=("pgvector", "postgis", "postgres", "postgresql", "timescaledb", "timescaledb-ha"),
     volume_images=("postgis", "postgres"),
     standalone_images=("postgres",),
@@ -63,6 +66,7 @@ POSTGRESQL: Final = Store(
 )
 REDIS: Final = Store(
     "Redis",
+    ports=(6379,),
     images=("redis", "valkey"),
     standalone_images=("redis", "valkey"),
     programs=("redis-server", "valkey-server"),
@@ -79,6 +83,7 @@ STORES: Final = (
     POSTGRESQL,
     Store(
         "MySQL",
+        ports=(3306,),
         images=("mariadb", "mysql", "percona", "percona-server"),
         volume_images=("mariadb", "mysql"),
         standalone_images=("mariadb", "mysql"),
@@ -89,6 +94,7 @@ STORES: Final = (
     ),
     Store(
         "MongoDB",
+        ports=(27017,),
         images=("mongo", "mongodb"),
         volume_images=("mongo",),
         standalone_images=("mongo",),
@@ -99,12 +105,14 @@ STORES: Final = (
     REDIS,
     Store(
         "SQL Server",
+        ports=(1433,),
         programs=("sqlservr",),
         directories=("/var/opt/mssql",),
         markers=("master.mdf",),
     ),
     Store(
         "RabbitMQ",
+        ports=(5672,),
         images=("rabbitmq",),
         programs=("rabbitmq-server",),
         directories=("/var/lib/rabbitmq",),
@@ -113,6 +121,7 @@ STORES: Final = (
     ),
     Store(
         "Elasticsearch",
+        ports=(9200,),
         images=("elasticsearch", "opensearch"),
         programs=("elasticsearch", "opensearch"),
         directories=("/usr/share/elasticsearch/data", "/usr/share/opensearch/data"),
@@ -125,13 +134,18 @@ STORES: Final = (
         directories=("/var/lib/clickhouse",),
         markers=("format_schemas",),
     ),
-    Store("etcd", images=("etcd",), programs=("etcd",), directories=("/var/lib/etcd",)),
-    Store("CouchDB", markers=("_dbs.couch",)),
+    Store(
+        "etcd", ports=(2379,), images=("etcd",), programs=("etcd",), directories=("/var/lib/etcd",)
+    ),
+    Store("CouchDB", ports=(5984,), markers=("_dbs.couch",)),
     Store("InfluxDB", markers=("influxd.bolt",)),
-    Store("Kafka", markers=("recovery-point-offset-checkpoint",)),
+    Store("Kafka", ports=(9092,), markers=("recovery-point-offset-checkpoint",)),
     Store("MinIO", markers=(".minio.sys",)),
     Store("Prometheus", markers=("queries.active",)),
     Store("Raft", markers=("raft.db",)),  # of Consul, Nomad and Vault
+    Store("Memcached", is_cache=True, ports=(11211,)),
+    Store("Mosquitto", ports=(1883,)),
+    Store("NATS", ports=(4222,)),
     SQLITE,
     _BOLTDB,
     _LEVELDB,
@@ -139,6 +153,7 @@ STORES: Final = (
 STORE_BY_NAME: Final = {store.name: store for store in STORES}
 STORE_BY_IMAGE: Final = {image: store for store in STORES for image in store.images}
 STORE_BY_PROGRAM: Final = {program: store for store in STORES for program in store.programs}
+STORE_PORTS: Final = frozenset(port for store in STORES for port in store.ports)
 STORE_BY_FILE: Final = {name: s for s in STORES for name in (*s.markers, *s.entries)}
 
 FILE_HEAD_BYTES: Final = 20  # what `identify_file_head` needs

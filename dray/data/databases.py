@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from typing import Final
 
@@ -15,6 +15,8 @@ from dray.data.catalogue import (
     POSTGRESQL,
     STORE_BY_IMAGE,
     STORE_BY_PROGRAM,
+    STORE_PORTS,
+    STORES,
     is_data_directory,
     is_disposable_path,
 )
@@ -140,6 +142,14 @@ def identify_program(container: ContainerSpec) -> str:
 def is_known_server(container: ContainerSpec) -> bool:
     """Return whether a container runs a well-known database or broker."""
     return identify_program(container) in {_IMAGE_SERVER, *STORE_BY_PROGRAM}
+
+
+def is_store_or_broker(container: ContainerSpec, listening: Iterable[int]) -> bool:
+    """Return whether its program, its image or a port that it listens on is in the catalogue."""
+    image = get_image_name(container)
+    is_named_after_store = any(store.name.lower() == image for store in STORES if not store.images)
+    has_store_port = not STORE_PORTS.isdisjoint(listening)
+    return has_store_port or is_named_after_store or is_known_server(container)
 
 
 def _split_commands(container: ContainerSpec) -> Iterator[tuple[str, list[str]]]:

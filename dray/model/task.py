@@ -145,15 +145,20 @@ class TaskPorts:
 
     Attributes:
         listening: The ports that it opened while it started and still listens on, ascending.
-        missing: The ports that its clients need and it does not listen on, ascending.
+        missing: The ports that its clients need and that accept no connections, ascending.
         is_server: It listens on a port of its routes, its file or its image, and none is missing.
         startup_s: How long after its start it became a server.
+        used: Those of `listening` that had connections lately; measured only if there are several.
+        stalled_after_s: How long after its start it stopped answering; 0: it answers, or it is not
+            watched.
     """
 
     listening: tuple[int, ...] = ()
     missing: tuple[int, ...] = ()
     is_server: bool = False
     startup_s: float = 0.0
+    used: tuple[int, ...] = ()
+    stalled_after_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,12 +170,17 @@ class ExpectedPorts:
         startup_s: How long the fastest of them needed to start.
         allows_standby: Some replicas do not listen while another one does.
         published: The published ports that led to one of `listening`, ascending.
+        used: Those of `listening` that had connections lately, ascending.
+        has_slow_successor: A new task is slow to start beside an old one, so nodes watch whether
+            the old one still answers.
     """
 
     listening: tuple[int, ...] = ()
     startup_s: float = 0.0
     allows_standby: bool = False
     published: tuple[int, ...] = ()
+    used: tuple[int, ...] = ()
+    has_slow_successor: bool = False
 
     @property
     def standby_after_s(self) -> float:

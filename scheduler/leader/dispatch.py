@@ -133,11 +133,7 @@ def _nodes_running_changed_projects(
 
 def _canary_traffic_share(snapshot: Snapshot, key: ServiceKey) -> int | None:
     rollout = snapshot.rollouts.get(key)
-    return (
-        rollout.canary.traffic_percent
-        if rollout is not None and rollout.canary is not None
-        else None
-    )
+    return rollout.traffic_percent if rollout is not None else None
 
 
 def _changed_projects(before: Snapshot, after: Snapshot) -> set[str]:

@@ -697,10 +697,14 @@ class TaskPorts(_message.Message):
     MISSING_FIELD_NUMBER: _builtins.int
     IS_SERVER_FIELD_NUMBER: _builtins.int
     STARTUP_S_FIELD_NUMBER: _builtins.int
+    USED_FIELD_NUMBER: _builtins.int
+    STALLED_AFTER_S_FIELD_NUMBER: _builtins.int
     is_server: _builtins.bool
     """Whether it listens on a port of its routes, its file or its image, and none is missing."""
     startup_s: _builtins.float
     """How long after its start it became a server, seconds."""
+    stalled_after_s: _builtins.float
+    """How long after its start it stopped answering, seconds; 0: it answers, or is not watched."""
     @_builtins.property
     def listening(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The ports that it opened while it started and still listens on, ascending; at most 64."""
@@ -709,6 +713,10 @@ class TaskPorts(_message.Message):
     def missing(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The ports that its clients need and it does not listen on, ascending; at most 64."""
 
+    @_builtins.property
+    def used(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Those of `listening` that had connections lately; measured only if there are several."""
+
     def __init__(
         self,
         *,
@@ -716,10 +724,12 @@ class TaskPorts(_message.Message):
         missing: _abc.Iterable[_builtins.int] | None = ...,
         is_server: _builtins.bool = ...,
         startup_s: _builtins.float = ...,
+        used: _abc.Iterable[_builtins.int] | None = ...,
+        stalled_after_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_server", b"is_server", "listening", b"listening", "missing", b"missing", "startup_s", b"startup_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_server", b"is_server", "listening", b"listening", "missing", b"missing", "stalled_after_s", b"stalled_after_s", "startup_s", b"startup_s", "used", b"used"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -735,10 +745,14 @@ class ExpectedPorts(_message.Message):
     STARTUP_S_FIELD_NUMBER: _builtins.int
     ALLOWS_STANDBY_FIELD_NUMBER: _builtins.int
     PUBLISHED_FIELD_NUMBER: _builtins.int
+    USED_FIELD_NUMBER: _builtins.int
+    HAS_SLOW_SUCCESSOR_FIELD_NUMBER: _builtins.int
     startup_s: _builtins.float
     """How long the fastest of them needed to start, seconds."""
     allows_standby: _builtins.bool
     """Whether some replicas do not listen while another one does."""
+    has_slow_successor: _builtins.bool
+    """Whether a new task is slow to start beside an old one, which it may keep from answering."""
     @_builtins.property
     def listening(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The ports that all its servers listened on, ascending; at most 64."""
@@ -747,6 +761,10 @@ class ExpectedPorts(_message.Message):
     def published(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The published ports that led to one of `listening`, ascending; at most 64."""
 
+    @_builtins.property
+    def used(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Those of `listening` that had connections lately, ascending; at most 64."""
+
     def __init__(
         self,
         *,
@@ -754,10 +772,12 @@ class ExpectedPorts(_message.Message):
         startup_s: _builtins.float = ...,
         allows_standby: _builtins.bool = ...,
         published: _abc.Iterable[_builtins.int] | None = ...,
+        used: _abc.Iterable[_builtins.int] | None = ...,
+        has_slow_successor: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_standby", b"allows_standby", "listening", b"listening", "published", b"published", "startup_s", b"startup_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_standby", b"allows_standby", "has_slow_successor", b"has_slow_successor", "listening", b"listening", "published", b"published", "startup_s", b"startup_s", "used", b"used"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -256,14 +256,14 @@ def _list_member_services(snapshot: Snapshot, project: str) -> tuple[MemberServi
 
 
 def _canary_share(snapshot: Snapshot, record: ServiceRecord) -> int | None:
-    """Return the share of the traffic of the new revision of a canary update; None: it has none."""
+    """Return the share of the traffic of the new revision of an update; None: it has none."""
     rollout = snapshot.rollouts.get(ServiceKey(record.project, record.spec.name))
-    if rollout is None or rollout.canary is None or rollout.canary.traffic_percent is None:
+    if rollout is None or rollout.traffic_percent is None:
         return None
     target = snapshot.service_revision(rollout.service, rollout.to_revision)
     if target is None or not target.spec.keeps_tasks_of(record.spec):
         return None
-    return rollout.canary.traffic_percent
+    return rollout.traffic_percent
 
 
 def _volume_sources(records: Iterable[ServiceRecord]) -> set[str]:

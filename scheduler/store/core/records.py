@@ -483,6 +483,27 @@ class CanaryVerdict:
 
 
 @dataclass(frozen=True, slots=True)
+class ErrorComparison:
+    """The comparison of two revisions' error rates. The counts are totals at the start of a sample.
+
+    Attributes:
+        suspected_unix_s: When the new revision first seemed to fail more often; 0: it does not.
+        sampled_unix_s: When the sample of a suspected revision began.
+        is_cleared: A suspicion was dismissed, which ends the comparison.
+        percent: The new revision's share of the traffic; 0: the traffic is not split.
+    """
+
+    old_requests: int = 0
+    old_errors: int = 0
+    new_requests: int = 0
+    new_errors: int = 0
+    suspected_unix_s: float = 0.0
+    sampled_unix_s: float = 0.0
+    is_cleared: bool = False
+    percent: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class RolloutVerdict:
     """The state of a service's rollout to another revision.
 
@@ -496,6 +517,9 @@ class RolloutVerdict:
         canary: How it moves the traffic; None: task by task.
         is_proven: A new task has outlived `monitor_s`.
         broken_slots: Members of a set that were broken before it began.
+        comparison: How the requests to the two revisions compare; None: they are not compared.
+        was_steady: The old tasks had been running without failures when it began.
+        has_conflict: It failed because an old task did not tolerate a new one beside it.
     """
 
     service: ServiceKey
@@ -509,6 +533,17 @@ class RolloutVerdict:
     canary: CanaryVerdict | None = None
     is_proven: bool = False
     broken_slots: tuple[int, ...] = ()
+    comparison: ErrorComparison | None = None
+    was_steady: bool = False
+    has_conflict: bool = False
+
+    @property
+    def traffic_percent(self) -> int | None:
+        """The new revision's share of the traffic; None: the traffic is not split."""
+        if self.canary is not None:
+            return self.canary.traffic_percent
+        is_running = self.state is RolloutState.RUNNING
+        return self.comparison.percent or None if self.comparison and is_running else None
 
 
 @dataclass(frozen=True, slots=True)

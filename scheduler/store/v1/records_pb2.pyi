@@ -1232,6 +1232,9 @@ class RolloutVerdict(_message.Message):
     CANARY_FIELD_NUMBER: _builtins.int
     IS_PROVEN_FIELD_NUMBER: _builtins.int
     BROKEN_SLOTS_FIELD_NUMBER: _builtins.int
+    COMPARISON_FIELD_NUMBER: _builtins.int
+    WAS_STEADY_FIELD_NUMBER: _builtins.int
+    HAS_CONFLICT_FIELD_NUMBER: _builtins.int
     state: _cluster_pb2.RolloutState.ValueType
     """How far it is."""
     from_revision: _builtins.int
@@ -1244,6 +1247,10 @@ class RolloutVerdict(_message.Message):
     """One sentence on how it stands, or why it stopped."""
     is_proven: _builtins.bool
     """A new task has outlived the monitoring time."""
+    was_steady: _builtins.bool
+    """Whether the old tasks had been running without failures when it began."""
+    has_conflict: _builtins.bool
+    """Whether it failed because an old task did not tolerate a new one beside it."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service."""
@@ -1264,6 +1271,10 @@ class RolloutVerdict(_message.Message):
     def broken_slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Members of a set that were broken before it began."""
 
+    @_builtins.property
+    def comparison(self) -> Global___ErrorComparison:
+        """How the requests to the two revisions compare; absent: they are not compared."""
+
     def __init__(
         self,
         *,
@@ -1278,14 +1289,67 @@ class RolloutVerdict(_message.Message):
         canary: Global___CanaryVerdict | None = ...,
         is_proven: _builtins.bool = ...,
         broken_slots: _abc.Iterable[_builtins.int] | None = ...,
+        comparison: Global___ErrorComparison | None = ...,
+        was_steady: _builtins.bool = ...,
+        has_conflict: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "service", b"service"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "comparison", b"comparison", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "broken_slots", b"broken_slots", "canary", b"canary", "failed_slots", b"failed_slots", "from_revision", b"from_revision", "is_proven", b"is_proven", "message", b"message", "service", b"service", "started_unix_s", b"started_unix_s", "state", b"state", "to_revision", b"to_revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "broken_slots", b"broken_slots", "canary", b"canary", "comparison", b"comparison", "failed_slots", b"failed_slots", "from_revision", b"from_revision", "has_conflict", b"has_conflict", "is_proven", b"is_proven", "message", b"message", "service", b"service", "started_unix_s", b"started_unix_s", "state", b"state", "to_revision", b"to_revision", "was_steady", b"was_steady"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RolloutVerdict: _TypeAlias = RolloutVerdict  # noqa: Y015
+
+@_typing.final
+class ErrorComparison(_message.Message):
+    """The comparison of two revisions' error rates. The counts are totals at the start of a sample."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OLD_REQUESTS_FIELD_NUMBER: _builtins.int
+    OLD_ERRORS_FIELD_NUMBER: _builtins.int
+    NEW_REQUESTS_FIELD_NUMBER: _builtins.int
+    NEW_ERRORS_FIELD_NUMBER: _builtins.int
+    SUSPECTED_UNIX_S_FIELD_NUMBER: _builtins.int
+    SAMPLED_UNIX_S_FIELD_NUMBER: _builtins.int
+    IS_CLEARED_FIELD_NUMBER: _builtins.int
+    PERCENT_FIELD_NUMBER: _builtins.int
+    old_requests: _builtins.int
+    """Requests to the old revision."""
+    old_errors: _builtins.int
+    """Those that failed."""
+    new_requests: _builtins.int
+    """Requests to the new revision."""
+    new_errors: _builtins.int
+    """Those that failed."""
+    suspected_unix_s: _builtins.float
+    """When the new revision first seemed to fail more often; 0: it does not."""
+    sampled_unix_s: _builtins.float
+    """When the sample of a suspected revision began."""
+    is_cleared: _builtins.bool
+    """Whether a suspicion was dismissed, which ends the comparison."""
+    percent: _builtins.int
+    """The new revision's share of the traffic; 0: the traffic is not split."""
+    def __init__(
+        self,
+        *,
+        old_requests: _builtins.int = ...,
+        old_errors: _builtins.int = ...,
+        new_requests: _builtins.int = ...,
+        new_errors: _builtins.int = ...,
+        suspected_unix_s: _builtins.float = ...,
+        sampled_unix_s: _builtins.float = ...,
+        is_cleared: _builtins.bool = ...,
+        percent: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_cleared", b"is_cleared", "new_errors", b"new_errors", "new_requests", b"new_requests", "old_errors", b"old_errors", "old_requests", b"old_requests", "percent", b"percent", "sampled_unix_s", b"sampled_unix_s", "suspected_unix_s", b"suspected_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ErrorComparison: _TypeAlias = ErrorComparison  # noqa: Y015
 
 @_typing.final
 class CanaryVerdict(_message.Message):
