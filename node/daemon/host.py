@@ -27,7 +27,7 @@ from dray.node.dns.service import NodeDns
 from dray.node.fence.fence import Fence
 from dray.node.guard.guard import Guard
 from dray.node.interfaces import Discovery, NodeNetwork
-from dray.node.network.linux.container_sockets import SocketProbe
+from dray.node.network.linux.socket_probe import SocketProbe
 from dray.node.resources.gpus import NvidiaGpus
 from dray.node.resources.memory_kills import MemoryKills
 from dray.node.resources.monitor import HostMonitor

@@ -6,17 +6,18 @@ the whole host.
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import socket
 import struct
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from dray.errors import Unavailable
 from dray.node.core.listeners import Listeners
 from dray.node.core.running_requests import TcpConnection
+from dray.node.core.socket_table import AcceptQueue, InboundSocket, SocketTable
 from dray.node.network.core.netlink import get_attribute_value, iter_messages, parse_attributes
 from dray.node.network.linux.netlink_dump import dump_table
 from dray.node.runtime.processes import open_socket_beside_process
@@ -25,12 +26,13 @@ _TCP_ESTABLISHED: Final = "01"  # include/net/tcp_states.h
 _TCP_LISTEN: Final = "0A"
 
 _TIMEOUT_S: Final = 5.0
-_CONNECT_TIMEOUT_S: Final = 0.5
 # linux/netlink.h, sock_diag.h and inet_diag.h
 _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20
 _LISTEN_STATE_MASK: Final = 1 << 10
 _ESTABLISHED_STATE_MASK: Final = 1 << 1
+_OPEN_STATE_MASK: Final = _ESTABLISHED_STATE_MASK | 1 << 8  # and CLOSE_WAIT
+_CLOSED_STATE_MASK: Final = 1 << 4 | 1 << 5 | 1 << 6  # FIN_WAIT1, FIN_WAIT2, TIME_WAIT
 _INET_DIAG_INFO: Final = 2
 _INET_DIAG_SKV6ONLY: Final = 11
 _ANY_IPV6_ONLY: Final = b"\xff" * 16  # stands for `::` with IPV6_V6ONLY; no socket can bind it
@@ -38,6 +40,8 @@ _REQUEST: Final = struct.Struct("=BBBxI48x")  # inet_diag_req_v2: family, protoc
 _RESPONSE: Final = struct.Struct("!4xH2x16s")  # inet_diag_msg: local port, local address
 _CONNECTION_ADDRESSES: Final = struct.Struct("!4xH2x16s16s")  # the same, and the remote address
 _CONNECTION_QUEUES: Final = struct.Struct("=44xQ4xII8x")  # all of it: cookie, rqueue, wqueue
+_STATE_AND_INODE: Final = struct.Struct("=xB66xI")
+_CONNECTIONS_MAX: Final = 2_000  # that are read for a socket table, of each address family
 # tcp_info: last_data_sent, last_data_recv, last_ack_recv (ms ago), data_segs_in, data_segs_out
 _TCP_INFO: Final = struct.Struct("=44xI4xII92xII")
 _ADDRESS_BYTES_BY_FAMILY: Final = {socket.AF_INET: 4, socket.AF_INET6: 16}
@@ -98,25 +102,6 @@ def listening_ports(pid: int) -> tuple[int, ...]:
     return tuple(sorted(listeners.public | listeners.ipv6_only))
 
 
-class SocketProbe:
-    """Finds out on which ports the containers of this host can be reached."""
-
-    async def read_listeners(self, pid: int) -> Listeners:
-        """Return the result of `read_listeners`."""
-        return await asyncio.to_thread(read_listeners, pid)
-
-    async def can_connect(self, address: str, port: int) -> bool:
-        """Return whether a container accepts a connection."""
-        try:
-            with socket.socket() as client:
-                client.setblocking(False)
-                async with asyncio.timeout(_CONNECT_TIMEOUT_S):
-                    await asyncio.get_running_loop().sock_connect(client, (address, port))
-        except OSError:  # any failure means that it accepts none yet
-            return False
-        return True
-
-
 def read_listeners(pid: int) -> Listeners:
     """Return the TCP listeners of the container with this process; blocks.
 
@@ -124,7 +109,7 @@ def read_listeners(pid: int) -> Listeners:
         Unavailable: The process has ended.
     """
     try:
-        listeners = list_tcp_listeners(pid)
+        listeners = [(item.address, item.port) for item in list_tcp_listeners(pid)]
     except OSError:  # /proc is slower, but needs no kernel module
         listeners = _parse_listeners(_read_tcp_tables(pid))
     external = [(address, port) for address, port in listeners if not _is_loopback(address)]
@@ -206,8 +191,18 @@ class EstablishedSocket(NamedTuple):
     connection: TcpConnection
 
 
-def list_tcp_listeners(pid: int) -> list[tuple[bytes, int]]:
-    """Return the packed address and port of each listener in a process' namespace; blocks.
+class ListeningSocket(NamedTuple):
+    """A listener, with its packed address, and the length and the limit of its accept queue."""
+
+    address: bytes
+    port: int
+    queued: int
+    backlog: int
+    inode: int
+
+
+def list_tcp_listeners(pid: int) -> list[ListeningSocket]:
+    """Return the listeners in a process' namespace; blocks.
 
     Raises:
         OSError: The process has ended, the caller is not root, or the kernel lacks `tcp_diag`.
@@ -222,11 +217,69 @@ def list_tcp_listeners(pid: int) -> list[tuple[bytes, int]]:
         ]
 
 
-def _parse_listener(body: bytes, address_bytes: int) -> tuple[bytes, int]:
+def _parse_listener(body: bytes, address_bytes: int) -> ListeningSocket:
     port, address = _RESPONSE.unpack_from(body)
     attributes = parse_attributes(body[_CONNECTION_QUEUES.size :])
     is_ipv6_only = any(get_attribute_value(attributes, _INET_DIAG_SKV6ONLY))
-    return (_ANY_IPV6_ONLY if is_ipv6_only and not any(address) else address[:address_bytes]), port
+    address = _ANY_IPV6_ONLY if is_ipv6_only and not any(address) else address[:address_bytes]
+    _, queued, backlog = _CONNECTION_QUEUES.unpack_from(body)
+    return ListeningSocket(address, port, queued, backlog, _STATE_AND_INODE.unpack_from(body)[1])
+
+
+def list_public_listeners(pid: int) -> list[ListeningSocket]:
+    """Return those of `list_tcp_listeners` that others can connect to over IPv4."""
+    listeners = list_tcp_listeners(pid)
+    return [
+        item for item in listeners if _accepts_ipv4(item.address) and not _is_loopback(item.address)
+    ]
+
+
+def read_socket_table(pid: int) -> SocketTable | None:
+    """Return a container's queues and connections; None: the kernel lacks `tcp_diag`. Blocks.
+
+    Raises:
+        Unavailable: The process has ended.
+    """
+    kind = (socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG)
+    queues: dict[int, AcceptQueue] = {}
+    connections: dict[int, InboundSocket] = {}
+    try:
+        for listener in list_public_listeners(pid):  # with SO_REUSEPORT, a port has several
+            queue = queues.get(listener.port, AcceptQueue(listener.inode))
+            inode = min(queue.inode, listener.inode)
+            queues[listener.port] = AcceptQueue(inode, queue.length + listener.queued)
+        for family, address_bytes in _ADDRESS_BYTES_BY_FAMILY.items():
+            with open_socket_beside_process(pid, *kind) as netlink:
+                netlink.settimeout(_TIMEOUT_S)
+                states = _OPEN_STATE_MASK | _CLOSED_STATE_MASK
+                bodies = _dump(netlink, family, states, 1 << (_INET_DIAG_INFO - 1))
+                connections.update(
+                    _parse_inbound_socket(body, address_bytes)
+                    for body in islice(bodies, _CONNECTIONS_MAX)
+                    if _RESPONSE.unpack_from(body)[0] in queues
+                )
+    except OSError:
+        _read_tcp_tables(pid)  # raises if the process has ended
+        return None
+    return SocketTable(queues, connections)
+
+
+def _parse_inbound_socket(body: bytes, address_bytes: int) -> tuple[int, InboundSocket]:
+    port, _, remote = _CONNECTION_ADDRESSES.unpack_from(body)
+    cookie, _, _ = _CONNECTION_QUEUES.unpack_from(body)
+    state, inode = _STATE_AND_INODE.unpack_from(body)
+    is_from_loopback = _is_loopback(remote[:address_bytes])
+    parsed = _parse_connection(body, address_bytes) if 1 << state & _OPEN_STATE_MASK else None
+    if parsed is None:
+        return cookie, InboundSocket(port, is_closed=True, is_from_loopback=is_from_loopback)
+    return cookie, InboundSocket(
+        port,
+        is_queued=not inode,  # accept(2) gives it one
+        is_from_loopback=is_from_loopback,
+        received_segments=parsed.connection.received_segments,
+        sent_segments=parsed.connection.sent_segments,
+        received_ago_s=parsed.connection.received_ago_s,
+    )
 
 
 def list_tcp_connections(pid: int) -> list[EstablishedSocket]:

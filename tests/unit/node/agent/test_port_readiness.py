@@ -27,16 +27,18 @@ def check(opened=(), *, before=FIRST_CHECK, known=(), image=(), after_s=2.0, **o
         ports=options.get("ports", ()),
         route_ports=options.get("routes", ()),
         expected_ports=ExpectedPorts(
-            known, allows_standby=options.get("standby", False), published=(8015,)
+            known,
+            allows_standby=options.get("standby", False),
+            published=(8015,),
+            used=options.get("used", ()),
         ),
     )
     listeners = Listeners(
         frozenset(opened), *(frozenset(options.get(key, ())) for key in ("loopback", "ipv6_only"))
     )
     is_checked = options.get("has_health_check", False)
-    return check_ports(
-        before, entry, PortObservation(listeners, frozenset(image), after_s, after_s, is_checked)
-    )
+    seen = PortObservation(listeners, frozenset(image), after_s, after_s, is_checked)
+    return check_ports(before, entry, replace(seen, **options.get("seen", {})))
 
 
 @pytest.mark.parametrize(
@@ -151,3 +153,43 @@ def test_a_waiting_task_is_still_reported_as_starting_after_a_daemon_restart():
     (loaded,) = unpack_tasks(pack_tasks([pack_task(state)], (), "")).states
     assert loaded == state
     assert build_attempt_report(loaded).health is Health.STARTING
+
+
+@pytest.mark.parametrize("case", [{"routes": (80,)}, {"known": (80,)}, {}])
+def test_a_container_that_listens_serves_only_once_it_accepts(case):
+    """It may load for minutes."""
+    loading = check((80,), image=(80,), seen={"unaccepted": frozenset({80})}, after_s=600, **case)
+    assert (loading.status, loading.report.missing) == (PortStatus.WAITING, (80,))
+    assert check((80,), image=(80,), before=loading, **case).report.is_server
+
+
+@pytest.mark.parametrize(
+    ("case", "status"),
+    [
+        ({}, PortStatus.OPEN),
+        ({"used": (9100,)}, PortStatus.WAITING),
+        ({"ports": (PublishedPort(target=9100, published=9100),)}, PortStatus.WAITING),
+    ],
+)
+def test_a_release_may_turn_off_a_port_that_is_neither_published_nor_used(case, status):
+    """It is waited for briefly, because it may only be the last one to open."""
+    case = {"image": (80, 9100), "known": (80, 9100), **case}
+    assert check((80,), **case).status is PortStatus.WAITING
+    assert check((80,), after_s=20, **case).status is status
+
+
+def test_a_wizard_may_give_way_to_another_port_with_or_without_a_restart():
+    """Successors are then expected on the new port."""
+    ports = tuple(PublishedPort(target=port, published=port) for port in (80, 3000))
+    case = {"ports": ports, "known": (3000,)}
+    for options in ({"before": check((3000,), **case)}, {"seen": {"is_restarted": True}}):
+        result = check((80,), after_s=500, **case, **options)
+        assert (result.status, result.report.listening) == (PortStatus.OPEN, (80,))
+
+
+def test_a_stalled_server_is_reported_as_unhealthy_but_keeps_its_traffic():
+    """Only an answer ends that."""
+    stalled = check((80,), routes=(80,), before=check((80,), routes=(80,)), seen={"stalled_s": 1})
+    assert stalled.apply_to_report(Health.NONE) is Health.UNHEALTHY
+    assert stalled.apply_to_endpoint(Health.NONE) is Health.NONE
+    assert not check((80,), routes=(80,), before=stalled).is_stalled
