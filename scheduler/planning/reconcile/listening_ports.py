@@ -27,6 +27,7 @@ from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import has_elapsed
+from dray.scheduler.planning.reconcile.release_review import has_slow_successor
 from dray.scheduler.planning.reconcile.updates import UNFINISHED_ROLLOUT_STATES
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.store.core.revisions import find_last_equivalent
@@ -58,6 +59,8 @@ def update_ports_verdict(context: PlanningContext, key: ServiceKey) -> Iterator[
     if _has_port_check(context.snapshot.services[key].spec):
         verdict = _observe_ports(context, key, stored)
     if verdict is not None and not has_sidecar(context.snapshot, key):
+        is_slow = has_slow_successor(context, key)
+        verdict = replace(verdict, expected=replace(verdict.expected, has_slow_successor=is_slow))
         if verdict != stored:
             yield StoreVerdict(verdict, "ports observed")
     elif stored is not None:
@@ -127,6 +130,7 @@ def _observe_ports(
         expected = replace(
             expected,
             listening=tuple(sorted(common)),
+            used=tuple(sorted(common.intersection(p for report in reports for p in report.used))),
             published=tuple(sorted(filter(None, published.values()))),
         )
     startup_s = min(task.ports.startup_s for task in servers)

@@ -69,6 +69,7 @@ from dray.scheduler.planning.reconcile.global_slots import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.listening_ports import update_ports_verdict
+from dray.scheduler.planning.reconcile.release_review import record_old_release, review_release
 from dray.scheduler.planning.reconcile.slots import (
     DesiredSlot,
     UnchangedSlotCheck,
@@ -82,7 +83,7 @@ from dray.scheduler.planning.reconcile.task_limits import (
     surplus_tasks_to_keep,
     task_capacity_bound,
 )
-from dray.scheduler.planning.reconcile.update_order import choose_update_order
+from dray.scheduler.planning.reconcile.update_order import is_store, with_update_order
 from dray.scheduler.planning.reconcile.updates import (
     UNFINISHED_ROLLOUT_STATES,
     confirm_reports,
@@ -163,6 +164,7 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         waits_for_pinned_node=True,
         may_create_task=not waits and not pinning.is_unsatisfiable,
         has_shared_data=any(data.has_network_data for data in pinnings),
+        is_store=is_store(context.snapshot, key, target_record.spec),
     )
     if record.spec.mode.kind in JOB_KINDS:
         # A rollout from before it became a job would never end.
@@ -320,21 +322,7 @@ def _plan_long_running_service(
         stored = None if _has_paused_update_recovered(context, record, views, held) else stored
     is_update = _has_outdated_tasks(context, key, target_revision(record, stored), views)
     awaits = unmet_dependency_for_update(context, record) if is_update else None
-    traffic = gather_canary_inputs(context, record)
-    step = advance_rollout(
-        record,
-        stored,
-        views,
-        context.now_unix_s,
-        wall_clock=context.observed.wall_clock,
-        no_way_back=_rollback_blocker(context, key, stored) if stored is not None else "",
-        awaits=describe(awaits) if awaits else "",
-        traffic=traffic,
-        confirm=partial(confirm_reports, context, key, target_revision(record, stored), plan.notes),
-        begins_by_degrees=traffic is not None
-        and _needs_canary(context, record, stored)
-        and _are_old_revisions_stored(context, key, views),
-    )
+    step = _advance_service_rollout(context, record, stored, views, awaits, plan)
     plan.has_unfinished_rollout = (
         step.verdict is not None and step.verdict.state in UNFINISHED_ROLLOUT_STATES
     )
@@ -342,7 +330,7 @@ def _plan_long_running_service(
     if step.wake_at_unix_s is not None:
         context.request_wakeup_at(step.wake_at_unix_s)
     is_back = step.verdict is not None and step.verdict.state is RolloutState.ROLLING_BACK
-    base = _with_update_order(context, record, base, step, plan, is_rollback=is_back)
+    base = with_update_order(context, record, base, step, partial(plan.add_note, key))
     if find_set(context.snapshot, key):  # a member has one identity, so never two tasks
         base = replace(base, update_order=UpdateOrder.STOP_FIRST, has_shared_data=True)
     if step.canary_slots is not None:
@@ -374,37 +362,32 @@ def _plan_long_running_service(
     )
 
 
-def _with_update_order(
+def _advance_service_rollout(
     context: PlanningContext,
     record: ServiceRecord,
-    base: DesiredSlot,
-    step: RolloutStep,
+    stored: RolloutVerdict | None,
+    views: Mapping[int, SlotRolloutStatus],
+    awaits: Reason | None,
     plan: ServicePlan,
-    *,
-    is_rollback: bool,
-) -> DesiredSlot:
-    """Return the slot with the order and reason of this step; note if it must be stop-first."""
-    # In the step that decides on a rollback, the failed revision is still the target: a stop-first
-    # order would then end the healthy task that a start-first update has kept.
-    is_restoring = is_rollback and step.target_service_revision != record.revision
-    if not plan.has_unfinished_rollout:
-        return base
-    key, policy = base.key.service_key, record.spec.update
-    assert step.verdict is not None, key
-    order, reason = choose_update_order(
-        context, key, base.spec or record.spec, is_rollback=is_restoring
+) -> RolloutStep:
+    key = ServiceKey(record.project, record.spec.name)
+    traffic, review = gather_canary_inputs(context, record), review_release(context, stored, views)
+    confirm = partial(confirm_reports, context, key, target_revision(record, stored), plan.notes)
+    step = advance_rollout(
+        record,
+        review.verdict,
+        review.slots,
+        context.now_unix_s,
+        wall_clock=context.observed.wall_clock,
+        no_way_back=_rollback_blocker(context, key, stored) if stored is not None else "",
+        awaits=describe(awaits) if awaits else review.awaits,
+        traffic=traffic,
+        confirm=lambda slots, after_unix_s: not review.is_pending and confirm(slots, after_unix_s),
+        begins_by_degrees=traffic is not None
+        and _needs_canary(context, record, stored)
+        and _are_old_revisions_stored(context, key, views),
     )
-    if reason:
-        plan.add_note(key, reasons.StopFirstRequired(reason))
-    is_only_replica = len(context.assigned_tasks.get(key, {})) == 1
-    return replace(
-        base,
-        update_order=order,
-        replacement_reason=ActionReason.ROLLED_BACK if is_rollback else ActionReason.NEW_REVISION,
-        keeps_old_task=is_only_replica
-        and policy.has_default_order
-        and not (is_restoring or step.verdict.is_proven or step.verdict.canary),
-    )
+    return record_old_release(context, stored, step)
 
 
 def _plan_canary_slots(

@@ -84,6 +84,7 @@ class DesiredSlot:
         replacement_reason: The reason given for replacing a task of another revision.
         keeps_old_task: Its old task stays beside a new one that serves without a health check,
             because that may still crash and there is no other replica.
+        is_store: Two tasks would split its state, so a planned move also obeys `update_order`.
     """
 
     key: SlotKey
@@ -100,6 +101,7 @@ class DesiredSlot:
     has_shared_data: bool = False
     replacement_reason: ActionReason = ActionReason.NEW_REVISION
     keeps_old_task: bool = False
+    is_store: bool = False
 
     @property
     def may_run_two_tasks(self) -> bool:
@@ -435,7 +437,8 @@ def _update_order(
     is_planned = reason in _PLANNED_MOVE_REASONS or (
         reason is ActionReason.NODE_UNSUITABLE and slot.pinned_to is None
     )
-    return UpdateOrder.START_FIRST if is_planned and not slot.has_shared_data else slot.update_order
+    may_overlap = not (slot.has_shared_data or slot.is_store)
+    return UpdateOrder.START_FIRST if is_planned and may_overlap else slot.update_order
 
 
 def _reason_to_move(

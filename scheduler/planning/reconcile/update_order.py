@@ -2,12 +2,66 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import replace
+
 from dray.cluster.stop_first import stop_first_reason
-from dray.model import GLOBAL_KINDS, MountKind, ServiceKey, ServiceSpec, UpdateOrder, has_data
+from dray.data.databases import is_store_or_broker
+from dray.model import (
+    GLOBAL_KINDS,
+    MountKind,
+    ServiceKey,
+    ServiceRecord,
+    ServiceSpec,
+    UpdateOrder,
+    has_data,
+)
 from dray.scheduler.planning.placement.eligibility import is_eligible
+from dray.scheduler.planning.reasons import Reason, StopFirstRequired
+from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_anonymous_volumes
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.slots import DesiredSlot
+from dray.scheduler.planning.reconcile.updates import UNFINISHED_ROLLOUT_STATES
+from dray.scheduler.planning.rollout import RolloutStep
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import RolloutState
+
+
+def with_update_order(
+    context: PlanningContext,
+    record: ServiceRecord,
+    slot: DesiredSlot,
+    step: RolloutStep,
+    add_note: Callable[[Reason], None],
+) -> DesiredSlot:
+    """Return the slot with the order and reason of this step; note if it must be stop-first."""
+    key, verdict = slot.key.service_key, step.verdict
+    # In the step that decides on a rollback, the failed revision is still the target: a stop-first
+    # order would then end the healthy task that a start-first update has kept.
+    is_restoring = step.target_service_revision != record.revision
+    if verdict is not None and verdict.has_conflict and is_restoring:
+        # The failed task must not stay until the old one serves, since it prevents just that.
+        return replace(
+            slot, update_order=UpdateOrder.STOP_FIRST, replacement_reason=ActionReason.ROLLED_BACK
+        )
+    if verdict is None or verdict.state not in UNFINISHED_ROLLOUT_STATES:
+        return slot
+    order, reason = choose_update_order(
+        context, key, slot.spec or record.spec, is_rollback=is_restoring
+    )
+    if reason:
+        add_note(StopFirstRequired(reason))
+    is_rollback = verdict.state is RolloutState.ROLLING_BACK
+    is_only_replica = len(context.assigned_tasks.get(key, {})) == 1
+    is_unproven = not (is_restoring or verdict.is_proven or verdict.canary)
+    return replace(
+        slot,
+        update_order=order,
+        replacement_reason=ActionReason.ROLLED_BACK if is_rollback else ActionReason.NEW_REVISION,
+        keeps_old_task=is_only_replica and record.spec.update.has_default_order and is_unproven,
+    )
 
 
 def choose_update_order(
@@ -20,52 +74,69 @@ def choose_update_order(
     """
     spec = context.snapshot.services[key].spec
     policy = spec.rollback if is_rollback else spec.update
-    if policy.order is UpdateOrder.START_FIRST:
+    if policy.order is UpdateOrder.START_FIRST:  # the file wins, unless that cannot work
         reason = stop_first_reason(spec)
         if not reason and list_anonymous_volumes(context.snapshot, key.project, target):
             reason = "both would write to the data in one anonymous volume"
-    elif (
-        policy.has_default_order
-        and (spec.update.has_default_order or spec.update.order is UpdateOrder.START_FIRST)
-        and _is_overlap_safe(context, key, target)
-    ):
-        reason = "" if _has_memory_for_both(context, key, target) else "no node has memory for both"
-    else:
+        return UpdateOrder.STOP_FIRST if reason else UpdateOrder.START_FIRST, reason
+    asks_for_stop_first = any(
+        not given.has_default_order and given.order is UpdateOrder.STOP_FIRST
+        for given in (policy, spec.update)  # a rollback follows the update
+    )
+    if asks_for_stop_first or not _is_overlap_safe(context, key, target):
         return UpdateOrder.STOP_FIRST, ""
-    return UpdateOrder.STOP_FIRST if reason else UpdateOrder.START_FIRST, reason
+    if not _has_memory_for_both(context, key, target):
+        return UpdateOrder.STOP_FIRST, "no node has memory for both"
+    return UpdateOrder.START_FIRST, ""
+
+
+def is_store(snapshot: Snapshot, key: ServiceKey, spec: ServiceSpec) -> bool:
+    """Return whether a service is a store or broker, whose state two copies would split."""
+    verdict = snapshot.port_verdicts.get(key)
+    return is_store_or_broker(spec.task.container, verdict.expected.listening if verdict else ())
 
 
 def _is_overlap_safe(context: PlanningContext, key: ServiceKey, target: ServiceSpec) -> bool:
     """Return whether all replicas serve a port, and two tasks of one would share nothing."""
-    verdict = context.snapshot.port_verdicts.get(key)
-    if verdict is None or verdict.has_standbys or not _may_run_twice(target):
+    snapshot, verdict = context.snapshot, context.snapshot.port_verdicts.get(key)
+    if verdict is None:  # a worker gains nothing from an overlap
         return False
     tasks = [item for items in context.assigned_tasks.get(key, {}).values() for item in items]
-    for revision in {item.task.service_revision for item in tasks}:
-        record = context.snapshot.service_revision(key, revision)
+    revisions = {item.task.service_revision for item in tasks}
+    records = filter(None, (snapshot.service_revision(key, revision) for revision in revisions))
+    specs = {record.revision: record.spec for record in records}
+    replaced = {revision for revision, spec in specs.items() if not target.keeps_tasks_of(spec)}
+    obstacles = {
+        "its replicas take turns": verdict.has_standbys,
+        "a running revision is no longer stored": len(specs) < len(revisions),
         # A published port has one target for all tasks, and the stop gate checks that it is free.
-        if record is None or record.spec.ports != target.ports or not _may_run_twice(record.spec):
-            return False
-    return not any(
-        _has_anonymous_volume(context, item)
-        for item in tasks
-        if (record := context.snapshot.service_revision(key, item.task.service_revision))
-        and not target.keeps_tasks_of(record.spec)
-    )
+        "its ports change": any(spec.ports != target.ports for spec in specs.values()),
+        "a revision must run alone": any(
+            _must_run_alone(snapshot, key, spec) for spec in (target, *specs.values())
+        ),
+        "the new task inherits a volume": any(
+            _has_anonymous_volume(context, item)
+            for item in tasks
+            if item.task.service_revision in replaced
+        ),
+    }
+    return not any(obstacles.values())
 
 
-def _may_run_twice(spec: ServiceSpec) -> bool:
+def _must_run_alone(snapshot: Snapshot, key: ServiceKey, spec: ServiceSpec) -> bool:
     container, options = spec.task.container, spec.dray
     volumes = (m for m in container.mounts if m.kind in (MountKind.VOLUME, MountKind.CLUSTER))
-    return not (
-        options.singleton
-        or options.skips_port_check
-        or options.preempt  # the second task would displace another service
-        or spec.task.lenders
-        or has_data(container)
-        or any(not mount.read_only for mount in volumes)
-        or stop_first_reason(spec)
-    )
+    obstacles = {
+        "it is a singleton": options.singleton,
+        "it is a store or broker": is_store(snapshot, key, spec),
+        "nothing shows when it serves": options.skips_port_check,
+        "a second task would displace another service": options.preempt,
+        "it shares a namespace": spec.task.lenders,
+        "it has data": has_data(container),
+        "it writes to a volume": any(not mount.read_only for mount in volumes),
+        "it needs an exclusive resource": stop_first_reason(spec),
+    }
+    return any(obstacles.values())
 
 
 def _has_anonymous_volume(context: PlanningContext, item: AssignedTask) -> bool:

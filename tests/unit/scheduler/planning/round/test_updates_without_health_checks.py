@@ -1,5 +1,6 @@
 """Updates of services without a health check or `deploy:`, with the nodes' real port check."""
 
+import random
 from dataclasses import replace
 
 import pytest
@@ -13,8 +14,10 @@ from dray.model import (
     NodeCondition,
     NodeUsage,
     ProjectSpec,
+    RequestCounts,
     ServiceExtensions,
     TaskUsage,
+    UpdateOrder,
     UpdatePolicy,
     VolumeLoss,
 )
@@ -53,6 +56,8 @@ class PlainService(Leader):
         )
         self.node, self.now_s, self.states, self.programs = node or {}, 1_000.0, {}, {}
         self.checks, self.notes = None, []
+        self.stalled_at_s, self.cpu_millis, self.error_rate, self.counts = None, 0, None, {}
+        self.random = random.Random(1)
         self.deploy(program, 40)
 
     def deploy(self, program, duration_s):
@@ -86,13 +91,34 @@ class PlainService(Leader):
         )
         if task.stop or ports is None:
             state = replace(state, state=AttemptState.STOPPED if task.stop else AttemptState.FAILED)
+            state = replace(state, since_unix_s=state.since_unix_s or self.now_s)
         elif entry.expected_ports is not None:
             seen = PortObservation(Listeners(frozenset(ports)), frozenset({80}), age_s, age_s)
+            if self.stalled_at_s and entry.expected_ports.has_slow_successor:
+                seen = replace(seen, stalled_s=max(0, self.now_s - self.stalled_at_s))
             state = replace(state, ports=check_ports(state.ports, entry, seen))
         self.states[task.task_id] = state
         return build_attempt_report(state)
 
+    def _send_request(self, attempts):
+        """Count one request; `error_rate` gives its risk from the revision and the task's age."""
+        ports = {task: attempts[task.task_id].ports for task in self.tasks()}
+        servers = [task for task in ports if ports[task] and ports[task].is_server]
+        rollout = self.snapshot.rollouts.get(a_key())
+        if rollout and rollout.traffic_percent == 100:
+            servers = sorted(servers, key=lambda task: task.service_revision)[-1:]
+        if servers:
+            task = self.random.choice(servers)
+            revision, age_s = (
+                task.service_revision,
+                self.now_s - attempts[task.task_id].started_unix_s,
+            )
+            request = RequestCounts(1, self.random.random() < self.error_rate(revision, age_s))
+            self.counts[revision] = self.counts.get(revision, RequestCounts()).plus(request)
+
     def _plan(self, attempts):
+        if self.error_rate:
+            self._send_request(attempts)
         self.server_counts.append(
             sum(bool(a.ports and a.ports.is_server) for a in attempts.values())
         )
@@ -103,8 +129,16 @@ class PlainService(Leader):
             )
             for key, info in self.infos.items()
         }
-        usage = {key: TaskUsage(key, memory_bytes=600) for key in attempts}
-        observed = ObservedState(nodes, attempts, usage=usage, node_checks=self.checks)
+        usage = {
+            key: TaskUsage(key, memory_bytes=600, cpu_millis=self.cpu_millis) for key in attempts
+        }
+        observed = ObservedState(
+            nodes,
+            attempts,
+            usage=usage,
+            node_checks=self.checks,
+            request_counts={a_key(): self.counts},
+        )
         planned = plan_round(
             self.snapshot, observed, self.fleet, epoch=EPOCH, now_unix_s=self.now_s, ids=self.ids
         )
@@ -202,6 +236,7 @@ def with_mount(mount):
     "options",
     [
         pytest.param({"program": lambda *_: set()}, id="worker"),
+        pytest.param({"program": lambda *_: {80, 6379}}, id="store"),
         pytest.param({"update": UpdatePolicy()}, id="explicit order"),
         pytest.param({"dray": ServiceExtensions(skips_port_check=True)}, id="switched off"),
         pytest.param({"dray": ServiceExtensions(singleton=True)}, id="singleton"),
@@ -263,4 +298,75 @@ def test_replicas_that_listen_only_while_holding_a_lock_do_not_block_an_update()
     service = PlainService(listen_with_lock, 3)
     assert service.deploy(listen_with_lock, 90) is RolloutState.COMPLETED
     assert service.deploy(listen_after(0, 8080), 250) is RolloutState.ROLLED_BACK
+    assert service.server_counts[-1] == 1
+
+
+@pytest.mark.parametrize(
+    ("update", "copies"), [(PLAIN, 1), (UpdatePolicy(order=UpdateOrder.START_FIRST), 2)]
+)
+def test_a_drain_runs_a_store_twice_only_if_the_file_says_start_first(update, copies):
+    """Two copies would grant the same lock."""
+    service = PlainService(lambda *_: {80, 6379}, update=update)
+    (home,), nodes = service.homes("web"), dict(service.snapshot.nodes)
+    nodes[home] = replace(nodes[home], availability=Availability.DRAIN)
+    service.snapshot = replace(service.snapshot, nodes=nodes)
+    service.run(5)
+    assert home not in service.homes("web")
+    assert max(service.task_counts) == copies
+
+
+def visited_service(error_rate, replicas=1, **spec):
+    """Return a service whose route gets four requests a second."""
+    routes = ServiceExtensions(ingress=(IngressRoute("shop.test", 80),))
+    service = PlainService(listen_after(0), replicas, dray=routes, **spec)
+    service.error_rate = error_rate
+    service.run(10)
+    return service
+
+
+@pytest.mark.parametrize(("replicas", "rate"), [(1, 0.6), (3, 1.0)])
+def test_a_release_whose_requests_fail_more_often_is_rolled_back(replicas, rate):
+    """Old tasks serve throughout."""
+    service = visited_service(lambda revision, _: rate if revision == 2 else 0.05, replicas)
+    before = set(service.tasks())
+    assert service.deploy(listen_after(1), 70) is RolloutState.ROLLED_BACK
+    assert len(before.intersection(service.tasks())) == max(1, replicas - 1)
+
+
+@pytest.mark.parametrize(
+    "error_rate",
+    [
+        pytest.param(lambda revision, age_s: revision == 2 and age_s < 20, id="warm-up"),
+        pytest.param(lambda revision, age_s: revision == 2 or age_s > 52, id="dependency fails"),
+    ],
+)
+def test_errors_that_end_or_that_hit_both_releases_roll_nothing_back(error_rate):
+    """The dependency fails just as the new release gets the traffic."""
+    assert visited_service(error_rate).deploy(listen_after(1), 50) is RolloutState.COMPLETED
+
+
+@pytest.mark.parametrize(
+    ("delay_s", "cpu_millis", "state"),
+    [(2, 0, "ROLLED_BACK"), (-10, 0, "COMPLETED"), (2, 900, "COMPLETED")],
+    ids=["blocked by its successor", "hung before the update", "busy"],
+)
+def test_an_old_task_that_stops_answering_ends_the_update_only_if_it_is_blocked(
+    delay_s, cpu_millis, state
+):
+    """The new release may be the fix for a hang."""
+    service = PlainService(listen_after(0))
+    service.stalled_at_s, service.cpu_millis = service.now_s + delay_s, cpu_millis
+    service.deploy(listen_after(48), 45)
+    service.stalled_at_s = None
+    assert service.run(10).name == state
+    assert ("order: stop-first" in service.rollout.message) is (state == "ROLLED_BACK")
+    assert len(service.tasks()) == 1
+
+
+def test_an_old_task_that_crashes_beside_its_successor_ends_the_update():
+    """Two copies of a polling bot end each other."""
+    service = PlainService(lambda _, age_s: {80} if age_s < 42 else None)
+    assert service.deploy(listen_after(0), 15) is RolloutState.ROLLED_BACK
+    assert "order: stop-first" in service.rollout.message
+    assert [task.service_revision for task in service.tasks()] == [1]
     assert service.server_counts[-1] == 1

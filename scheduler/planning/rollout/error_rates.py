@@ -1,0 +1,133 @@
+"""Decides whether the routes of a new revision fail clearly more often than the old one's.
+
+A few errors only raise a *suspicion*, which holds the update. Fresh samples then decide, from both
+revisions at once if the old one still runs. So a dependency that fails both proves nothing, and
+neither do the errors of a server that is still warming up.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.model import RequestCounts
+from dray.scheduler.planning.rollout.canary import format_error_rate, requests_since
+from dray.scheduler.store.core.records import ErrorComparison
+
+WARM_UP_S: Final = 30.0  # errors must last this long
+COMPARISON_TIMEOUT_S: Final = 90.0
+SILENCE_TIMEOUT_S: Final = 15.0  # without requests, there is nothing to wait for
+_SAMPLE_MIN_S: Final = 6.0  # the counts arrive up to 3 s late
+_SAMPLE_REQUESTS_MIN: Final = 10
+_STEADY_TRAFFIC_MIN: Final = 3  # requests since the update began
+_EXCESS_MIN: Final = 0.15  # of the error rate
+_CHANCE_STDDEVS: Final = 3.5
+
+
+@dataclass(frozen=True, slots=True)
+class RevisionTraffic:
+    """The proxies' totals for both revisions.
+
+    Attributes:
+        served_s: For how long the new revision has served.
+        is_old_serving: The old one can still get requests.
+    """
+
+    old: RequestCounts
+    new: RequestCounts
+    served_s: float = 0.0
+    is_old_serving: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ComparisonStep:
+    """The next state of a comparison.
+
+    Attributes:
+        is_pending: The update must not count as a success yet.
+        failure: Why the new revision has failed; empty: it has not.
+    """
+
+    comparison: ErrorComparison
+    is_pending: bool = False
+    failure: str = ""
+
+
+def begin_comparison(traffic: RevisionTraffic) -> ErrorComparison:
+    """Return a comparison that counts the requests from now on."""
+    old, new = traffic.old, traffic.new
+    return ErrorComparison(old.requests, old.errors, new.requests, new.errors)
+
+
+def advance_comparison(
+    state: ErrorComparison, traffic: RevisionTraffic, now_unix_s: float
+) -> ComparisonStep:
+    """Return the state after the newest counts."""
+    if state.is_cleared:
+        return ComparisonStep(state)
+    old = requests_since(RequestCounts(state.old_requests, state.old_errors), traffic.old)
+    new = requests_since(RequestCounts(state.new_requests, state.new_errors), traffic.new)
+    if old is None or new is None:  # a new leader has other totals
+        anew = replace(begin_comparison(traffic), suspected_unix_s=state.suspected_unix_s)
+        return _begin_sample(anew, traffic, now_unix_s)
+    has_visitors = old.requests >= _STEADY_TRAFFIC_MIN
+    if not (traffic.is_old_serving or has_visitors):  # nothing shows that the old one would work
+        return ComparisonStep(replace(state, suspected_unix_s=0.0))
+    if state.suspected_unix_s:
+        return _judge_sample(state, traffic, old, new, now_unix_s)
+    if _compute_rate(new) - _compute_rate(old) >= _EXCESS_MIN:
+        return _begin_sample(replace(state, suspected_unix_s=now_unix_s), traffic, now_unix_s)
+    # A request that hangs is counted only when its client gives up.
+    may_hang = has_visitors and not new.requests and traffic.served_s < SILENCE_TIMEOUT_S
+    return ComparisonStep(state, is_pending=may_hang)
+
+
+def _judge_sample(
+    state: ErrorComparison,
+    traffic: RevisionTraffic,
+    old: RequestCounts,
+    new: RequestCounts,
+    now_unix_s: float,
+) -> ComparisonStep:
+    suspected_s, sampled_s = now_unix_s - state.suspected_unix_s, now_unix_s - state.sampled_unix_s
+    is_complete = sampled_s >= _SAMPLE_MIN_S and new.requests >= _SAMPLE_REQUESTS_MIN
+    excess = _compute_rate(new) - _compute_rate(old)
+    is_worse = is_complete and excess >= _EXCESS_MIN and _exceeds_chance(old, new)
+    is_alike = is_complete and excess < _EXCESS_MIN / 3
+    has_no_errors = sampled_s >= SILENCE_TIMEOUT_S and not new.errors
+    is_after_warm_up = state.sampled_unix_s - state.suspected_unix_s >= WARM_UP_S - _SAMPLE_MIN_S
+    has_only_failed = new.errors == new.requests and suspected_s >= WARM_UP_S
+    has_timed_out = suspected_s >= COMPARISON_TIMEOUT_S
+    if is_worse and (is_after_warm_up or has_only_failed or has_timed_out):
+        failure = f"{format_error_rate(new)} of its requests failed, but only "
+        return ComparisonStep(
+            state, True, f"{failure}{format_error_rate(old)} of the old revision's"
+        )
+    if is_worse:
+        return _begin_sample(state, traffic, now_unix_s)
+    if is_alike or has_no_errors or has_timed_out:
+        return ComparisonStep(ErrorComparison(is_cleared=True))
+    return ComparisonStep(state, is_pending=True)
+
+
+def _begin_sample(
+    state: ErrorComparison, traffic: RevisionTraffic, now_unix_s: float
+) -> ComparisonStep:
+    state = replace(state, new_requests=traffic.new.requests, new_errors=traffic.new.errors)
+    if traffic.is_old_serving:
+        state = replace(state, old_requests=traffic.old.requests, old_errors=traffic.old.errors)
+    return ComparisonStep(replace(state, sampled_unix_s=now_unix_s), is_pending=True)
+
+
+def _compute_rate(counts: RequestCounts) -> float:
+    return counts.errors / counts.requests if counts.requests else 0.0
+
+
+def _exceeds_chance(old: RequestCounts, new: RequestCounts) -> bool:
+    """Apply a two-proportion z-test."""
+    if not old.requests:
+        return False
+    pooled = _compute_rate(old.plus(new))
+    deviation = math.sqrt(pooled * max(0.0, 1 - pooled) * (1 / old.requests + 1 / new.requests))
+    return _compute_rate(new) - _compute_rate(old) > _CHANCE_STDDEVS * deviation

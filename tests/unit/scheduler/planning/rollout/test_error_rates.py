@@ -1,0 +1,55 @@
+"""The comparison of two revisions' error rates, under random traffic."""
+
+import random
+
+import pytest
+
+from dray.model import RequestCounts
+from dray.scheduler.planning.rollout.error_rates import (
+    RevisionTraffic,
+    advance_comparison,
+    begin_comparison,
+)
+
+
+def is_failed(seed, old_rate, new_rate, *, per_s=4, is_old_serving=True, visited_s=200):
+    """Return whether an update fails; until shortly before it, the old revision had no errors."""
+    chance = random.Random(seed)
+
+    def send(count, rate):
+        return RequestCounts(count, sum(chance.random() < rate for _ in range(count)))
+
+    old, new = RequestCounts(1_000), RequestCounts()
+    state = begin_comparison(RevisionTraffic(old, new))
+    old = old.plus(send(3 * per_s, old_rate))
+    for second in range(1, 200):
+        count = per_s if second <= visited_s else 0
+        to_old = count // 2 if state.suspected_unix_s and is_old_serving else 0
+        old, new = old.plus(send(to_old, old_rate)), new.plus(send(count - to_old, new_rate))
+        step = advance_comparison(state, RevisionTraffic(old, new, second, is_old_serving), second)
+        state = step.comparison
+        if step.failure or (second >= 5 and not step.is_pending):
+            return bool(step.failure)
+    pytest.fail("the comparison does not end")
+
+
+@pytest.mark.parametrize("is_old_serving", [True, False])
+@pytest.mark.parametrize("rate", [0.05, 0.3, 0.6, 1.0])
+def test_equal_error_rates_fail_no_release(rate, is_old_serving):
+    """The old revision's good past is no measure of the present."""
+    assert not any(
+        is_failed(seed, rate, rate, is_old_serving=is_old_serving) for seed in range(200)
+    )
+
+
+@pytest.mark.parametrize(("rate", "is_old_serving"), [(0.5, True), (1.0, True), (1.0, False)])
+def test_a_clearly_higher_error_rate_fails_nearly_every_release(rate, is_old_serving):
+    """Chance may hide it."""
+    assert (
+        sum(is_failed(seed, 0.02, rate, is_old_serving=is_old_serving) for seed in range(100)) >= 95
+    )
+
+
+def test_a_few_failed_requests_fail_no_release():
+    """They may come from one crawler."""
+    assert not is_failed(0, 0.0, 1.0, per_s=1, visited_s=8)
