@@ -315,7 +315,9 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         if is_plain and deployment.is_first and context.err.isatty():
             _print_next_commands(context, deployment.notices.count_hidden())
         view = ChangesView(project.name, reply.revision, reply.services, project)
-        status = await report_changes_and_wait(client, context, args, project.name, view)
+        status = await report_changes_and_wait(
+            client, context, args, project.name, view, is_release=True
+        )
         if hooks is not None:
             await hooks.report(context)  # no failure, as in `docker compose`
         if status is not ExitCode.CONVERGED:

@@ -14,6 +14,7 @@ from dray.contexts.settings import read_process_environment
 from dray.deploy.deployment import Deployment
 from dray.deploy.result import UpResult
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
+from dray.deploy.rollout.releases import describe_releases
 from dray.deploy.waiting import (
     describe_failure,
     fetch_log_tails,
@@ -126,7 +127,8 @@ async def _wait_for_services(
             hint="; ".join(f"`{command}` {purpose}" for command, purpose in commands.items()),
             context={"project": project, "service": blocked[0]},
         )
-        for line in await fetch_log_tails(client, project, blocked):
+        releases = describe_releases(project, response.services, tracker.services)
+        for line in (*await fetch_log_tails(client, project, blocked), *releases):
             error.add_note(line)
         raise error
     for line in tracker.warning_lines():

@@ -11,6 +11,7 @@ from dray.cli.base.settings import OutputFormat
 from dray.cli.views.changes import ChangesView, change_lines, change_summary_lines
 from dray.clock import SystemClock
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
+from dray.deploy.rollout.releases import describe_releases
 from dray.deploy.waiting import (
     describe_failure,
     list_failure_reasons,
@@ -41,6 +42,7 @@ async def report_changes_and_wait(
     *,
     is_promotion: bool = False,
     is_scaling: bool = False,
+    is_release: bool = False,
 ) -> ExitCode:
     """Print the changes of a write, and wait for them unless `--detach` is given.
 
@@ -49,6 +51,7 @@ async def report_changes_and_wait(
         project: The project whose services are waited for.
         is_promotion: The write promoted a canary update.
         is_scaling: The write only set replica counts.
+        is_release: The write deployed a file, so `dray revert -p` undoes it.
     """
     is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
     if is_plain:
@@ -64,7 +67,11 @@ async def report_changes_and_wait(
     if args.detach or not wanted:
         return ExitCode.CONVERGED
     progress = RolloutTracker(wanted, is_promotion=is_promotion, is_scaling=is_scaling)
-    return await wait_and_report_outcome(client, context, project, progress, args.timeout)
+    status = await wait_and_report_outcome(client, context, project, progress, args.timeout)
+    if is_release and status is not ExitCode.CONVERGED:
+        for line in describe_releases(project, view.changes, progress.services):
+            print(line, file=context.err)
+    return status
 
 
 async def wait_and_report_outcome(

@@ -163,6 +163,11 @@ class RolloutTracker:
         }
         return {name: failed[name] for name in awaited & failed.keys()}
 
+    @property
+    def services(self) -> Mapping[str, Service]:
+        """The project's services as last seen, by name."""
+        return self._services
+
     def clear_state(self) -> None:
         """Drop all service state, because the watch was reset and will resend it."""
         self._services.clear()
@@ -252,9 +257,11 @@ class RolloutTracker:
             and rollout.state in _OUTCOME_BY_ROLLOUT_STATE
         ):
             # A rollback can be recorded as finished before the earlier revision is running again.
-            is_back = rollout.state is not RolloutState.ROLLED_BACK or _running_or_completed_count(
-                service
-            ) == _slot_count(service)
+            # One that runs but is unhealthy may never recover by itself.
+            is_back = rollout.state is not RolloutState.ROLLED_BACK or all(
+                slots.state in (*_RUNNING_OR_COMPLETED, SlotState.UNHEALTHY)
+                for slots in service.slots
+            )
             return _OUTCOME_BY_ROLLOUT_STATE[rollout.state] if is_back else WaitOutcome.PENDING
         if record.revision < revision:
             return WaitOutcome.PENDING
