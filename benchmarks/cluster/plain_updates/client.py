@@ -31,12 +31,12 @@ async def fetch_release(address, port, host):
     return int(body.removeprefix(b"release "))
 
 
-async def count_request(counts, address, port, host):
+async def count_request(counts, address, port, host, timeout_s):
     """Send one request, and record its outcome."""
     started_s, at = time.monotonic(), time.strftime("%T")
     counts["requests"] += 1
     try:
-        async with asyncio.timeout(TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             counts["last_release"] = await fetch_release(address, port, host)
         took_s = round(time.monotonic() - started_s, 2)
         counts["slow"] += took_s > SLOW_S
@@ -48,7 +48,7 @@ async def count_request(counts, address, port, host):
             print(host, port, counts["failures"][-1], file=sys.stderr)
 
 
-async def main(rate, targets):
+async def main(rate, targets, timeout_s=TIMEOUT_S):
     """Call the targets in turn."""
     loop, stop = asyncio.get_running_loop(), asyncio.Event()
     loop.add_signal_handler(signal.SIGTERM, stop.set)
@@ -69,7 +69,7 @@ async def main(rate, targets):
         for turn in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
             for label, (addresses, port, host) in targets.items():
                 address = addresses[turn % len(addresses)]
-                group.create_task(count_request(counts[label], address, port, host))
+                group.create_task(count_request(counts[label], address, port, host, timeout_s))
             await asyncio.sleep(1 / rate)
     print(json.dumps(counts))
 
