@@ -7,6 +7,7 @@ from typing import Final
 
 from dray.clock import Clock
 from dray.cluster.replication import ReplicaAction, ReplicaCommand
+from dray.utils.polling import poll
 
 SILENCE_TIMEOUT_S: Final = 15.0  # there is no leader, or an older one; an election takes less
 TIMEOUT_S: Final = 180.0
@@ -36,13 +37,12 @@ class Handover:
 
     async def wait(self) -> bool:
         """Wait until the leader allows the shutdown; return False after a timeout."""
-        began_s = self._heard_at_s = self._clock.monotonic_s()
-        while not self._is_finished:
-            deadline_s = min(began_s + TIMEOUT_S, self._heard_at_s + SILENCE_TIMEOUT_S)
-            if self._clock.monotonic_s() >= deadline_s:
-                return False
-            await self._clock.sleep(POLL_INTERVAL_S)
-        return True
+        self._heard_at_s = self._clock.monotonic_s()
+        async for _ in poll(self._clock, POLL_INTERVAL_S, TIMEOUT_S):
+            silent_s = self._clock.monotonic_s() - self._heard_at_s
+            if self._is_finished or silent_s >= SILENCE_TIMEOUT_S:
+                break
+        return self._is_finished
 
     def select_remaining(self, names: Iterable[str]) -> list[str]:
         """Return those of the volumes that are not known to have moved away."""

@@ -110,7 +110,7 @@ def test_a_shutdown_does_not_wait_long_for_an_impossible_handover(missing):
 
 
 def test_the_volumes_of_a_project_stop_together(monkeypatch):
-    """The database keeps running while the uploads take a minute to catch up."""
+    """The database keeps running while the uploads are slow to catch up."""
     run_round = replicas.run_round
 
     async def run_slow_round(term, group, *arguments):

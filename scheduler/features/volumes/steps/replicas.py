@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
@@ -44,6 +45,7 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 
 CATCH_UP_ROUNDS_MAX: Final = 5
 CAUGHT_UP_ROUND_S: Final = 2.0  # after a round this short, the services stop for the last one
+CATCH_UP_RATIO_MAX: Final = 0.8  # of a round's time to the one before; above it, more do not help
 _SIBLING_POLL_INTERVAL_S: Final = 0.1
 _INSPECT_TIMEOUT_S: Final = 5.0
 _TAKEOVERS_MAX: Final = 32  # at once; it bounds the leader's relays
@@ -98,11 +100,14 @@ async def catch_up(attempt: Attempt) -> None:
     The leader's moves of one project wait for each other here, so that the project pauses once.
     """
     term, clock, operation = attempt.term, attempt.term.clock, attempt.operation
+    previous_s = math.inf
     for _ in range(CATCH_UP_ROUNDS_MAX):
         began_s = clock.monotonic_s()
         await _send_snapshot(attempt)
-        if clock.monotonic_s() - began_s < CAUGHT_UP_ROUND_S:
+        duration_s = clock.monotonic_s() - began_s
+        if duration_s < CAUGHT_UP_ROUND_S or duration_s > CATCH_UP_RATIO_MAX * previous_s:
             break
+        previous_s = duration_s
 
     def check(view: ReplicationView) -> PinChange:
         group = attempt.find_group(view)
