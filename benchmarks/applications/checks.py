@@ -17,6 +17,8 @@ _DEPLOYS_CHANGE: Final = (Kind.GOOD_RELEASE, Kind.CONFIGURATION_EDIT)
 _CHANGES_NOTHING: Final = (Kind.OTHER_CHECKOUT, Kind.HOST_JOB, Kind.UPGRADE)
 # Other problems, such as a missing replica of a volume, can be true of a working application.
 _OUTAGE_PROBLEMS: Final = ("replicas", "crash-loop", "port", "route")
+# These can remain from an earlier step, and do not say that an application fails.
+_DATA_PROBLEMS: Final = ("volume", "replication", "backup", "database")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +50,8 @@ class StatusSample:
             [entry for entry in self.diagnosis[key] if entry["project"] == self.project]
             for key in ("problems", "activities")
         )
-        if self.error and not problems and not activities:
+        is_reported = activities or any(entry["kind"] not in _DATA_PROBLEMS for entry in problems)
+        if self.error and not is_reported:
             return f"`dray status` reports nothing about an application that fails: {self.error}"
         outages = [entry["message"] for entry in problems if entry["kind"] in _OUTAGE_PROBLEMS]
         if outages and not self.error:

@@ -122,20 +122,19 @@ class Hosts:
         return json.loads(self.dray(*arguments, "--format", "json").stdout or "null")
 
     def form_cluster(self, archives: Sequence[Path]) -> None:
-        """Run `dray init` and `dray join`, while all hosts load the images."""
+        """Load the images, and then run `dray init` and `dray join`, which refuse a busy engine."""
 
         def load_images(host: Host) -> None:
             host.docker.api.timeout = COMMAND_TIMEOUT_S
             for archive in archives:
                 host.load_images(archive)
 
-        loads = self.threads.map(load_images, self.lab.hosts)
+        self.in_parallel(load_images, self.lab.hosts)
         for node in self.nodes:
             self._start_daemons(node)
         managers = 1 if self._is_light else NODES
         self.machines.form(managers, is_encrypted=not self._is_light, hosts=self.nodes)
         shutil.copytree(self.nodes[0].outside_path("/run/.config"), self.home / ".config")
-        list(loads)
 
     def _start_daemons(self, node: Host) -> None:
         path = f"{_SHUTDOWN_PROGRAMS}:{program_path()}"

@@ -71,6 +71,7 @@ def test_loss_is_accepted_only_as_announced(written_at_s, power_cut_at_s, announ
         (sample("", "crash-loop", project="other"), True),
         (sample("refused", "replicas"), True),
         (sample("refused"), False),
+        (sample("refused", "volume"), False),
         (sample("refused", "replicas", project="other"), False),
         (sample("", "crash-loop"), False),
         (StatusSample("shop", "", None), False),
