@@ -12,7 +12,7 @@ from dray.compose.changes.diff import ServiceEffect, diff_projects
 from dray.compose.export import export_project
 from dray.compose.schema.json_schema import compose_schema
 from dray.convert import from_bytes, to_bytes
-from dray.data.replication import find_failover_groups
+from dray.data.replication import find_failover_groups, is_sent_continuously
 from dray.deploy.notes import list_replication_notes, list_unprotected_databases
 from dray.model import VolumeLoss, VolumeSpec
 from dray.views import Replica, ReplicatedVolume
@@ -175,3 +175,12 @@ def test_the_service_stop_note_accounts_for_volumes_replicated_by_default():
     assert pauses(silent, one, 1)
     assert not pauses(silent, two, 2)
     assert not pauses(two, silent, 2)
+
+
+def test_any_every_in_the_file_turns_continuous_replication_off():
+    """Also 15s, which a volume without the key has as its longest interval."""
+    keys = ("copies: 2", "copies: 2, every: 15s", "copies: 2, every: 20s")
+    silent, explicit, _ = projects = [load_project(build_file(text, "wait")) for text in keys]
+    assert [is_sent_continuously(item.volumes[0]) for item in projects] == [True, False, False]
+    assert load_project(dump_config_yaml(export_project(explicit))) == explicit
+    assert [change.after for change in diff_projects(silent, explicit).changes] == ["15s"]
