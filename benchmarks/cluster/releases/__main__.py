@@ -15,7 +15,6 @@ import time
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, Final
 
 from benchmarks.cluster.releases.sites import DATABASE, Sites, build_service, run_sites
@@ -24,6 +23,7 @@ from tests.lab import Lab
 from tests.lab.wait import wait_for
 
 MISSED_MAX: Final = 1
+_STAGGER_S: Final = 3.0  # between the starts of two projects
 _SETTLE_S: Final = 3.0
 _CHECKED_PAGES: Final = 4
 
@@ -104,8 +104,11 @@ def main() -> None:
     args = parser.parse_args()
     origin = about("releases")
     with Lab.up(1) as lab, run_sites(lab) as sites, ThreadPoolExecutor(len(names)) as pool:
-        runs = pool.map(partial(run_scenario, sites, args.rounds), args.only)
-        updates = dict(zip(args.only, runs, strict=True))
+        runs = {}
+        for name in args.only:
+            runs[name] = pool.submit(run_scenario, sites, args.rounds, name)
+            time.sleep(_STAGGER_S)
+        updates = {name: run.result() for name, run in runs.items()}
     bad = [update["is_right"] for name in BAD for update in updates.get(name, ())]
     good = [update["is_right"] for name in GOOD for update in updates.get(name, ())]
     figures = {

@@ -39,6 +39,7 @@ echo 'create table orders (id int)' | postgres --single postgres; exec postgres 
 """
 DATABASE: Final = {
     "image": IMAGE,
+    "pull_policy": "never",
     "user": "nobody",
     "command": ["sh", "-ec", _POSTGRES],
     "healthcheck": {"test": "netstat -ltn | grep -q :5432", "interval": "3s", "retries": 50},
@@ -50,6 +51,7 @@ def build_service(server: str, environment: Mapping[str, object]) -> dict[str, A
     file, command = _FILE_AND_COMMAND_BY_SERVER[server]
     return {
         "image": IMAGE,
+        "pull_policy": "never",
         "init": True,
         "restart": "always",
         "command": ["sh", "-c", command],
