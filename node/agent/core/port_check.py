@@ -219,7 +219,8 @@ def _choose_needed_ports(
     before: PortCheck, expected: ExpectedPorts, ports: _PortSets, seen: PortObservation
 ) -> frozenset[int]:
     serving = ports.opened & ports.declared
-    has_settled = bool(serving) and seen.unchanged_s >= expected.standby_after_s
+    is_loading = bool(ports.inherited & seen.unaccepted)
+    has_settled = bool(serving) and not is_loading and seen.unchanged_s >= expected.standby_after_s
     # A set-up wizard gives way to the real server, in the same container or after a restart.
     may_change_ports = bool(serving) and before.has_served
     may_have_changed_ports = has_settled and seen.is_restarted

@@ -178,6 +178,12 @@ def test_a_release_may_turn_off_a_port_that_is_neither_published_nor_used(case, 
     assert check((80,), after_s=20, **case).status is status
 
 
+def test_an_unused_port_that_listens_without_accepting_is_still_waited_for():
+    """The release has not turned it off; only its metrics are up so far."""
+    ports, seen = (80, 9100), {"unaccepted": frozenset({80})}
+    assert check(ports, image=ports, known=ports, seen=seen, after_s=60).report.missing == (80,)
+
+
 def test_a_wizard_may_give_way_to_another_port_with_or_without_a_restart():
     """Successors are then expected on the new port."""
     ports = tuple(PublishedPort(target=port, published=port) for port in (80, 3000))
