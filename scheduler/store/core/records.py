@@ -356,6 +356,8 @@ class VolumePin:
         anonymous_key: Of an anonymous volume that its replica needs: SERVICE.SLOT.TASK@PATH.
         left_host_path: The `host_path` that it had before its data went to another node.
         left_node_id: The node of `left_host_path`.
+        first_pinned_unix_s: When its data was first pinned, if another copy has replaced that one;
+            otherwise 0.
     """
 
     project: str
@@ -378,6 +380,7 @@ class VolumePin:
     anonymous_key: str = ""
     left_host_path: str = ""
     left_node_id: NodeId | None = None
+    first_pinned_unix_s: float = 0.0
 
     @property
     def running_operation(self) -> VolumeOperation | None:

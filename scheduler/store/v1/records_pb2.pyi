@@ -699,6 +699,7 @@ class VolumePin(_message.Message):
     ANONYMOUS_KEY_FIELD_NUMBER: _builtins.int
     LEFT_HOST_PATH_FIELD_NUMBER: _builtins.int
     LEFT_NODE_ID_FIELD_NUMBER: _builtins.int
+    FIRST_PINNED_UNIX_S_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -733,6 +734,8 @@ class VolumePin(_message.Message):
     """The `host_path` that it had before its data went to another node; empty: none."""
     left_node_id: _builtins.bytes
     """The node of `left_host_path`."""
+    first_pinned_unix_s: _builtins.float
+    """When its data was first pinned, if another copy has replaced that one; otherwise 0."""
     @_builtins.property
     def stale_copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeCopy]:
         """Replaced copies that may still exist, oldest first, at most 64."""
@@ -772,10 +775,11 @@ class VolumePin(_message.Message):
         anonymous_key: _builtins.str = ...,
         left_host_path: _builtins.str = ...,
         left_node_id: _builtins.bytes = ...,
+        first_pinned_unix_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation", "operation", b"operation", "replication", b"replication"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "anonymous_key", b"anonymous_key", "export", b"export", "generation", b"generation", "host_path", b"host_path", "is_adopted", b"is_adopted", "is_external", b"is_external", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "left_host_path", b"left_host_path", "left_node_id", b"left_node_id", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "unused_copy_node_ids", b"unused_copy_node_ids", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "anonymous_key", b"anonymous_key", "export", b"export", "first_pinned_unix_s", b"first_pinned_unix_s", "generation", b"generation", "host_path", b"host_path", "is_adopted", b"is_adopted", "is_external", b"is_external", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "left_host_path", b"left_host_path", "left_node_id", b"left_node_id", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "unused_copy_node_ids", b"unused_copy_node_ids", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015

@@ -38,8 +38,10 @@ def pin_volume_to_node(
     replaced = replace(current_copy(snapshot, old), is_given_up=old.is_given_up and not is_made)
     copies = old.stale_copies if old.is_removed else (*old.stale_copies, replaced)
     stale = [copy for copy in copies if not _is_copy_on_node(snapshot, copy, node_id)]
+    keeps_data = is_made and not old.is_removed
     return replace(
         _inherit_place(pin, old),
+        first_pinned_unix_s=(old.first_pinned_unix_s or old.since_unix_s) if keeps_data else 0.0,
         generation=old.generation + 1,
         stale_copies=tuple(stale[-STALE_COPIES_MAX:]),
         anonymous_key=old.anonymous_key,
@@ -175,7 +177,9 @@ def with_copy_generation(snapshot: Snapshot, node_id: NodeId, volume: StoredVolu
     if pin is None:
         return volume
     if pin.node_id == node_id:
-        return replace(volume, generation=pin.generation)
+        # A move creates a new Docker volume, but the data keeps its age.
+        times = filter(None, (volume.created_unix_s, pin.first_pinned_unix_s))
+        return replace(volume, generation=pin.generation, created_unix_s=min(times, default=0.0))
     if (copy := stale_copy_on(snapshot, pin, node_id)) is not None:
         return replace(volume, generation=copy.generation, is_stale=True)
     return replace(volume, is_stale=not volume.users)  # a global service has one on each node

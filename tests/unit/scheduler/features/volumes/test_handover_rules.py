@@ -11,10 +11,11 @@ from dray.scheduler.features.reboots.core.machine import RebootFacts, order_node
 from dray.scheduler.features.upgrades.core.facts import NodeFacts
 from dray.scheduler.features.volumes.core.handovers import choose_destinations
 from dray.scheduler.features.volumes.core.leases import choose_witnesses
+from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node, with_copy_generation
 from dray.scheduler.planning.reconcile.data.handovers import awaits_destination, follows_handover
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.volume_records import VolumeOperation
-from dray.views import Reboot, RebootPhase
+from dray.views import Reboot, RebootPhase, StoredVolume
 from tests.support.builders import a_service, a_slot, an_id
 from tests.unit.scheduler.features.volumes.builders import (
     DATA,
@@ -65,6 +66,16 @@ def test_in_a_rolling_reboot_a_task_waits_for_the_destination_of_its_volumes():
     view = with_store(cluster(service(), a_service("web")), reboot=reboot)
     assert awaits_destination(view.snapshot, N1, slot)
     assert not awaits_destination(with_state(view, problem="it stays").snapshot, N1, slot)
+
+
+def test_a_volume_keeps_its_age_until_it_starts_empty():
+    """It was first pinned at 5 s, and moves twice."""
+    snapshot = protected().snapshot
+    listed = StoredVolume("shop_data", "local", "shop", "data", created_unix_s=90.0)
+    for node, has_data, expected_s in ((N2, True, 5.0), (N3, True, 5.0), (N4, False, 90.0)):
+        pin = pin_volume_to_node(snapshot, DATA, node, 90.0, is_made=has_data)
+        snapshot = replace(snapshot, volume_pins={DATA: pin})
+        assert with_copy_generation(snapshot, node, listed).created_unix_s == expected_s
 
 
 def test_a_node_reboots_after_the_holder_of_its_volume():
