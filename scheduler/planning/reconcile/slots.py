@@ -153,12 +153,8 @@ class UnchangedSlotCheck:
         """Return whether a task of the service may stay on a node."""
         context = self._context
         return (
-            context.is_registered(node_id)
-            and not context.is_down(node_id)
-            and not context.is_drained(node_id)
-            and not context.is_isolated(node_id)
+            context.keeps_tasks(node_id)
             and not context.is_engine_unavailable(node_id)
-            and not context.is_disk_full(node_id)
             and not (self._spec.dray.singleton and context.has_singleton_lease_expired(node_id))
             and _is_node_still_eligible(context, self._spec, node_id)
         )

@@ -64,17 +64,16 @@ class ProjectTies:
         context, operation = self._context, pin.running_operation
         if operation and operation.node_id and operation.kind in ("move", "transfer"):
             return operation.node_id
-        if pin.replication and not self._keeps_tasks(pin.node_id):
+        is_lost = context.is_down(pin.node_id) or not context.is_registered(pin.node_id)
+        if pin.replication and (is_lost or context.is_drained(pin.node_id)):
             return next(filter(context.is_schedulable, pin.replication.holders), pin.node_id)
         return pin.node_id
 
     def _locate_task(self, key: ServiceKey) -> NodeId | None:
         for item in self._context.assigned_tasks.get(key, {}).get(1, ()):
-            if self._keeps_tasks(item.node_id) and item.task.task_id not in self._leaving_tasks:
+            if (
+                self._context.keeps_tasks(item.node_id)
+                and item.task.task_id not in self._leaving_tasks
+            ):
                 return item.node_id
         return None
-
-    def _keeps_tasks(self, node_id: NodeId) -> bool:
-        context = self._context
-        is_left = context.is_down(node_id) or context.is_drained(node_id)
-        return context.is_registered(node_id) and not is_left

@@ -99,6 +99,7 @@ class PlanningContext:
         self.departures_by_task = leaving_tasks(
             snapshot.moves, self.assigned_tasks, self.has_exited_or_is_lost
         )
+        self._keeps_tasks_by_node: dict[NodeId, bool] = {}
         self._runs_by_job: dict[ServiceKey, list[ServiceRecord]] | None = None
 
     def locate_date(self, date_unix_s: float) -> float:
@@ -190,6 +191,17 @@ class PlanningContext:
         record, node = self.snapshot.nodes.get(node_id), self.node_observation(node_id)
         is_asked = record is not None and record.availability is Availability.DRAIN
         return is_asked or (node is not None and node.is_leaving)
+
+    def keeps_tasks(self, node_id: NodeId) -> bool:
+        """Return whether a node's condition, availability and disk let its tasks stay."""
+        if node_id not in self._keeps_tasks_by_node:  # cached, because every task asks
+            self._keeps_tasks_by_node[node_id] = self.is_registered(node_id) and not (
+                self.is_down(node_id)
+                or self.is_drained(node_id)
+                or self.is_isolated(node_id)
+                or self.is_disk_full(node_id)
+            )
+        return self._keeps_tasks_by_node[node_id]
 
     def is_schedulable(self, node_id: NodeId) -> bool:
         """Return whether a node may get new tasks."""
