@@ -37,6 +37,7 @@ from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_pe
 from dray.scheduler.planning.reconcile.data.project_groups import find_project_group
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.update_order import is_store
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
@@ -143,7 +144,7 @@ def unmovable_services(
     """Return the services whose tasks stay where they are, besides those with local data.
 
     Those stay that do not want to move, that are being updated, of which two tasks cannot run at
-    once (a fixed address, a port of the node), that others have to be beside, whose disruption
+    once (a fixed address, a host port, a store), that others have to be beside, whose disruption
     budget is 0, whose anonymous volumes would stay behind, and whose containers hold a database
     or cannot be inspected.
 
@@ -164,11 +165,12 @@ def unmovable_services(
         rollout = snapshot.rollouts.get(key)
         is_updated = rollout is not None and rollout.state in ACTIVE_ROLLOUT_STATES
         has_budget = spec.dray.unavailable_max != 0
+        stops_first = stop_first_reason(spec) or is_store(snapshot, key, spec)
         if (
             is_updated
             or not has_budget
             or not is_wanted(spec.dray.rebalance)
-            or (key not in with_data and (stop_first_reason(spec) or find_set(snapshot, key)))
+            or (key not in with_data and (stops_first or find_set(snapshot, key)))
         ):
             unmovable.add(key)
         if neighbours := _colocated_services(key, spec):

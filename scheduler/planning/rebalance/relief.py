@@ -23,6 +23,7 @@ from dray.scheduler.planning.placement.columns.arrays import np
 from dray.scheduler.planning.placement.columns.room import MEMORY, RoomRule
 from dray.scheduler.planning.placement.fill import place_group
 from dray.scheduler.planning.placement.moves.balancing import (
+    PART_TASKS_MAX,
     build_replacement_group,
     is_movable,
     place_together,
@@ -209,7 +210,9 @@ class _Planner:
             if any(task.slot in self._resting for task in tasks):
                 continue
             if len(moves) + len(tasks) > CONCURRENT_MOVES_MAX:
-                continue
+                if unit.is_killed:
+                    continue
+                break  # waiting for the moves in progress is better than splitting a project
             if target := self._reserve_target(unit, source, level, moves):
                 moves += [TaskMove(t.slot, t.task_id, source, target, now_unix_s) for t in tasks]
                 self._resting.update(task.slot for task in tasks)
@@ -228,7 +231,7 @@ class _Planner:
                     cut_weight = 1 + sum(tie.weigh_link(key, other) for other in part)
                     is_whole = len(part) == len(tie.members)
                 may_leave = not is_anchored and all(other in by_service for other in part)
-                if may_leave and len(part) > 1 and key == part[0]:
+                if may_leave and 1 < len(part) <= PART_TASKS_MAX and key == part[0]:
                     units.append(_Unit(tuple(by_service[other] for other in part)))
             if item.is_killed and cut_weight < CLIENT_LINK:
                 cut_weight, is_whole = 0, False  # no healthy task restarts to follow it

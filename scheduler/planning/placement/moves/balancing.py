@@ -48,7 +48,7 @@ TARGET_NODE_BATCH_SIZES: Final = (1, 8, 64)
 """How many of the emptiest nodes are tried in each attempt, before all nodes are."""
 
 PART_TASKS_MAX: Final = 8
-"""A part with more tasks does not move for load, because they must all start at once."""
+"""A part with more tasks does not move for load or memory, because they all start at once."""
 
 PART_TARGETS_TRIED_MAX: Final = 8
 """Nodes with room that are tried for a part."""
