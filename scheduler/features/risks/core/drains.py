@@ -25,7 +25,7 @@ from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_da
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import list_down_members
-from dray.scheduler.planning.replication.drains import list_movable_volumes
+from dray.scheduler.planning.replication.drains import is_only_peer_drained, list_movable_volumes
 from dray.scheduler.planning.replication.trial_placement import list_sidecars, list_slots
 from dray.scheduler.store.core.keys import drain_key, format_drained_slot
 from dray.views import CheckDrainResponse
@@ -100,13 +100,11 @@ def _list_unfinished_moves(
 
 
 def _list_obsolete_leases(base: Baseline, nodes: Set[NodeId]) -> Iterator[str]:
-    """Yield the volumes that have yet to give up a lease which only these drained nodes renew."""
-    drained = set(filter(base.context.is_drained, nodes))
+    """Yield the volumes that have yet to give up a lease which only a drained node renews."""
     for group in base.volume_groups:
-        if not base.is_ready(group.node_id) or not drained.issuperset(group.holders):
-            continue
-        leases = group.volumes[0].state.leases
-        if any(lease.witnesses and drained.issuperset(lease.witnesses) for lease in leases):
+        keeps_running = group.node_id not in nodes and base.is_ready(group.node_id)
+        has_lease = any(volume.state.leases for volume in group.volumes)
+        if keeps_running and has_lease and is_only_peer_drained(base.snapshot, group.node_id):
             yield f"volume {group.display_name} must still give up its write lease"
 
 

@@ -31,7 +31,7 @@ from dray.cluster.replication import (
 from dray.model import NodeCondition
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.delays import find_expiry_silence_s
-from dray.scheduler.planning.replication.drains import explain_immovable
+from dray.scheduler.planning.replication.drains import explain_immovable, is_only_peer_drained
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -99,7 +99,9 @@ def _could_fail_over(
     managers = [node_id for node_id, record in view.snapshot.nodes.items() if record.is_manager]
     if group.node_id in managers and len(managers) - 1 < count_needed_managers(view.snapshot):
         return False
-    return not all(view.is_drained(n) or view.explain_ineligible(group, n) for n in holders)
+    if is_only_peer_drained(view.snapshot, group.node_id):
+        return False
+    return not all(view.explain_ineligible(group, node_id) for node_id in holders)
 
 
 def count_needed_managers(snapshot: Snapshot) -> int:

@@ -26,12 +26,15 @@ from tests.unit.scheduler.features.volumes.builders import (
     cluster,
     group_of,
     protected,
+    remove,
     service,
     with_managers,
     with_record,
     with_state,
     with_store,
 )
+
+DRAINED_HOLDER = with_record(protected(), N2, availability=Availability.DRAIN)
 
 
 def choose(view, **options):
@@ -104,9 +107,17 @@ def test_a_task_follows_a_moving_volume_unless_it_would_leave_files_behind():
         (with_managers(protected(), N1, N2, store_signer=""), True),
         (with_managers(protected(), N1, N2, N3), True),
         (with_managers(protected(), N2, N3), True),
-        (with_record(protected(), N2, availability=Availability.DRAIN), False),
+        (DRAINED_HOLDER, True),
+        (remove(remove(DRAINED_HOLDER, N3), N4), False),
     ],
-    ids=["two managers", "external etcd", "three managers", "on a worker", "drained holder"],
+    ids=[
+        "two managers",
+        "external etcd",
+        "three managers",
+        "on a worker",
+        "drained holder",
+        "drained peer",
+    ],
 )
 def test_only_a_volume_that_could_fail_over_has_a_lease(view, has_lease):
     """Otherwise the loss of a witness would stop its writer for nothing."""
