@@ -25,6 +25,7 @@ from tests.e2e.cluster import Failed
 from tests.lab.errors import LabError
 
 COMMAND: Final = "python -m benchmarks.applications"
+_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 def parse_arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
@@ -99,10 +100,18 @@ def summarize(
     }
 
 
+def _interrupt(*_: object) -> None:
+    """End the run. Later signals are ignored, because they would interrupt the lab's removal."""
+    for number in _STOP_SIGNALS:
+        signal.signal(number, lambda *_: None)
+    raise KeyboardInterrupt
+
+
 def main() -> int:
     """Print the progress to stderr, and the verdict as JSON."""
     arguments = parse_arguments()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for number in _STOP_SIGNALS:
+        signal.signal(number, _interrupt)
     if arguments.logs:
         arguments.logs.mkdir(parents=True, exist_ok=True)
     logs = Path(tempfile.mkdtemp(prefix=f"dray-applications-{arguments.seed}-", dir=arguments.logs))

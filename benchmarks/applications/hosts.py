@@ -59,7 +59,7 @@ class Hosts:
         *self.nodes, self.compose_server = lab.hosts
         self.dray_server = self.nodes[-1 if settings.is_light else 0]
         """Has the projects' directories. It is never the only manager, so they can fail over."""
-        self._is_light = settings.is_light
+        self.only_manager = self.nodes[0].name if settings.is_light else None
         self.home = lab.directory / "home"
         self.home.mkdir()
         self.machines = Machines(lab)
@@ -132,8 +132,8 @@ class Hosts:
         self.in_parallel(load_images, self.lab.hosts)
         for node in self.nodes:
             self._start_daemons(node)
-        managers = 1 if self._is_light else NODES
-        self.machines.form(managers, is_encrypted=not self._is_light, hosts=self.nodes)
+        managers = 1 if self.only_manager else NODES
+        self.machines.form(managers, is_encrypted=not self.only_manager, hosts=self.nodes)
         shutil.copytree(self.nodes[0].outside_path("/run/.config"), self.home / ".config")
 
     def _start_daemons(self, node: Host) -> None:
@@ -184,9 +184,10 @@ def create_hosts(
     engines = [*[{}] * NODES, {"live-restore": False, "shutdown-timeout": 15}]
     with Lab.up(NODES + 1, images=(), engines=engines) as lab, contextlib.ExitStack() as stack:
         hosts = Hosts(lab, logs, settings)
-        stack.callback(hosts.copy_logs)
         stack.callback(hosts.threads.shutdown, cancel_futures=True)
+        stack.callback(hosts.copy_logs)
         stack.callback(hosts.machines.kill)
+        stack.callback(lab.cgroups.kill)  # ends the commands that threads still wait for
         stack.callback(hosts.is_closing.set)
         hosts.form_cluster(archives)
         yield hosts

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import random
-import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -108,8 +107,15 @@ class Operator:
         for installation in self._under_dray:
             installation.expect_success(" ".join(arguments), result)
 
+    def _is_protected(self, volume: dict[str, Any]) -> bool:
+        """Return whether a volume has a replica, and can fail over if it is meant to."""
+        state = volume["replication"]
+        has_replica = any(replica["age_s"] is not None for replica in state["replicas"])
+        is_obstructed = state["failover_obstacle"] and volume["node"] != self._hosts.only_manager
+        return has_replica and not state["activity"] and not is_obstructed
+
     def _wait_for_cluster(self) -> None:
-        """Wait until the nodes are ready, and each replicated volume could fail over."""
+        """Wait until the nodes are ready, and each replicated volume has its replica."""
         obstacles: list[str] = []
 
         def is_ready() -> bool:
@@ -122,10 +128,10 @@ class Operator:
                 for node in nodes
                 if node["condition"] != "ready"
             ] + [
-                f"{volume['name']} cannot fail over: {volume['replication']}"
+                f"{volume['name']} is not protected: {volume['replication']}"
                 for volume in volumes
                 if volume["replication"] and not volume["is_stale"] and volume["used_by"]
-                if not volume["replication"]["is_failover_armed"]
+                if not self._is_protected(volume)
             ]
             return not obstacles
 
@@ -218,7 +224,7 @@ class Operator:
         self._for_all(deploy)
 
     def _tidy_checkout(self) -> None:
-        """Deploy from a checkout with a copy of production's files, and again after `git clean`."""
+        """Deploy from a checkout with a copy of production's files, and again without them."""
 
         def deploy(installation: Installation) -> None:
             directory = installation.application.host_directory
@@ -226,13 +232,16 @@ class Operator:
                 installation.up()
                 return
             checkout = self._clone(installation, None)
-            (checkout.path / directory).mkdir(parents=True, exist_ok=True)
+            copies = checkout.path / directory
+            copies.mkdir(parents=True, exist_ok=True)
+            (copies / ".gitkeep").touch()
+            tracked = set(copies.rglob("*"))
             source = f"{installation.name}/./{directory}:/."
             installation.run("volume", "cp", source, directory, checkout=checkout)
             installation.up(checkout=checkout)
-            shutil.rmtree(checkout.path)
-            installation.check_out(checkout)
-            (checkout.path / directory).mkdir(parents=True, exist_ok=True)
+            for path in set(copies.rglob("*")) - tracked:
+                if not path.is_dir():
+                    path.unlink()
             installation.up(checkout=checkout)
 
         self._for_all(deploy)
