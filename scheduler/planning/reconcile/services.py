@@ -164,7 +164,8 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         waits_for_pinned_node=True,
         may_create_task=not waits and not pinning.is_unsatisfiable,
         has_shared_data=any(data.has_network_data for data in pinnings),
-        is_store=is_store(context.snapshot, key, target_record.spec),
+        is_store=key in context.assigned_tasks
+        and is_store(context.snapshot, key, target_record.spec),
     )
     if record.spec.mode.kind in JOB_KINDS:
         # A rollout from before it became a job would never end.
