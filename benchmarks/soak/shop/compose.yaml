@@ -57,6 +57,8 @@ services:
     command: [python3, /app.py, worker]
     environment: {DEFECT: "${WORKER_DEFECT}"}
     labels: {shop.release: "${WORKER_RELEASE}"}
+    # The checks expect it to fail over at once, and not to move back to the project's data.
+    x-dray: {failover_delay: 0s, rebalance: "off"}
     depends_on:
       migrate: {condition: service_completed_successfully}
       redis: {condition: service_healthy}
@@ -79,7 +81,7 @@ services:
     init: true
     command: [sleep, "2147483647"]
     labels: {shop.release: "${BILLING_RELEASE}"}
-    x-dray: {singleton: true}
+    x-dray: {singleton: true, failover_delay: 0s}
 
   db:
     image: dray-test/postgres:1
