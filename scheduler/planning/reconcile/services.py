@@ -40,7 +40,7 @@ from dray.scheduler.planning.reconcile.data.anonymous_pins import (
     list_database_waits,
     update_anonymous_pins,
 )
-from dray.scheduler.planning.reconcile.data.handovers import awaits_destination, follows_handover
+from dray.scheduler.planning.reconcile.data.handovers import follows_handover
 from dray.scheduler.planning.reconcile.data.layer_databases import find_move_obstacle
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
@@ -656,10 +656,6 @@ def _slots_that_must_stay(
         if path and context.is_drained(item.node_id):
             stay |= {item.task.slot.slot}
             plan.add_note(key, reasons.AnonymousDatabaseStays(path))
-        if awaits_destination(
-            context.snapshot, item.node_id, item.task.slot
-        ) and context.is_drained(item.node_id):
-            stay |= {item.task.slot.slot}
         if (
             node_state is not None
             and node_state.is_shutting_down

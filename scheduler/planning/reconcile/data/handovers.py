@@ -5,10 +5,6 @@ from __future__ import annotations
 from dray.model import NetworkMode, PublishMode, ServiceModeKind, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_member_pins
-from dray.scheduler.planning.reconcile.data.project_groups import (
-    list_awaited_members,
-    list_service_pins,
-)
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -34,25 +30,6 @@ def follows_handover(
         return False
     pins = (pin for pin in snapshot.volume_pins.values() if pin.project == slot.project)
     return any(_outlasts_node(pin, node_id) for pin in pins)
-
-
-def awaits_destination(snapshot: Snapshot, node_id: NodeId, slot: SlotKey) -> bool:
-    """Return whether a task stays on its drained node until its project's volumes begin to move.
-
-    A rolling reboot may take the volumes to a node that has no replica yet. A volume that cannot
-    move gets a problem, which ends the wait.
-    """
-    if snapshot.reboot is None or not snapshot.reboot.is_running:
-        return False
-    members = list_awaited_members(snapshot, slot.service_key, node_id)
-    return any(
-        pin.replication is not None
-        and pin.replication.is_pooled
-        and not pin.replication.problem
-        and not _outlasts_node(pin, node_id)
-        for member in members
-        for pin in list_service_pins(snapshot, member)
-    )
 
 
 def _outlasts_node(pin: VolumePin, node_id: NodeId) -> bool:

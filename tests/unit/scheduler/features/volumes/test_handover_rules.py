@@ -12,7 +12,7 @@ from dray.scheduler.features.upgrades.core.facts import NodeFacts
 from dray.scheduler.features.volumes.core.handovers import choose_destinations
 from dray.scheduler.features.volumes.core.leases import choose_witnesses
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node, with_copy_generation
-from dray.scheduler.planning.reconcile.data.handovers import awaits_destination, follows_handover
+from dray.scheduler.planning.reconcile.data.handovers import follows_handover
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.views import Reboot, RebootPhase, StoredVolume
@@ -30,7 +30,6 @@ from tests.unit.scheduler.features.volumes.builders import (
     service,
     with_managers,
     with_record,
-    with_state,
     with_store,
 )
 
@@ -61,14 +60,6 @@ def test_a_rolling_reboot_moves_a_volume_to_a_rebooted_node(pending, expected):
     """The holder remains the fallback."""
     view = with_store(protected(), reboot=Reboot(an_id(1), RebootPhase.DRAINING, pending))
     assert (choose(view), choose(view, holders_only=True)) == ([expected], [N2])
-
-
-def test_in_a_rolling_reboot_a_task_waits_for_the_destination_of_its_volumes():
-    """It does not wait for a volume that cannot move."""
-    reboot, slot = Reboot(an_id(1), RebootPhase.DRAINING, (N1,)), a_slot(1, "web")
-    view = with_store(cluster(service(), a_service("web")), reboot=reboot)
-    assert awaits_destination(view.snapshot, N1, slot)
-    assert not awaits_destination(with_state(view, problem="it stays").snapshot, N1, slot)
 
 
 def test_a_volume_keeps_its_age_until_it_starts_empty():
