@@ -49,6 +49,7 @@ class NetworkPeer:
         is_relay: It forwards packets for nodes with a mesh address.
         hosts: Further IP addresses at which its WireGuard port may be reached.
         shares_plain_zone: It is in this node's zone, and accepts plain text inside it.
+        has_return_path: It sends its replies to outside clients back through their entry node.
     """
 
     node_id: NodeId
@@ -59,6 +60,7 @@ class NetworkPeer:
     is_relay: bool = False
     hosts: tuple[str, ...] = ()
     shares_plain_zone: bool = False
+    has_return_path: bool = False
 
 
 @dataclass(frozen=True, slots=True)

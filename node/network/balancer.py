@@ -41,7 +41,13 @@ from dray.node.network.core.table.load_balancing import (
     service_match_entries,
 )
 from dray.node.network.core.table.moved_members import MovedMembers
-from dray.node.network.core.table.ruleset import HOST_PORTS_SET
+from dray.node.network.core.table.return_path import (
+    GATEWAYS_MAP,
+    RETURNING_PEERS_SET,
+    ZONES_MAP,
+    derive_zone,
+)
+from dray.node.network.core.table.ruleset import HOST_PORTS_SET, AddressLayout
 from dray.node.network.core.table.service_table import ServiceTable, ServiceUpdate
 from dray.node.network.core.table.state import NftEntries, NftEntry, NftTableState
 from dray.node.network.linux.bridge_ports import HairpinModeTracker
@@ -68,9 +74,11 @@ class LoadBalancerTable:
         moved_members: MovedMembers | None = None,
         *,
         has_lists: bool = True,
+        has_return_path: bool = False,
     ) -> None:
-        """Start without services and tasks; nothing is written. See `Firewall.supports_lists`."""
+        """Start empty; nothing is written. See `AddressLayout` for the flags."""
         self._has_lists = has_lists
+        self._has_return_path = has_return_path
         self.moved_members = moved_members or MovedMembers()
         self._firewall = firewall
         self._port_claims = claims
@@ -101,15 +109,18 @@ class LoadBalancerTable:
         if self._has_ipv6 != bool(config.range6_cidr):
             self._has_ipv6 = bool(config.range6_cidr)
             self._changed_services |= set(self._view.services() if self._view else ())
-        new_layout = replace(plan.build_address_layout(config), has_lists=self._has_lists)
+        new_layout = replace(
+            plan.build_address_layout(config),
+            has_lists=self._has_lists,
+            has_return_path=self._has_return_path,
+        )
         if new_layout != self._table.layout:
             self._table.render_rebuild_transaction(new_layout)
             self._is_written = False  # the next write replaces the table
         entries: dict[NftEntry, str] = {}
         for peer in config.peers:
             if peer.subnet and peer.node_id != config.node_id:
-                entries[NftEntry("peers", peer.address)] = ""
-                entries[NftEntry("gateways", gateway_address_of(peer.subnet))] = ""
+                entries |= _build_peer_entries(peer, new_layout)
         self._table.set_owner_entries(_PEERS_OWNER, entries)
 
     def inherit_previous_table(self, listing: str) -> None:
@@ -512,3 +523,15 @@ class LoadBalancerTable:
         self._new_udp_ports |= ports - self._udp_ports_by_service.pop(key, frozenset())
         if ports:
             self._udp_ports_by_service[key] = ports
+
+
+def _build_peer_entries(peer: NetworkPeer, layout: AddressLayout) -> dict[NftEntry, str]:
+    gateway = gateway_address_of(peer.subnet)
+    entries = {NftEntry("peers", peer.address): "", NftEntry("gateways", gateway): ""}
+    if peer.has_return_path:
+        entries[NftEntry(RETURNING_PEERS_SET, peer.subnet.partition("/")[0])] = ""
+    if layout.has_return_path:
+        zone = str(derive_zone(peer.subnet, layout.range_cidr))
+        entries[NftEntry(ZONES_MAP, plan.derive_tunnel_mac(peer.subnet))] = zone
+        entries[NftEntry(GATEWAYS_MAP, zone)] = gateway
+    return entries

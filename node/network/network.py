@@ -295,6 +295,10 @@ class OverlayNetwork:
                 return await self._docker_networks.list_veth_indexes()
         return ()
 
+    async def supports_return_path(self) -> bool:
+        """Return whether peers may forward connections here with the client's own address."""
+        return await self._table_writer.supports_return_path()
+
     async def diagnose(self) -> RepairPlan:
         """Return the current problems of the host's network, without repairing them.
 

@@ -95,6 +95,10 @@ class TableWriter:
         """Whether there is a table to change."""
         return self._balancer is not None
 
+    async def supports_return_path(self) -> bool:
+        """Return the result of `Firewall.supports_return_path`."""
+        return await self._worker.run(self._firewall.supports_return_path)
+
     async def list_existing_table(self) -> str:
         """Return the table that an earlier daemon left, as nftables lists it; empty: none."""
         return await self._worker.run(self._firewall.list_table)
@@ -111,9 +115,16 @@ class TableWriter:
         Nothing is written before gossip has told of something, or `write` is called.
         """
         has_lists = await self._worker.run(self._firewall.supports_lists)
+        has_return_path = await self.supports_return_path()
         self._config = config
         balancer = self._balancer = LoadBalancerTable(
-            config, self._firewall, self._port_claims, self._clock, moved, has_lists=has_lists
+            config,
+            self._firewall,
+            self._port_claims,
+            self._clock,
+            moved,
+            has_lists=has_lists,
+            has_return_path=has_return_path,
         )
         for task_id, task in tasks.items():
             balancer.set_task(task_id, task)

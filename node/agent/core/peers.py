@@ -19,17 +19,25 @@ SUBNET_FACT_NAME: Final = "node:subnet"
 """Name of the fact with a node's subnets and WireGuard keys: "IPv4 [IPv6] [NUMBER=KEY]… [ZONE]".
 
 It is one fact, so that no peer sees a restarted node without its keys and drops their session. The
-last word is there while the node accepts plain text inside its zone; see `_encode_plain_zone`.
+zone is there while the node accepts plain text inside it; see `_encode_plain_zone`. It may be
+followed by `_RETURN_PATH_WORD`.
 """
+_RETURN_PATH_WORD: Final = "returns"  # see `NetworkPeer.has_return_path`
 _PUBLIC_KEY_PATTERN: Final = re.compile(r"(\d{1,18})=([A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=)")
 
 
 def encode_subnet_fact(
-    record: NodeRecord, public_keys: PublicKeys = (), plain_zone: str = ""
+    record: NodeRecord,
+    public_keys: PublicKeys = (),
+    plain_zone: str = "",
+    *,
+    has_return_path: bool = False,
 ) -> bytes:
     """Return the value of `SUBNET_FACT_NAME` for a node."""
     keys = (f"{number}={key}" for number, key in public_keys)
-    words = (record.subnet, record.subnet6, *keys, _encode_plain_zone(plain_zone))
+    words = [record.subnet, record.subnet6, *keys, _encode_plain_zone(plain_zone)]
+    if has_return_path and record.subnet:  # otherwise peers would take the word for the subnet
+        words.append(_RETURN_PATH_WORD)
     return " ".join(filter(None, words)).encode("ascii")
 
 
@@ -75,6 +83,7 @@ def list_network_peers(
                     *(member.node_id, address, subnet, subnet6, _parse_keys(words)),
                     hosts=() if address == member.address else (member.address,),
                     shares_plain_zone=zone_word in words,
+                    has_return_path=_RETURN_PATH_WORD in words,
                 )
             )
     return tuple(sorted(peers, key=lambda peer: peer.node_id))

@@ -142,6 +142,8 @@ def pack_network(config: NetworkConfig) -> bytes:
     """Encode the node's network configuration; without encryption, as earlier releases read it."""
     fields = dataclasses.asdict(dataclasses.replace(config, encryption=None))
     del fields["encryption"]
+    for peer in fields["peers"]:
+        del peer["has_return_path"]  # the nftables table keeps it across a restart
     for owner in (fields, *fields["peers"]):
         for name in _OPTIONAL_NETWORK_FIELDS & owner.keys():
             if not owner[name]:

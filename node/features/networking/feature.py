@@ -79,17 +79,24 @@ class _Configurator:
         self._node = node
         self._config = node.config  # the newest one whose keys exist
         self._public_keys: PublicKeys = ()
+        self._has_return_path: bool | None = None
         self._reconciler = NetworkReconciler(node.clock, node.log)
 
     async def apply_config(self, config: NodeConfig) -> None:
         """Apply the stored configuration, or a new one from the leader."""
         node = self._node
+        if self._has_return_path is None:
+            self._has_return_path = await node.network.supports_return_path()
+            if not self._has_return_path:
+                node.log.warning("this kernel cannot keep client addresses through other nodes")
         self._public_keys = await node.network.encryption.ensure_keys(config.cluster.encryption)
         self._config = config
         if config.keyring:
             node.gossip.set_keyring(config.keyring)
         plain_zone = find_plain_zone(config, node.settings.advertise)
-        fact = encode_subnet_fact(config.record, self._public_keys, plain_zone)
+        fact = encode_subnet_fact(
+            config.record, self._public_keys, plain_zone, has_return_path=self._has_return_path
+        )
         node.gossip.publish_fact(SUBNET_FACT_NAME, fact)
         if seeds := list_gossip_seeds(config, node.settings.gossip_port):
             node.gossip.join(seeds)

@@ -77,6 +77,7 @@ _CTA_STATUS, _IPS_SEEN_REPLY, _IPS_NAT_MASK = 3, 0x02, 0x30  # another one, and 
 _CTA_TUPLE_IP, _CTA_TUPLE_PROTO = 1, 2  # of each of its directions
 _CTA_IP_V4_SRC, _CTA_IP_V4_DST = 1, 2  # of its addresses
 _CTA_PROTO_NUM, _CTA_PROTO_SRC_PORT, _CTA_PROTO_DST_PORT = 1, 2, 3  # of its protocol
+_CTA_TUPLE_ZONE: Final = 3
 _IPS_DST_NAT: Final = 0x20
 _TCP_INFO: Final = (4, 1)  # CTA_PROTOINFO, CTA_PROTOINFO_TCP
 _CTA_TCP_STATE: Final = 1
@@ -182,6 +183,8 @@ def _pack_addresses(addresses: Iterable[str]) -> frozenset[bytes]:
 def _build_probe(flow: dict[int, bytes], lost_direction: int, status: int) -> TcpProbe | None:
     """Return the probe for the end that remains of a connection; None if it needs none."""
     if get_attribute_value(flow, *_TCP_INFO, _CTA_TCP_STATE) not in _OPEN_TCP_STATES:
+        return None
+    if get_attribute_value(flow, _CTA_TUPLE_ORIG, _CTA_TUPLE_ZONE):  # its entry node probes it
         return None
     flags = get_attribute_value(flow, *_TCP_INFO, _CTA_TCP_FLAGS_BY_DIRECTION[lost_direction])
     if flags and flags[0] & _TCP_FLAG_CLOSE_INIT:  # the lost end has closed in time

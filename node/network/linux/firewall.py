@@ -27,13 +27,16 @@ from dray.node.network.core.netlink import (
     parse_errno,
 )
 from dray.node.network.core.observed import parse_nft_chains, parse_nft_set_elements
+from dray.node.network.core.table.return_path import ENTRY_CHAIN
 from dray.node.network.core.table.ruleset import (
     BASE_CHAINS,
     CONNECTION_SEEN_SET,
     LISTS_NFT_VERSIONS,
     NFT_TABLE_NAME,
     RANGES_CHAIN,
+    AddressLayout,
     conntrack_timeout_commands,
+    return_path_chains,
 )
 from dray.node.network.core.table.state import NftTableState
 from dray.node.network.core.tcp_probes import TcpProbe
@@ -64,6 +67,7 @@ class Firewall:
     def __init__(self) -> None:
         self._nft = NftClient()
         self._last_written_chains: dict[str, str] = {}
+        self._has_return_path: bool | None = None
 
     @property
     def nft_client(self) -> NftClient:
@@ -85,6 +89,20 @@ class Firewall:
                 oldest, newest = LISTS_NFT_VERSIONS
                 return oldest <= tuple(map(int, version.groups())) <= newest
         return False
+
+    def supports_return_path(self) -> bool:
+        """Return whether nftables and the kernel accept the rules of `return_path.py`.
+
+        The result never changes, because peers rely on it.
+        """
+        if self._has_return_path is None:
+            sample = AddressLayout("10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16")
+            lines = ("table ip dray_check {", *return_path_chains(sample), "}\n")
+            self._has_return_path = False
+            with contextlib.suppress(DrayError):  # such as a kernel without conntrack zones
+                run_tool("nft", "--check", "-f", "-", text="\n".join(lines))
+                self._has_return_path = True
+        return self._has_return_path
 
     def table_exists(self) -> bool:
         """Return whether dray's table exists, regardless of which process wrote it."""
@@ -151,7 +169,7 @@ class Firewall:
         self._last_written_chains = {
             name: rules
             for name, rules in self._list_chains().items()
-            if name in BASE_CHAINS and name != RANGES_CHAIN
+            if (name in BASE_CHAINS and name != RANGES_CHAIN) or name.startswith(ENTRY_CHAIN)
         }
 
     def update_table(self, tables: NftTableState) -> None:

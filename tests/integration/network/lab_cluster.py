@@ -538,7 +538,9 @@ def cluster_of(lab: Lab, networks: Iterable[NetworkSpec] = ()) -> Iterator[Clust
         host.index: NodeId(id_text(f"node{host.index}".encode().ljust(16))) for host in lab.hosts
     }
     peers = tuple(
-        NetworkPeer(ids[host.index], host.address, f"10.192.{2 * host.index}.0/23")
+        NetworkPeer(
+            ids[host.index], host.address, f"10.192.{2 * host.index}.0/23", has_return_path=True
+        )
         for host in lab.hosts
     )
     nodes = [

@@ -91,21 +91,26 @@ class Node(Namespace):
         self.config = NetworkConfig(peer.node_id, peer.address, peer.subnet, *ranges, peers=peers)
         self.plug_into(router, "nodes", ROUTER)
         self.ip("link add dray0 type bridge")
-        self.call(self._configure)
+        self.call(self._configure, peer.has_return_path)
 
-    def _configure(self):
+    def _configure(self, has_return_path):
         kernel.set_sysctl("net.ipv4.conf.all.rp_filter", "1")
         observed = replace(kernel.read_network_state(), is_engine_reachable=False)
         kernel.apply_steps(plan_network_repairs(self.config, observed).steps)
         self.firewall = self.stack.enter_context(contextlib.closing(Firewall()))
         claims = self.stack.enter_context(contextlib.closing(PortClaims()))
-        self.balancer = LoadBalancerTable(self.config, self.firewall, claims, ManualClock())
+        self.balancer = LoadBalancerTable(
+            self.config, self.firewall, claims, ManualClock(), has_return_path=has_return_path
+        )
 
 
 class Network:
-    """The nodes "a", "b" and so on, and a visitor behind a router with NAT."""
+    """The nodes "a", "b" and so on, and a visitor behind a router with NAT.
 
-    def __init__(self, stack, names="abc"):
+    The nodes in `old` have no return path, like those of earlier releases.
+    """
+
+    def __init__(self, stack, names="abc", old=""):
         self.world, self.router = World(*names), Namespace(stack, ROUTER)
         for bridge, address in (("nodes", ROUTER), ("home", "198.51.100.1")):
             self.router.ip(
@@ -118,7 +123,12 @@ class Network:
         self.visitor = Namespace(stack, "198.51.100.2")
         self.visitor.plug_into(self.router, "home", "198.51.100.1")
         peers = tuple(
-            NetworkPeer(node_id(name), f"192.0.2.{number}", f"10.192.{2 * number}.0/23")
+            NetworkPeer(
+                node_id(name),
+                f"192.0.2.{number}",
+                f"10.192.{2 * number}.0/23",
+                has_return_path=name not in old,
+            )
             for number, name in enumerate(names, 1)
         )
         self.nodes = [Node(self.router, *own, peers) for own in zip(names, peers, strict=True)]

@@ -16,6 +16,7 @@ from dray.model import FactView, Member, MemberState
 from dray.names import NodeId
 from dray.node.network.core.table.load_balancing import Frontend, build_dnat_entries
 from dray.node.network.core.table.ranges import RANGE_RULES, parse_range_chain
+from dray.node.network.core.table.return_path import RETURNING_PEERS_SET
 from dray.node.network.core.table.ruleset import (
     DNAT_MAP_FAMILIES,
     HOST_PORTS_SET,
@@ -27,6 +28,7 @@ from dray.node.network.core.table.state import NftEntries, NftEntry
 HANDOVER_MAX_S: Final = 60.0  # a node that has found no peer by then is alone
 GOSSIP_QUIET_PERIOD_S: Final = 2.0  # gossip brings the parts of a full state within one
 
+_INHERITED_SETS: Final = ("known", STATIC_ADDRESSES_SET, HOST_PORTS_SET, RETURNING_PEERS_SET)
 _NFT_SET_PATTERN: Final = re.compile(
     r"^\t(?:set|map) (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL
 )
@@ -111,7 +113,7 @@ class PreviousTable:
         self._membership_entries = {
             NftEntry(name, key): ""
             for name, elements in sets.items()
-            if name in ("known", STATIC_ADDRESSES_SET, HOST_PORTS_SET) or name.startswith("net_")
+            if name in _INHERITED_SETS or name.startswith("net_")
             for key in elements
         }
         self._backend_lists = {

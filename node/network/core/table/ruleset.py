@@ -33,6 +33,11 @@ from typing import Final
 
 from dray.cluster.ports import TUNNEL_PORT
 from dray.node.network.core.ipam import PROXY_TARGET_RANGE, gateway_address_of
+from dray.node.network.core.table.return_path import (
+    ENTRY_CHAIN,
+    RETURNING_PEERS_SET,
+    render_return_path,
+)
 from dray.node.network.core.tcp_probes import PROBE_MATCH
 
 NFT_TABLE_NAME: Final = "dray"
@@ -97,6 +102,7 @@ class AddressLayout:
         vip_range_cidr: Range of the services' own addresses.
         ports_closed_to_containers: TCP ports of nodes that containers may not reach.
         has_lists: Whether this node's nftables can write lists.
+        has_return_path: Whether this node can run the rules of `return_path.py`.
     """
 
     subnet: str
@@ -104,6 +110,7 @@ class AddressLayout:
     vip_range_cidr: str
     ports_closed_to_containers: tuple[int, ...] = ()
     has_lists: bool = True
+    has_return_path: bool = False
 
     @property
     def backends_max(self) -> int:
@@ -150,16 +157,22 @@ def base_table_commands(layout: AddressLayout) -> list[str]:
         f"table ip {NFT_TABLE_NAME} {{",
         *_set_declarations(),
         *_filter_chains(layout),
+        *(return_path_chains(layout) if layout.has_return_path else ()),
         *_raw_chains(layout),
         *_nat_chains(layout),
         "}",
     ]
 
 
+def return_path_chains(layout: AddressLayout) -> list[str]:
+    """Return the part of the table that `return_path.py` describes."""
+    return render_return_path(layout.subnet, layout.gateway, TUNNEL_NAME, BRIDGE_NAME)
+
+
 def _set_declarations() -> list[str]:
     addresses = ("peers", "gateways", "known", "egress", STATIC_ADDRESSES_SET, SET_MEMBERS_SET)
     return [
-        *(f"set {name} {{ type ipv4_addr; }}" for name in addresses),
+        *(f"set {name} {{ type ipv4_addr; }}" for name in (*addresses, RETURNING_PEERS_SET)),
         # For scale to zero: `watched` has containers that may sleep, `held` those that accept no
         # connections now, and `CONNECTION_SEEN_SET` those that a client has connected to.
         "set watched { type ipv4_addr; }",
@@ -249,6 +262,7 @@ def _closed_port_matches(layout: AddressLayout) -> list[str]:
 
 def _raw_chains(layout: AddressLayout) -> list[str]:
     """Return the chains at priority -300, which every packet passes: they have few rules."""
+    outsider_verdict = f"goto {ENTRY_CHAIN}" if layout.has_return_path else "drop"
     return [
         "chain raw_inside {",
         "ip daddr 127.0.0.0/8 drop",
@@ -256,7 +270,7 @@ def _raw_chains(layout: AddressLayout) -> list[str]:
         "}",
         "chain raw_tunnel {",
         f"ip saddr {layout.subnet} drop",
-        f"ip saddr != {layout.range_cidr} drop",
+        f"ip saddr != {layout.range_cidr} {outsider_verdict}",
         "goto raw_inside",
         "}",
         "chain raw_lo {",
@@ -327,7 +341,10 @@ def _nat_chains(layout: AddressLayout) -> list[str]:
         "ip daddr @held drop",
         # A container that reaches itself through a VIP would drop packets from its own address.
         f"ip saddr . ip daddr @selves ct status dnat snat to {layout.gateway}",
-        # Replies must come back through this node, which has the translation.
+        # Replies must come back through this node, which has the translation. A peer with a return
+        # path sees to that. Mapping the address to itself keeps later tables from masquerading it.
+        f'oifname "{TUNNEL_NAME}" ip saddr != {layout.range_cidr} fib saddr type != local '
+        f"rt ip nexthop @{RETURNING_PEERS_SET} snat to ip saddr",
         f'oifname "{TUNNEL_NAME}" ip saddr != {layout.range_cidr} snat to {layout.gateway}',
         f'oifname "{TUNNEL_NAME}" ct status dnat {_published_match(layout)} '
         f"snat to {layout.gateway}",

@@ -91,6 +91,10 @@ class WrittenFirewall(Firewall):
         """Return True: the model does."""
         return True
 
+    def supports_return_path(self) -> bool:
+        """Return True: the model does."""
+        return True
+
     def rebuild_table(self, tables: NftTableState) -> None:
         """Replace the table."""
         self.nft.carry_out(tables.render_rebuild_transaction())
