@@ -20,7 +20,7 @@ RADICALE: Final = Image(
     ports=[5232],
     volumes=["/config", "/data"],
 )
-CALENDAR: Final = f"/{USER}/work/"
+CALENDAR: Final = f"/{USER}/meetings/"
 EVENT: Final = """\
 BEGIN:VCALENDAR
 VERSION:2.0
