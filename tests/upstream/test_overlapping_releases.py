@@ -55,6 +55,7 @@ def check_polling_bot(sites):
     """The API ends one copy's long poll when the other one polls, and that copy exits."""
     api = build_service("node", {})
     old, new = (build_service("node", {"POLL": "http://api:8000/poll", "RELEASE": n}) for n in "12")
+    new["environment"]["LOAD_S"] = "20"  # it polls before it serves
     workers = [build_service("php", {"RELEASE": release}) for release in "12"]
     deploy_and_fetch(sites, "bot", old, api=api, worker=workers[0])
     status, messages = sites.deploy("bot", new, api=api, worker=workers[1])

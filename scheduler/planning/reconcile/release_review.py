@@ -33,6 +33,7 @@ DEADLOCK_TIMEOUT_S: Final = 40.0  # after the new task's start
 _STEADY_UPTIME_S: Final = 600.0  # a task that has crashed more recently may do so again by itself
 _BUSY_CPU_MILLIS: Final = 200  # a task that waits for a lock uses less
 _REPORT_DELAY_S: Final = 1.0  # by which the times of two reports may be off
+_BACKLOG_MAX_S: Final = 30.0  # under load, the first blocked request came before its blocker
 _ORDER_HINT: Final = "if they cannot run together, set `order: stop-first` in deploy.update_config"
 _SUSPICION: Final = "some of its requests fail; waits for more, to compare it with the old revision"
 
@@ -169,6 +170,8 @@ def _describe_harm(
     context: PlanningContext, key: ServiceKey, old: AttemptReport, new: AttemptReport
 ) -> str:
     """Return what has happened to an old task since its successor started; empty: nothing."""
+    if is_attempt_ready(new) and new.attempt == 1:
+        return ""  # the old release may be unable to run on a schema that the new one has migrated
     since_unix_s = new.started_unix_s - _REPORT_DELAY_S
     has_exited = old.state in (AttemptState.FAILED, AttemptState.COMPLETED) and not old.is_asleep
     has_crashed = (
@@ -177,7 +180,8 @@ def _describe_harm(
         and not old.interruption
     )
     if old.ports is not None and old.ports.stalled_after_s:
-        is_silent = old.started_unix_s + old.ports.stalled_after_s >= since_unix_s
+        stalled_unix_s = old.started_unix_s + old.ports.stalled_after_s
+        is_silent = stalled_unix_s >= since_unix_s - _BACKLOG_MAX_S
     else:
         is_silent = old.health is Health.UNHEALTHY or old.awaits_ports
     if not (has_crashed or is_silent) or _has_dependency_failed(context, key, new.started_unix_s):

@@ -17,7 +17,7 @@ assignments each time, so a partly committed step is ordinary input to the next 
   ROLLBACK restores the old revision by the rules of `rollback`. A file that names no action gets
   ROLLBACK, unless a new task has data, which the new revision may have converted.
 - If the engine refuses to create a new task, the task can never run: the old revision is restored
-  whatever the policy says, if that is possible. So it is if a new task harms the old one.
+  whatever the policy says, if that is possible.
 - A canary update first shifts traffic in steps (`canary`). A failure in that phase rolls it back,
   whatever the policy says.
 - The rollout is complete when all slots are replaced and all batches have been settled for
@@ -199,7 +199,7 @@ def _advance_rolling_update(
     failed_views = [slots[number] for number in verdict.failed_slots if number in slots]
     has_way_back = not is_rollback and not no_way_back
     is_refused = any(view.was_rejected_by_engine for view in failed_views)
-    must_roll_back = has_way_back and (is_refused or verdict.has_conflict)
+    must_roll_back = has_way_back and is_refused
     if must_roll_back:
         policy = replace(policy, failure_action=FailureAction.ROLLBACK)
     if must_roll_back or _exceeds_failure_ratio(verdict, policy, len(slots)):

@@ -347,8 +347,8 @@ def test_errors_that_end_or_that_hit_both_releases_roll_nothing_back(error_rate)
 
 @pytest.mark.parametrize(
     ("delay_s", "cpu_millis", "state"),
-    [(2, 0, "ROLLED_BACK"), (-10, 0, "COMPLETED"), (2, 900, "COMPLETED")],
-    ids=["blocked by its successor", "hung before the update", "busy"],
+    [(2, 0, "ROLLED_BACK"), (-10, 0, "ROLLED_BACK"), (-35, 0, "COMPLETED"), (2, 900, "COMPLETED")],
+    ids=["blocked by its successor", "blocked with a backlog", "hung before the update", "busy"],
 )
 def test_an_old_task_that_stops_answering_ends_the_update_only_if_it_is_blocked(
     delay_s, cpu_millis, state
@@ -363,10 +363,17 @@ def test_an_old_task_that_stops_answering_ends_the_update_only_if_it_is_blocked(
     assert len(service.tasks()) == 1
 
 
+def test_an_old_task_that_crashes_once_its_successor_serves_rolls_nothing_back():
+    """The new release may have migrated the schema."""
+    service = PlainService(lambda _, age_s: {80} if age_s < 42 else None)
+    assert service.deploy(listen_after(0), 10) is RolloutState.COMPLETED
+
+
 def test_an_old_task_that_crashes_beside_its_successor_ends_the_update():
     """Two copies of a polling bot end each other."""
     service = PlainService(lambda _, age_s: {80} if age_s < 42 else None)
-    assert service.deploy(listen_after(0), 15) is RolloutState.ROLLED_BACK
+    state = service.deploy(listen_after(4), 15)
+    assert state is RolloutState.ROLLED_BACK
     assert "order: stop-first" in service.rollout.message
     assert [task.service_revision for task in service.tasks()] == [1]
     assert service.server_counts[-1] == 1
