@@ -62,8 +62,10 @@ def choose_lease_extension_s(view: ReplicationView, group: VolumeGroup) -> float
     if delay_s is not None:
         wait_s = min(wait_s, delay_s)
     within_wait_s = (wait_s - REVOCATION_SILENCE_S) / _CLOCK_DRIFT_FACTOR
-    # What the node writes while it is cut off counts towards `volume_loss`.
-    within_loss_s = group.loss_max_s - max(find_least_loss_s(v.spec) for v in group.volumes)
+    # What the node writes while it is cut off counts towards `volume_loss`. So does the half
+    # interval by which a round is late when the leader changes.
+    reserved_s = max(find_least_loss_s(v.spec) for v in group.volumes) + group.interval_s / 2
+    within_loss_s = group.loss_max_s - reserved_s
     extension_s = min(within_wait_s, within_loss_s)
     return extension_s if extension_s > 0 and not _has_older_manager(view) else 0.0
 

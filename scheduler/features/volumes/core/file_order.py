@@ -7,10 +7,12 @@ files are snapshotted after the database, reach the holder before it, and fail o
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Iterable, Sequence
 
 from dray.data.databases import has_database_files, is_known_server
 from dray.scheduler.planning.replication.groups import VolumeGroup
+from dray.scheduler.planning.replication.nodes import ReplicationView
 
 
 class _Rank(enum.IntEnum):
@@ -25,10 +27,19 @@ def list_file_groups(database: VolumeGroup, groups: Iterable[VolumeGroup]) -> li
     return [other for other in neighbours if _refers_to(database, other, neighbours)]
 
 
-def list_database_groups(files: VolumeGroup, groups: Iterable[VolumeGroup]) -> list[VolumeGroup]:
-    """Return the groups of the same project and node that must not be newer than this one."""
+def find_awaited_database(
+    view: ReplicationView, files: VolumeGroup, groups: Iterable[VolumeGroup]
+) -> VolumeGroup | None:
+    """Return a group that must fail over before this one; None: there is none.
+
+    If the node returned after only the files had failed over, rows would lack their files.
+    """
+    would_start_empty = math.isinf(files.loss_max_s)  # a replica is better than that
+    if would_start_empty or not view.is_lost(files.node_id):
+        return None
     neighbours = _list_neighbours(files, groups)
-    return [other for other in neighbours if _refers_to(other, files, neighbours)]
+    failing_over = (other for other in neighbours if other.loss_max_s and other.running_services)
+    return next((other for other in failing_over if _refers_to(other, files, neighbours)), None)
 
 
 def _list_neighbours(group: VolumeGroup, groups: Iterable[VolumeGroup]) -> list[VolumeGroup]:

@@ -20,7 +20,7 @@ from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.names import NodeId
 from dray.scheduler.features.volumes.attempt import Attempt
 from dray.scheduler.features.volumes.core import delays, leases, promotion
-from dray.scheduler.features.volumes.core.file_order import list_database_groups
+from dray.scheduler.features.volumes.core.file_order import find_awaited_database
 from dray.scheduler.features.volumes.core.handovers import is_handover_due, list_preparing_moves
 from dray.scheduler.features.volumes.core.health import HolderHealth
 from dray.scheduler.features.volumes.core.intents import choose_destination
@@ -264,13 +264,11 @@ class Failover:
         if silence_s := delays.find_default_silence_s(view, group):
             reports = await self._lease_sync.ask_witnesses(group, revoke=False)
             _measure_stop(view, group, leases.assume_revoked(reports, silence_s), silence_s)
-        # If the node returned between the two failovers, its rows would lack their files.
-        for database in list_database_groups(group, self._term.list_groups(view.snapshot)):
-            if promotion.is_failover_due(view, database):
-                raise Unavailable(
-                    f"it waits for the failover of {database.display_name}, whose data may refer "
-                    "to its files"
-                )
+        if database := find_awaited_database(view, group, self._term.list_groups(view.snapshot)):
+            raise Unavailable(
+                f"it waits for the failover of {database.display_name}, whose data may refer to "
+                "its files"
+            )
 
     async def _promote(self, attempt: Attempt, group: VolumeGroup, takeover: Takeover) -> None:
         def describe(view: ReplicationView, now: VolumeGroup) -> list[EventDraft]:

@@ -9,7 +9,7 @@ import pytest
 from dray.convert import from_bytes
 from dray.model import Dependency, VolumeSpec
 from dray.scheduler.features.volumes.core import delays, leases, lost_writes, promotion
-from dray.scheduler.features.volumes.core.file_order import list_database_groups, list_file_groups
+from dray.scheduler.features.volumes.core.file_order import find_awaited_database, list_file_groups
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.extended_leases import remove_marker
@@ -40,7 +40,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     ("service_keys", "cluster_keys", "silence_s", "extension_s"),
     [
         ({}, {}, 30.0, 16.0),
-        ({"volume_loss_max_s": 35.0}, {}, 30.0, 5.0),
+        ({"volume_loss_max_s": 45.0}, {}, 30.0, 7.5),
         ({"failover_delay_s": 0.0}, {"failover_delay_s": 60.0}, 0.0, 0.0),
         ({"failover_delay_s": 21.0}, {}, 0.0, 8.0),
         ({}, {"failover_delay_s": 600.0}, 0.0, 16.0),
@@ -89,7 +89,10 @@ def test_files_follow_a_database_unless_they_are_replicated_less_often(db, web):
     view = cluster(db, web)
     database, files = groups = list_groups(view.snapshot)
     assert (list_file_groups(database, groups), list_file_groups(files, groups)) == ([files], [])
-    assert list_database_groups(files, groups) == [database]
+    lost = lose(view, for_s=0.0)  # the database's own delay has not passed
+    assert find_awaited_database(lost, files, groups) == database
+    assert find_awaited_database(lost, database, groups) is None
+    assert find_awaited_database(lost, replace(files, loss_max_s=float("inf")), groups) is None
     slower = VolumeSpec("wal", "shop_wal", copies=2, has_explicit_interval=True)
     groups = list_groups(declare(view, database.volumes[0].spec, slower).snapshot)
     assert list_file_groups(groups[0], groups) == []
