@@ -61,13 +61,17 @@ class AppliedWorld(World):
         service = a_service(
             "db",
             container=replace(a_container(), mounts=mounts, hostname=f"v{self.release}"),
-            dray=ServiceExtensions(volume_loss_max_s=loss_max_s),
+            dray=ServiceExtensions(
+                volume_loss_max_s=loss_max_s, failover_delay_s=self.failover_delay_s
+            ),
         )
         spec = ProjectSpec(
             PROJECT,
             services=(replace(service, mode=replace(service.mode, replicas=self.replicas)),),
             volumes=tuple(
-                VolumeSpec(key, name, copies=self.copies)
+                VolumeSpec(
+                    key, name, copies=self.copies, has_explicit_interval=not self.is_continuous
+                )
                 for key, name in zip(self.volume_keys, self.volume_names, strict=True)
             ),
             backups=tuple(BackupPolicy(key, "s3", "never") for key in self.volume_keys),
