@@ -100,6 +100,7 @@ from dray.utils.polling import poll
 from dray.utils.secret_text import hide_in_quotes, hide_known_text, hide_known_values
 
 LAST_REQUESTS_TIMEOUT_S: Final = 2.0
+LAST_REQUESTS_POLL_INTERVAL_S: Final = 0.05  # new clients are waiting meanwhile
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
 # The connections of a member's peers never end, and the set may lose another member meanwhile.
 MEMBER_DRAIN_MAX_S: Final = 2.0
@@ -832,7 +833,7 @@ class TaskStepExecutor:
 
     async def _finish_last_requests(self, pid: int) -> None:
         """Wait for the quick requests that `_drain` leaves running, now that no client connects."""
-        async for _ in poll(self._clock, DRAIN_POLL_INTERVAL_S, LAST_REQUESTS_TIMEOUT_S):
+        async for _ in poll(self._clock, LAST_REQUESTS_POLL_INTERVAL_S, LAST_REQUESTS_TIMEOUT_S):
             if not any(client.is_busy for client in await self._network.list_connections(pid)):
                 return
 
