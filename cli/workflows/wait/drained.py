@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 STORAGE_TIMEOUT_S: Final = 2.0  # a node is often drained because it does not respond
 _RISKS_TIMEOUT_S: Final = 3.0
-_POLL_INTERVAL_S: Final = 1.0
+_POLL_INTERVAL_MIN_S: Final = 1.0
+_POLL_INTERVAL_MAX_S: Final = 4.0
 _HARMFUL_SEVERITIES: Final = ("outage", "data-loss")
 _ACTIVE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.STARTING, SlotState.UNHEALTHY})
 _NAMES_SHOWN_MAX: Final = 3
@@ -133,6 +134,8 @@ async def wait_until_safe(
     subject = f"node {', '.join(nodes)}"
     undo = f"it stays drained until `dray node activate {' '.join(nodes)}`"
     shown: Sequence[str] = ()
+    loop = asyncio.get_running_loop()
+    asked_at_s = loop.time()
     try:
         async with asyncio.timeout(timeout_s):
             while (reply := await _check_drain(client, nodes)).waits and reply.is_drained:
@@ -140,7 +143,8 @@ async def wait_until_safe(
                     if wait not in shown:
                         context.warn(f"{subject}: waiting: {wait}")
                 shown = reply.waits
-                await asyncio.sleep(_POLL_INTERVAL_S)
+                await asyncio.sleep(_choose_poll_interval_s(loop.time() - asked_at_s))
+                asked_at_s = loop.time()
     except TimeoutError:
         reasons = "; ".join(shown) or "the leader has not confirmed it yet"
         context.warn(
@@ -158,6 +162,11 @@ async def wait_until_safe(
     state = undo if reply.is_drained else "it is no longer drained"
     context.warn(f"{subject} is not safe to switch off; {state}")
     return ExitCode.REFUSED
+
+
+def _choose_poll_interval_s(check_duration_s: float) -> float:
+    """Wait longer after a slow check, which competes on the leader with the drain itself."""
+    return min(max(3 * check_duration_s, _POLL_INTERVAL_MIN_S), _POLL_INTERVAL_MAX_S)
 
 
 async def _check_drain(client: Client, nodes: Sequence[str]) -> CheckDrainResponse:
