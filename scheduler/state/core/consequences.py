@@ -69,6 +69,7 @@ class _CauseFinder:
 
     def __init__(self, state: ClusterState, failures: Sequence[Symptom]) -> None:
         self._state = state
+        self._by_key = {item.key: item for item in failures}
         self._by_node = {name: item for item in failures for name in item.absent_nodes}
         self._by_service: dict[ServiceKey, Symptom] = {}
         self._waiting_by_project: dict[str, Symptom] = {}
@@ -104,6 +105,8 @@ class _CauseFinder:
 
     def _list_candidates(self, symptom: Symptom) -> Iterator[Symptom | None]:
         key = _get_service(symptom.problem)
+        if symptom.shown_below is not None:
+            yield self._by_key.get(symptom.shown_below)
         yield from map(self._by_node.get, symptom.needed_nodes)
         if symptom.problem.kind == "route":
             yield self._by_service.get(key)

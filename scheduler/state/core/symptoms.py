@@ -35,6 +35,7 @@ class Symptom:
         is_host_lost: Nothing shows that the absent node's containers still run.
         waits_for_data: Its service's data is out of reach, and its actions recover that data.
         is_warning: It is shown beside the verdict; its grace period must be endless.
+        shown_below: Another problem from the same event, with which it counts as one.
     """
 
     topic: str
@@ -52,6 +53,7 @@ class Symptom:
     is_host_lost: bool = False
     waits_for_data: bool = False
     is_warning: bool = False
+    shown_below: ProblemKey | None = None
 
     @property
     def key(self) -> ProblemKey:

@@ -56,11 +56,26 @@ def dismiss_lost_writes(snapshot: Snapshot, project: str, name: str, call: Write
 
 
 def list_loss_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
-    """Yield a symptom for each failover that may have lost writes."""
-    for pin in snapshot.volume_pins.values():
-        for loss in pin.replication.lost_writes if pin.replication and not pin.is_removed else ():
-            problem = _describe_loss(pin.project, volume_display_name(snapshot, pin), loss)
-            yield Symptom(f"lost writes {loss.generation}", 0.0, problem)
+    """Yield a symptom for each loss; a project's losses in one failover count as one problem."""
+    losses = [
+        (pin, loss)
+        for pin in snapshot.volume_pins.values()
+        if pin.replication and not pin.is_removed
+        for loss in pin.replication.lost_writes
+    ]
+    earlier_by_project: dict[str, list[tuple[LostWrites, Symptom]]] = {}
+    for pin, loss in sorted(losses, key=lambda item: (item[0].project, item[0].volume)):
+        earlier = earlier_by_project.setdefault(pin.project, [])
+        first = next((item.key for other, item in earlier if _is_same_failover(loss, other)), None)
+        problem = _describe_loss(pin.project, volume_display_name(snapshot, pin), loss)
+        symptom = Symptom(f"lost writes {loss.generation}", 0.0, problem, shown_below=first)
+        earlier.append((loss, symptom))
+        yield symptom
+
+
+def _is_same_failover(loss: LostWrites, other: LostWrites) -> bool:
+    overlaps = loss.since_unix_s <= other.until_unix_s and other.since_unix_s <= loss.until_unix_s
+    return overlaps and loss.node_name == other.node_name
 
 
 def _describe_loss(project: str, name: str, loss: LostWrites) -> Problem:

@@ -34,7 +34,7 @@ from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.alert_records import ProblemLog
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.core.volume_records import VolumeReplication
+from dray.scheduler.store.core.volume_records import LostWrites, VolumeReplication
 from dray.views import EtcdStatus, GetStatusResponse, Verdict
 from tests.support.builders import (
     a_port,
@@ -204,3 +204,29 @@ def test_cached_risks_are_not_shown_after_a_node_is_lost():
     prediction = _Prediction(0.0, _digest_layout(build_shop()), [])
     assert prediction.is_current(build_shop(), 60.0)
     assert not prediction.is_current(build_shop(condition=DOWN), 60.0)
+
+
+def test_the_lost_writes_of_one_failover_are_one_problem_for_each_project():
+    """Other nodes and times stay apart, and dismissing one volume does not hide the others."""
+    loss = LostWrites(1, "n2", NOW_S - 60, NOW_S - 50)
+    losses = {
+        ("shop", "uploads"): replace(loss, since_unix_s=NOW_S - 59),
+        ("shop", "data"): loss,
+        ("shop", "earlier"): LostWrites(1, "n2", NOW_S - 900, NOW_S - 890),
+        ("shop", "elsewhere"): replace(loss, node_name="n3"),
+        ("blog", "data"): loss,
+    }
+
+    def find_links():
+        state, pins = build_shop(), {}
+        for key, item in losses.items():
+            replication = VolumeReplication(lost_writes=(item,))
+            pins[VolumeKey(*key)] = VolumePin(*key, node_id(1), replication=replication)
+        state = replace(state, snapshot=replace(state.snapshot, volume_pins=pins))
+        problems = run_diagnosis(state).problems
+        assert len(problems) == len(losses)
+        return {problem.subject: problem.caused_by for problem in problems if problem.caused_by}
+
+    assert find_links() == {"shop/uploads": "volume shop/data"}
+    del losses["shop", "data"]
+    assert find_links() == {}
