@@ -39,6 +39,8 @@ _ANCESTORS_MAX: Final = 100
 _OUTPUT_BYTES_MAX: Final = 16_777_216
 _ERROR_BYTES_MAX: Final = 262_144
 _CANCEL_POLL_INTERVAL_S: Final = 0.1
+# How `timeout` exits after SIGTERM, after GNU's SIGKILL, and after uutils' SIGKILL.
+_TIMEOUT_STATUSES: Final = (124, -signal.SIGKILL, 128 + signal.SIGKILL)
 _SSH_PORT: Final = 22
 _RESOLVE_SETTING: Final = "http.curloptResolve"
 _SETTINGS: Final = {
@@ -188,7 +190,8 @@ class Repository:
         timeout_s = limits.fetch_timeout_s if is_fetch else limits.timeout_s
         bytes_max = limits.pack_bytes_max if is_fetch else _OUTPUT_BYTES_MAX
         argv = (  # enforced by programs, so that the limits hold even if the scheduler is killed
-            *("timeout", "--signal=KILL", str(timeout_s)),
+            # SIGTERM comes first, because uutils' timeout cannot send SIGKILL to git's children.
+            *("timeout", "--kill-after=1", str(timeout_s)),
             *("prlimit", f"--fsize={bytes_max}", f"--data={limits.memory_bytes_max}", "--core=0"),
             *("git", command, *arguments),
         )
@@ -203,7 +206,7 @@ class Repository:
             if not status:
                 return output.read()
             message = errors.read(_ERROR_BYTES_MAX).decode(errors="replace")
-        if status == -signal.SIGKILL:
+        if status in _TIMEOUT_STATUSES:
             raise Unavailable(f"git {command} timed out after {timeout_s:g} s")
         if status == -signal.SIGXFSZ:
             raise ResourceExhausted(f"git {command} printed more than {bytes_max:,} bytes")
