@@ -174,6 +174,10 @@ def _check_kernel(facts: HostFacts) -> Iterator[PreflightFinding]:
     elif family and facts.os_ids[:1] == ("ubuntu",):
         install = MissingPackage(family, f"linux-modules-extra-{kernel.release}")
         yield PreflightFinding(text, str(install), missing_package=install)
+    elif family and ".el10" in kernel.release and "uek" not in kernel.release:
+        # RHEL 10's kernel. Without the version, dnf would install the modules of a newer one.
+        install = MissingPackage(family, f"kernel-modules-extra-{kernel.release}")
+        yield PreflightFinding(text, str(install), missing_package=install)
     else:
         yield PreflightFinding(text)
 

@@ -204,6 +204,13 @@ def test_the_install_command_includes_kernel_module_and_chrony_packages() -> Non
     assert said(machine).endswith(f"\n  {command}")
 
 
+def test_rhel_10_gets_the_extra_modules_of_its_running_kernel() -> None:
+    """Its cloud images lack the package that has br_netfilter."""
+    kernel = KernelFacts("6.12.0-55.el10_0.x86_64", ("the module br_netfilter",))
+    machine = replace(MACHINE, os_ids=("rocky", "rhel", "centos", "fedora"), kernel=kernel)
+    assert "dnf install kernel-modules-extra-6.12.0-55.el10_0.x86_64" in said(machine)
+
+
 def test_a_resumed_setup_ignores_files_and_ports_of_its_first_attempt() -> None:
     """After a failure neither the files nor the daemons of the first try are in the way."""
     machine = replace(
