@@ -1,11 +1,16 @@
-# Builds the tag that `./dev.sh release VERSION` made, and attaches the files to a draft release.
+# Tests and builds the tag that `./dev.sh release VERSION` made, and drafts a release of its files.
 name: release
 on:
   push:
     tags: ["v[0-9]*"]
 permissions: {}
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+    permissions:
+      contents: read
   release:
+    needs: [test]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     permissions:
@@ -16,6 +21,7 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # with the tag
       - run: ./dev.sh release "${GITHUB_REF_NAME#v}"
+      - run: ./dev.sh machines --contained --story quickstart --bundle dist/dray-*-linux-amd64.tar.zst
       - run: |
           flags=(--draft --verify-tag --title "dray ${GITHUB_REF_NAME#v}" --notes-file dist/NOTES.md)
           [[ $GITHUB_REF_NAME != *rc* ]] || flags+=(--prerelease)
