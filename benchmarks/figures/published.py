@@ -429,16 +429,16 @@ UP_NOTICES: Final = Benchmark(
     ),
     is_routine=False,
 )
-YEAR: Final = Benchmark(
-    "year",
-    "A year of use",
-    "cluster.year",
-    100,
-    "A manager and two workers with small disks run 300 builds, 2,000 job runs, 100 short-lived "
-    "projects and 6 node replacements. The end is compared with the first third. Most "
-    "[caps](../../docs/reference/limits.md#what-accumulates) were named after the run had begun, "
-    "and its checkpoints were judged again. The run cannot confirm the caps of etcd's memory and "
-    "of old versions of local directories.",
+YEAR_PROJECTS: Final = Benchmark(
+    "year_projects",
+    "Short-lived projects",
+    "cluster.year --only projects",
+    22,
+    "A manager and two workers with small disks run 100 short-lived projects and 6 node "
+    "replacements. The end is compared with the first third, to find what grows without a "
+    "[cap](../../docs/reference/limits.md#what-accumulates). One quantity counts as growing, "
+    "because the manager's first daily backup falls after the first third. The whole benchmark "
+    "adds a year's builds and job runs, and has no current result.",
     (
         Figure("failed operations", "", lambda result: len(result["failures"])),
         Figure("quantities watched", "", lambda result: len(result["quantities"])),
@@ -448,25 +448,8 @@ YEAR: Final = Benchmark(
     ),
     is_routine=False,
 )
-YEAR_PROJECTS: Final = Benchmark(
-    "year_projects",
-    "Short-lived projects",
-    "cluster.year --only projects",
-    22,
-    "What grew in that year were the sets, chains and rules of nftables. This run has the fix, and "
-    "repeats the 100 projects and 6 node replacements without the builds and jobs. It reports one "
-    "quantity as growing, because the manager's first daily backup falls after its first third.",
-    (
-        Figure(
-            "quantities of nftables that grew",
-            "",
-            lambda result: sum("nftables" in name for name in result["grows"]),
-        ),
-    ),
-    is_routine=False,
-)
 BENCHMARKS: Final = (
     *(EVERYDAY, PAGE_TIMES, OUTAGES, PLAIN_UPDATES, COMMIT_RATE, REPLICATION, ENCRYPTION, DNS),
     *(FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
-    *(FAILURES, PROJECTS, UP_NOTICES, YEAR, YEAR_PROJECTS),
+    *(FAILURES, PROJECTS, UP_NOTICES, YEAR_PROJECTS),
 )
