@@ -320,6 +320,6 @@ local-images-are-not-followed:
 
 local-files-are-copied:
   compose: mounts a local file, so containers see an edit at once
-  dray: "[sends a read-only copy](#bind-mounts-of-local-paths); after an edit, `up` replaces the containers. A writable directory that is on no node becomes a volume, so what containers write stays in the cluster"
+  dray: "[sends it](#bind-mounts-of-local-paths) with each `up`. A read-only mount becomes a copy, and an edit replaces the containers. A writable one usually becomes a volume, so what containers write stays in the cluster"
   reason: other nodes do not have the file
   says: an edit needs another

@@ -166,6 +166,8 @@ def _change_lines() -> Iterator[tuple[str, str]]:
     for key, effect in all_effects.items():
         if "x-dray" in key or effect.consequence in (TaskImpact.NEW_TASK, TaskImpact.REFUSED):
             continue
+        if key.startswith("volumes.*.local"):  # a field of the model, which no file can set
+            continue
         shortest = key
         for above in _around(key):
             below = {each for name, each in all_effects.items() if name.startswith(f"{above}.")}
