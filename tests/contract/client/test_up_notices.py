@@ -97,7 +97,7 @@ async def test_a_missing_backup_is_reported_before_up_waits(tmp_path, monkeypatc
     """A pipeline's timeout may kill it there, and no later deployment would report it."""
     printed = []
 
-    async def wait(_client, context, *_):
+    async def wait(_client, context, *_, **_options):
         printed.append(context.err.getvalue())
         return ExitCode.CONVERGED
 
