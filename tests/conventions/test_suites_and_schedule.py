@@ -28,7 +28,11 @@ def test_every_test_is_in_one_part_which_runs_in_its_suite():
         for path in Path("tests", layer).rglob("test_*.py"):
             (part,) = (part for part in parts if part.name == layer and is_run_by(path, part))
             names = re.findall(r"def (test_\w+)", path.read_text())
-            chosen = {suites.choose_suite(path, name, seed) for name in names for seed in (0, 999)}
+            chosen = {
+                suites.choose_suite(path, name, seed, is_slow=is_slow)
+                for name in names
+                for seed, is_slow in ((0, False), (999, True))
+            }
             assert chosen <= part.suites, path
 
 

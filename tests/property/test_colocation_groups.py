@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
+import pytest
 from hypothesis import event, given
 from hypothesis import strategies as st
 
@@ -79,6 +80,7 @@ def a_world(specs: Iterable[ServiceSpec], cpus: list[int]) -> World:
     return world
 
 
+@pytest.mark.slow
 @given(specs=projects, cuts=st.lists(st.integers(0, 6), max_size=3), data=st.data())
 def test_with_enough_capacity_each_colocation_group_runs_on_one_node(
     specs: tuple[ServiceSpec, ...], cuts: list[int], data: st.DataObject
@@ -104,6 +106,7 @@ def test_with_enough_capacity_each_colocation_group_runs_on_one_node(
     assert not unplaced or len(specs) > 1
 
 
+@pytest.mark.slow
 @given(specs=projects, cpus=st.lists(st.integers(0, 9), min_size=1, max_size=4))
 def test_a_group_is_never_split_for_lack_of_capacity(
     specs: tuple[ServiceSpec, ...], cpus: list[int]

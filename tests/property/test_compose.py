@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -66,6 +67,7 @@ def _text(project: Any) -> str:
     return json.dumps(project, ensure_ascii=False)
 
 
+@pytest.mark.slow
 @given(_PROJECTS)
 def test_normalising_twice_changes_nothing(project: dict[str, Any]) -> None:
     """What was printed is taken again, and printed the same."""
@@ -73,6 +75,7 @@ def test_normalising_twice_changes_nothing(project: dict[str, Any]) -> None:
     assert config_of(dump_config_yaml(once)) == once
 
 
+@pytest.mark.slow
 @given(_PROJECTS)
 def test_a_round_trip_through_yaml_keeps_the_meaning(project: dict[str, Any]) -> None:
     """Block style and JSON mean the same, and so does what was read and written again."""
@@ -81,6 +84,7 @@ def test_a_round_trip_through_yaml_keeps_the_meaning(project: dict[str, Any]) ->
     assert config_of(dump_config_yaml(expected)) == expected
 
 
+@pytest.mark.slow
 @given(_PROJECTS, st.booleans())
 def test_merging_with_a_file_without_services_changes_nothing(
     project: dict[str, Any], first: bool
@@ -92,6 +96,7 @@ def test_merging_with_a_file_without_services_changes_nothing(
     assert config_of(files, *names) == expected
 
 
+@pytest.mark.slow
 @given(_PROJECTS)
 def test_merging_a_file_with_itself_keeps_services_and_their_main_keys(
     project: dict[str, Any],
@@ -173,6 +178,7 @@ def test_arbitrary_bytes_load_or_are_rejected_without_an_exception(content: byte
     assert not isinstance(result, Rejected) or result.problems
 
 
+@pytest.mark.slow
 @given(_PROJECTS)
 def test_every_service_and_key_has_a_source_position(project: dict[str, Any]) -> None:
     """Each service, and each key that the file says of it, has a place in the file."""

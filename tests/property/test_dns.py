@@ -11,6 +11,7 @@ import dns.message
 import dns.name
 import dns.rdatatype
 import dns.rrset
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -219,6 +220,7 @@ def answer_of(zone: Zone, data: bytes, asker: DnsClient) -> EncodedResponse | Fo
     return resolve(query, zone, asker, random.Random(1), max_udp_response_bytes(query))
 
 
+@pytest.mark.slow
 @settings(max_examples=15)
 @given(changes())
 def test_cached_answers_are_never_stale(steps: list[tuple[object, ...]]) -> None:
@@ -274,6 +276,7 @@ def test_a_zone_fed_with_deltas_answers_like_one_built_from_the_full_view(
     assert far.local_clients() == world.zone.local_clients()
 
 
+@pytest.mark.slow
 @given(changes(), NAMES, TYPES, st.sampled_from(ASKERS), st.none() | st.integers(0, 65_535))
 def test_every_answer_is_well_formed(
     steps: list[tuple[object, ...]],

@@ -6,6 +6,7 @@ import dataclasses
 import ipaddress
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -209,6 +210,7 @@ def ordered(facts: ServiceFacts) -> ServiceFacts:
     return dataclasses.replace(facts, endpoints=tuple(sorted(facts.endpoints, key=order)))
 
 
+@pytest.mark.slow
 @given(services)
 def test_service_facts_round_trip_and_encode_the_same_in_any_endpoint_order(
     facts: ServiceFacts,

@@ -9,6 +9,7 @@ from benchmarks.node.gossip.fuzz import ALLOCATED_MAX_BYTES, fuzz
 INPUTS = 2_500  # `python -m benchmarks.node.gossip fuzz` gives it a million
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_fuzzed_packets_need_the_key_to_decrypt_and_use_bounded_memory(seed: int) -> None:
     """Strangers' inputs never open; an insider's raise nothing and keep every limit."""

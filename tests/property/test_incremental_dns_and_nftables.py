@@ -192,6 +192,7 @@ def start_balancer(*, has_lists=True):
     return balancer, firewall
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_incrementally_updated_nftables_state_equals_a_full_rebuild(seed):
     """So does the set of closed connections: exactly those of endpoints that are gone."""
@@ -221,6 +222,7 @@ def test_incrementally_updated_nftables_state_equals_a_full_rebuild(seed):
         assert firewall.ended == (before | (was_silent - silent)) - flows, step
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_an_incrementally_updated_zone_equals_a_new_one(seed):
     """And each answer that changed has a key among those that the change invalidates."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import event, given
 from hypothesis import strategies as st
 
@@ -28,6 +29,7 @@ def export_of(world: World) -> str:
     return next((each.export for each in world.stored.values() if isinstance(each, VolumePin)), "")
 
 
+@pytest.mark.slow
 @given(replicas=st.integers(1, 3), data=st.data())
 def test_new_tasks_are_placed_only_on_nodes_that_mount_the_same_export(
     replicas: int, data: st.DataObject

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -35,6 +36,7 @@ VIEWS = st.lists(
 CHANGES = st.lists(st.tuples(SERVICES, VIEWS, st.booleans(), st.booleans()), min_size=1, max_size=6)
 
 
+@pytest.mark.slow
 @given(CHANGES)
 def test_incremental_changes_give_the_same_table_as_a_full_write(
     changes: list[tuple[int, list[EndpointView], bool, bool]],

@@ -11,6 +11,7 @@ import asyncio
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -69,6 +70,7 @@ async def act(machine: Machine, verb: str, what: object) -> None:
         machine.engine.come_back()
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(STEPS, max_size=14))
 def test_an_agent_killed_at_any_step_converges_without_duplicate_containers(

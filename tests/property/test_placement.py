@@ -6,6 +6,7 @@ import re
 from dataclasses import replace
 
 import numpy as np
+import pytest
 from hypothesis import assume, event, given
 from hypothesis import strategies as st
 
@@ -235,6 +236,7 @@ clusters = st.tuples(st.integers(0, 5), st.sampled_from([0, 3])).flatmap(
 )
 
 
+@pytest.mark.slow
 @given(cluster=clusters, groups=group_lists())
 def test_placement_keeps_all_invariants_on_random_clusters(
     cluster: tuple[PlacementNode, ...], groups: tuple[TaskGroup, ...]
@@ -244,6 +246,7 @@ def test_placement_keeps_all_invariants_on_random_clusters(
     oracle.check(cluster, groups, result)
 
 
+@pytest.mark.slow
 @given(cluster=clusters, groups=group_lists(), data=st.data())
 def test_placement_is_deterministic_and_independent_of_node_order(
     cluster: tuple[PlacementNode, ...],
@@ -286,6 +289,7 @@ def test_replicas_spread_evenly_over_zones_with_room(
     assert max(counts.values()) - min(counts.values()) <= 1
 
 
+@pytest.mark.slow
 @given(
     cluster=clusters,
     groups=group_lists(),
@@ -358,6 +362,7 @@ def cramped(draw: st.DrawFn) -> tuple[tuple[PlacementNode, ...], ServiceSpec]:
     return cluster, spec
 
 
+@pytest.mark.slow
 @given(case=cramped(), waiting=st.integers(1, 4))
 def test_the_suggested_reservation_is_the_largest_that_fits(
     case: tuple[tuple[PlacementNode, ...], ServiceSpec], waiting: int

@@ -27,6 +27,7 @@ MESSAGES: dict[str, type[Message]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(CONVERTED))
 @settings(max_examples=10)
 @given(data=st.data())
@@ -62,6 +63,7 @@ def _damaged(data: st.DataObject, valid: bytes) -> bytes:
     return bytes(damaged[: data.draw(st.integers(0, len(damaged)))])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(CONVERTED))
 @settings(max_examples=10)
 @given(data=st.data())

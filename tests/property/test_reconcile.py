@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 
+import pytest
 from hypothesis import event, given
 from hypothesis import strategies as st
 
@@ -105,6 +106,7 @@ roomy = worlds(st.just(ROOM_FOR_ALL))
 tight = worlds(st.integers(0, 5))
 
 
+@pytest.mark.slow
 @given(world=roomy)
 def test_every_plan_is_safe_and_deterministic(world: World) -> None:
     """Safety holds of the first plan from any state, and purity: nothing but arguments counts."""
@@ -132,6 +134,7 @@ def test_without_node_reports_the_plan_assumes_no_task_exit_or_node_loss(world: 
             assert isinstance(action, StopTask)
 
 
+@pytest.mark.slow
 @given(world=roomy)
 def test_planning_again_after_applying_a_plan_gives_no_actions(world: World) -> None:
     """Idempotence: until something is reported, the plan after a plan is empty."""
@@ -147,6 +150,7 @@ def test_planning_again_after_applying_a_plan_gives_no_actions(world: World) -> 
     assert world.plan().actions == ()
 
 
+@pytest.mark.slow
 @given(world=roomy, cuts=st.lists(st.integers(0, 6), max_size=3), data=st.data())
 def test_every_state_converges_to_the_desired_one(
     world: World, cuts: list[int], data: st.DataObject
@@ -171,6 +175,7 @@ def test_every_state_converges_to_the_desired_one(
     assert not any(world.tasks[number] for number in down)
 
 
+@pytest.mark.slow
 @given(world=roomy, cuts=st.lists(st.integers(0, 6), max_size=3), data=st.data())
 def test_drained_and_removed_nodes_end_up_without_tasks(
     world: World, cuts: list[int], data: st.DataObject
@@ -195,6 +200,7 @@ def test_drained_and_removed_nodes_end_up_without_tasks(
     assert not world.removed & set(world.tasks)
 
 
+@pytest.mark.slow
 @given(world=roomy, cuts=st.lists(st.integers(0, 6), max_size=4), data=st.data())
 def test_a_singleton_never_has_two_tasks(
     world: World, cuts: list[int], data: st.DataObject
@@ -216,6 +222,7 @@ def test_a_singleton_never_has_two_tasks(
             world.report()
 
 
+@pytest.mark.slow
 @given(world=tight, cuts=st.lists(st.integers(0, 6), max_size=3))
 def test_a_full_cluster_comes_to_rest_and_is_never_over_committed(
     world: World, cuts: list[int]

@@ -133,6 +133,7 @@ def test_an_assignment_round_trips(assignment: Assignment) -> None:
     assert unpack_assignment(pack_assignment(assignment), StoreRevision(7)) == assignment
 
 
+@pytest.mark.slow
 @given(assignment=assignments(), data=st.data())
 def test_a_corrupted_assignment_unpacks_or_raises_damaged_value(
     assignment: Assignment, data: st.DataObject
@@ -147,6 +148,7 @@ def test_a_corrupted_assignment_unpacks_or_raises_damaged_value(
         assert isinstance(read, Assignment)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [kind for kind in KeyKind if kind.record_class is not str])
 @settings(max_examples=8)
 @given(data=st.data())

@@ -57,6 +57,7 @@ def check_restarts(model, orders):
     assert max(minors) - min(minors) <= 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_an_upgrade_under_random_faults_restarts_safely_and_completes_on_retry(seed):
     """One manager at a time, only in a healthy cluster, and etcd never skips a version."""

@@ -6,6 +6,8 @@ import math
 import random
 from dataclasses import replace
 
+import pytest
+
 from dray.cluster.replication import HeldLeases, LeaseAssignment, WriteLease
 from dray.node.fence.core import DurableState, LeaseKeeper
 
@@ -123,6 +125,7 @@ class Run:
         self.deliver()
 
 
+@pytest.mark.slow
 def test_no_failover_while_the_holder_may_write() -> None:
     """Once the revocations suffice, the lease has expired, and the holder never gets it back."""
     failovers = 0

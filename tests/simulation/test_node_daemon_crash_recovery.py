@@ -389,6 +389,7 @@ def deaths(
         yield at, death
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_after", [False, True], ids=["before", "after"])
 def test_a_daemon_killed_at_any_step_recovers(is_after: bool) -> None:
     """Whatever was done last, the next daemon ends where the last assignment says."""

@@ -144,9 +144,9 @@ LAYERS: Final = (
     # Lint, format, compatibility with the baseline, and the generated code.
     _static("proto", PYTHON, "proto/generate.py", "--check"),
     replace(_static("shell", "shellcheck", "--severity=style", *SCRIPTS), is_fast=False),
-    _tests("conventions", 4500, fast=True),
+    *_split(_tests("conventions", 4500, fast=True)),
     *_split(_tests("unit", 4500, fast=True), "scheduler", "node", "dray"),
-    _tests("property", 4500, fast=True),
+    *_split(_tests("property", 4500, fast=True)),
     *_split(_tests("simulation", 4500), "gossip", "replication"),
     COVERAGE,
     *_split(_tests("contract", 2700, root=True), "client", labs=("runtime",)),

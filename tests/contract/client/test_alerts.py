@@ -98,6 +98,7 @@ async def wait_until_stored(made, holds):
             await mirror.wait_changed(mirror.snapshot.revision)
 
 
+@pytest.mark.slow
 async def test_a_crash_loop_alert_survives_a_failing_target_and_leader_changes():
     """Its message has the log lines; the third leader sends only the recovery."""
     task = a_task(1, a_slot(1))
@@ -227,6 +228,7 @@ async def test_status_shows_a_failure_before_it_has_lasted_for_an_alert(monkeypa
     assert other.diagnosis.verdict is Verdict.HEALTHY
 
 
+@pytest.mark.slow
 async def test_an_alert_target_url_stays_secret():
     """In the store, in lists and in errors."""
     async with receiving() as receiver, cluster() as made, made.client() as root:
@@ -272,6 +274,7 @@ async def test_log_lines_cannot_inject_markup_into_alerts():
         assert not [word for word in ("@everyone", "<!", ">", "](", "://", "\x1b") if word in text]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "url", ["mailto://a:b@tail@", "mailto://a@b.test:tail@", "http://a:b#tail@"]
 )
@@ -288,6 +291,7 @@ async def test_a_target_url_with_percent_encoded_credentials_is_accepted():
     assert await identify_service(url, is_heartbeat=False) == "E-Mail"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start", "to", "cause"),
     [

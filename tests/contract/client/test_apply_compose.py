@@ -47,6 +47,7 @@ def write_files(directory, files):
     ]
 
 
+@pytest.mark.slow
 async def test_apply_compose_after_dray_up_changes_nothing_unless_pull_is_always(tmp_path):
     """Pins, logins and copied files stay, although the tag moves. A follower takes the calls."""
     service = "{image: 'r.test/web:${TAG}', env_file: web.env, volumes: ['./conf:/conf:ro']}"
@@ -77,6 +78,7 @@ async def test_apply_compose_after_dray_up_changes_nothing_unless_pull_is_always
         assert (retried.project, retried.services) == ("shop", pulled.services)
 
 
+@pytest.mark.slow
 async def test_apply_compose_is_authorized_for_the_project_in_the_files():
     """A dry run on a follower is the case in which other writes are forwarded first."""
     authority = CertificateAuthority.new(SystemClock().unix_s())

@@ -46,6 +46,7 @@ def shown_with(made, identity, authority_id):
     made.lead()
 
 
+@pytest.mark.slow
 async def test_a_ca_rotation_interrupts_no_calls(authority):
     """Calls on old and new connections go on all the time, at a leader and at another scheduler."""
     async with cluster(2, authority=authority) as made:

@@ -192,6 +192,7 @@ def run_action(directory, inputs, variables):
     return run_script(step["run"], directory, environment | runner | variables)
 
 
+@pytest.mark.slow
 async def test_the_action_deploys_with_the_runners_token(issuer, tmp_path):
     """A file name that looks like a flag and like shell code is only a file name."""
     name = "--a b; $(echo c) '*.yaml"
@@ -219,6 +220,7 @@ def test_the_github_action_rejects_an_empty_key_and_a_non_boolean_dry_run(tmp_pa
     assert not (tmp_path / "output").exists()
 
 
+@pytest.mark.slow
 async def test_the_gitlab_example_deploys_from_a_self_managed_instance(issuer, tmp_path):
     """The job needs only the two values that `dray deploy-key add` prints."""
     admin = await asyncio.to_thread(Person, tmp_path / "admin")

@@ -68,6 +68,7 @@ async def deploy(root, made):
     await root.apply_project(project_of(a_service("vault"), name="bank"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("role", "project"),
     [*((role, "shop") for role in Role), (Role.TENANT, "bank"), (Role.DEPLOYER, "bank")],

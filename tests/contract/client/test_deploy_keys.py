@@ -160,6 +160,7 @@ async def test_a_key_outlasts_ca_rotations():
         assert made.first.mirror.snapshot.authority.retired_cross_signatures == ()
 
 
+@pytest.mark.slow
 async def test_a_login_works_with_the_maximum_of_deploy_keys_and_100_tokens():
     """A handshake names each of them, and one transaction deletes all those of a user."""
     async with serve_cluster() as (made, root):
@@ -176,6 +177,7 @@ async def test_a_login_works_with_the_maximum_of_deploy_keys_and_100_tokens():
         assert len(made.first.mirror.snapshot.deploy_keys) == KEYS_MAX - 20
 
 
+@pytest.mark.slow
 async def test_the_cli_and_library_need_only_the_deploy_key_variable(tmp_path, monkeypatch):
     """The commands that print a token or a key also print JSON."""
     admin, job = [await asyncio.to_thread(Person, tmp_path / name) for name in ("admin", "job")]

@@ -7,6 +7,8 @@ import contextlib
 import re
 import sys
 
+import pytest
+
 from dray.access.authority import CertificateAuthority
 from dray.views import LogLine, LogLines, LogStream
 from tests.contract.client.cli_users import NOW_S, Person, administered
@@ -18,6 +20,7 @@ from tests.support.builders import a_slot, node_id, task_id
 PAGE = (tree.TOP / "docs/reference/client-library.md").read_text()
 
 
+@pytest.mark.slow
 async def test_the_examples_run_after_a_login(tmp_path):
     """A deployer logs in as the page says, and runs its programs unchanged."""
     programs = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)

@@ -93,6 +93,7 @@ async def test_a_dry_run_reports_tasks_that_do_not_fit() -> None:
         assert pending.smallest_change
 
 
+@pytest.mark.slow
 async def test_a_long_list_of_unplaced_slots_is_truncated_and_counted() -> None:
     """A dry run and an explanation list the first slots, and say how many others there are."""
     async with cluster() as made:

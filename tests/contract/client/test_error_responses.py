@@ -82,6 +82,7 @@ def check(method: str, failure: grpc.aio.AioRpcError | None) -> None:
     assert detail.message == failure.details()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "number"),
     [("", 0), ("shop", 1), ("web", -1), ("Ünknown/../name", 2**31 - 1), ("x" * 5_000, -(2**31))],

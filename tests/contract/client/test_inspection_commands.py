@@ -108,6 +108,7 @@ def test_on_a_worker_the_hint_is_to_log_in(capsys, monkeypatch, tmp_path) -> Non
     assert "this host is a node" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 async def test_up_ps_and_explain_print_a_services_ingress_url(tmp_path) -> None:
     """The rows that scripts read stay as they are."""
     file, url = tmp_path / "compose.yaml", "https://shop.test"

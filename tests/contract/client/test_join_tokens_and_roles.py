@@ -233,6 +233,7 @@ def test_every_rpc_has_a_declared_right():
     assert set(RIGHT_BY_RPC) == set(METHODS_BY_NAME)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", list(Role), ids=lambda role: role.name.lower())
 async def test_each_role_is_denied_the_rpcs_it_has_no_right_to_and_all_calls_are_logged(
     authority, role

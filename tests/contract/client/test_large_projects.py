@@ -100,6 +100,7 @@ async def test_a_project_larger_than_an_etcd_write_is_applied(new_store: NewStor
     await _lives(new_store, 12, ENVIRONMENT_BYTES)
 
 
+@pytest.mark.slow
 async def test_a_project_larger_than_a_grpc_message_is_applied(new_store: NewStore) -> None:
     """Forty-eight services of 100 KB are more than one message of gRPC takes."""
     await _lives(new_store, 48, ENVIRONMENT_BYTES)
@@ -134,6 +135,7 @@ async def test_a_large_project_stored_in_format_1_can_be_updated_and_removed(
         assert not made.first.mirror.snapshot.services
 
 
+@pytest.mark.slow
 async def test_a_project_with_a_hundred_services_is_applied(new_store: NewStore) -> None:
     """A hundred services are more keys than one write of etcd takes."""
     await _lives(new_store, 100, 0)

@@ -22,6 +22,7 @@ from tests.contract.client.running_tasks import set_wire_minor
 from tests.support.builders import node_id
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [1, 2])
 async def test_up_fills_a_volume_on_any_node_and_then_sends_edits(tmp_path, number):
     """A dry run and a conflict change nothing, and an edit replaces no task."""

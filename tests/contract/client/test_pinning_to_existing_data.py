@@ -201,6 +201,7 @@ async def test_all_140_pins_are_stored_despite_the_transaction_size_limit():
         assert rig.pins == dict.fromkeys(paths, "n3")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["slow", "failing", "unreadable"])
 async def test_a_first_start_waits_for_a_node_that_may_have_its_data(monkeypatch, fault):
     """Nothing is stored until that node has responded."""

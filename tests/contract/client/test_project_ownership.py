@@ -73,6 +73,7 @@ async def test_a_route_or_port_conflict_does_not_name_the_other_tenants_project(
             assert "bank" not in str(caught.value)
 
 
+@pytest.mark.slow
 async def test_only_those_who_may_change_a_project_get_its_password_hashes():
     """Every call is made, through a follower."""
     async with two_tenants() as (made, log_in):

@@ -66,6 +66,7 @@ async def test_apply_scale_and_revert_over_quota_are_refused_but_scaling_down_is
             await dan.scale_services("shop", {"web": 30})
 
 
+@pytest.mark.slow
 async def test_a_replica_quota_is_enforced_on_a_project_written_in_several_transactions(new_store):
     """It takes effect in one transaction of several, which has room for the guard."""
     authority = CertificateAuthority.new(SystemClock().unix_s())

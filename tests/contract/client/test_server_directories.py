@@ -148,6 +148,7 @@ async def test_another_checkout_replaces_a_servers_directory_only_when_asked(tmp
             assert (await get_mount(client)).server_directory == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mount", [*MOUNTS_OF_SHARED, "ROOT/server:/s:ro"])
 async def test_a_shared_directory_is_neither_replicated_nor_moved(tmp_path, up, mount):
     """Also while the other project is stopped."""

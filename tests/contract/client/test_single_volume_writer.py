@@ -42,6 +42,7 @@ async def test_a_write_that_starts_a_second_database_server_on_a_volume_is_refus
             await client.scale_services("shop", {"db": 1})
 
 
+@pytest.mark.slow
 async def test_sharing_a_volume_with_an_orphan_is_refused_but_not_with_an_inactive_profile():
     """One in an inactive profile still shares its volume on purpose."""
     async with cluster(1) as made, made.client(made.first) as client:

@@ -239,6 +239,7 @@ async def test_run_without_the_secrets_file_mounts_the_stored_value(checkout, mo
         assert (copy, await read_password(made)) == (b"hunter2", b"hunter2")
 
 
+@pytest.mark.slow
 async def test_an_empty_variable_does_not_replace_a_stored_value():
     """A pipeline gets one for each secret that its repository lacks."""
     files = {"compose.yaml": COMPOSE.replace("file: password.txt", "environment: PASSWORD")}

@@ -20,6 +20,7 @@ LISTING_RPCS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheduler", [0, 1], ids=["leader", "follower"])
 @pytest.mark.parametrize(("own", "other"), PAIRS)
 async def test_no_response_to_a_tenant_mentions_another_tenants_project(own, other, scheduler):

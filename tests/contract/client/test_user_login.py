@@ -35,6 +35,7 @@ def _eve(tmp_path):
     return Person(tmp_path / "eve")
 
 
+@pytest.mark.slow
 async def test_a_user_is_added_logs_in_and_is_removed(authority, admin, eve):
     """An admin adds eve; she logs in with what that printed, works, and is removed."""
     async with administered(authority, admin) as made:
@@ -62,6 +63,7 @@ async def test_a_user_is_added_logs_in_and_is_removed(authority, admin, eve):
         assert "dray cluster recover-admin" in err
 
 
+@pytest.mark.slow
 async def test_a_tenants_limits_are_set_changed_and_removed(authority, admin):
     """Each by itself; another role has none."""
     async with administered(authority, admin):
@@ -82,6 +84,7 @@ async def test_a_tenants_limits_are_set_changed_and_removed(authority, admin):
         assert "limits" not in await admin.does("user", "set", "ann", "--role", "deployer")
 
 
+@pytest.mark.slow
 async def test_a_quota_is_given_changed_and_taken_away(authority, admin):
     """By the same arguments; each bound by itself."""
     async with administered(authority, admin):
@@ -133,6 +136,7 @@ async def test_dns_with_a_service_of_another_project_is_denied_to_a_tenant(autho
         assert "eve may not see the project bank" in err
 
 
+@pytest.mark.slow
 async def test_login_reads_its_token_from_stdin_or_an_environment_variable(authority, admin, eve):
     """It is all of the output, and is read from standard input or a variable."""
     async with administered(authority, admin) as made:
@@ -148,6 +152,7 @@ async def test_login_reads_its_token_from_stdin_or_an_environment_variable(autho
         assert (status, "expired" in err, err.count("\n")) == (1, True, 1)
 
 
+@pytest.mark.slow
 async def test_node_tokens_admit_no_user_and_can_be_revoked(authority, admin, eve):
     """They let no person in, and end when they are removed."""
     async with administered(authority, admin) as made:
@@ -173,6 +178,7 @@ async def test_a_certificate_near_expiry_is_renewed(authority, admin):
         await admin.does("whoami")  # its files fit together
 
 
+@pytest.mark.slow
 async def test_an_admin_rotates_the_ca(authority, admin):
     """By two commands; the second one renews the access of whoever types it, before."""
     async with administered(authority, admin) as made:
@@ -195,6 +201,7 @@ async def refused(person, address, token):
     return err
 
 
+@pytest.mark.slow
 async def test_a_failed_login_names_its_cause(authority, eve):
     """A token that is damaged, unknown, or of another cluster; nobody there, or no TLS."""
     token = Token.new(authority.key.public_key()).text

@@ -6,6 +6,8 @@ import asyncio
 import json
 from dataclasses import replace
 
+import pytest
+
 from dray.api.v1 import node_pb2
 from dray.cluster.ingress import IMAGE, PROXY, Acme, proxy_project
 from dray.cluster.node_messages import IngressConfig, LoadedRoutes
@@ -34,6 +36,7 @@ def report_route(made, digest):
     made.lead()
 
 
+@pytest.mark.slow
 async def test_web_enable_succeeds_only_once_the_nodes_serve_the_dashboard(tmp_path):
     """A node of an older release loads the route, but has no server."""
     admin = await asyncio.to_thread(Person, tmp_path / "admin")

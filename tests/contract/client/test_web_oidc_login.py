@@ -64,6 +64,7 @@ async def log_in(
     return await server.post_login(address, code="c", state=query["state"], secret=secret)
 
 
+@pytest.mark.slow
 async def test_an_email_mapping_needs_verification_and_outranks_a_group(issuer):
     """Claims may come from the user info, but not `email_verified` of another address."""
     async with serve_with_provider(issuer) as (root, server):

@@ -199,6 +199,7 @@ async def test_the_page_says_that_there_is_no_leader():
         assert "n1" in (await server.request("GET", "/api/panels/nodes", token)).text
 
 
+@pytest.mark.slow
 async def test_the_page_shows_the_last_state_while_the_recorded_leader_is_unreachable():
     """Without quorum, nothing removes that record."""
     async with serve_dashboard() as (root, server):

@@ -80,6 +80,7 @@ def listeners(tmp_path: Path) -> Iterator[list[socket.socket]]:
         ]
 
 
+@pytest.mark.slow
 async def test_the_node_socket_acts_as_roots_logged_in_user_and_the_read_only_one_refuses(
     listeners: list[socket.socket], engine: EngineDouble, tmp_path: Path
 ) -> None:

@@ -74,6 +74,7 @@ def test_the_table_has_every_route() -> None:
     assert (served | passed_on) - OUTCOMES.keys() == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("caller", CALLERS)
 async def test_routes_follow_the_access_table_until_the_user_is_removed(
     caller: str,

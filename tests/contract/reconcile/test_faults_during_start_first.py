@@ -124,6 +124,7 @@ class Scenario:
         self.broken_revisions.discard(world.services[a_key()].revision)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_random_faults_during_updates_never_stop_a_replicas_last_healthy_task(seed):
     """No plan takes the last one away, and the newest release runs once the faults are over."""

@@ -94,6 +94,7 @@ commits = st.builds(
 steps = st.lists(commits | st.builds(Revoke, st.integers(1, LEASES)), min_size=1, max_size=12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("real_etcd", ["etcd"], indirect=True)
 @pytest.mark.timeout(300)  # finding the smallest example takes its time
 @settings(max_examples=60)

@@ -48,6 +48,7 @@ async def test_polling_deploys_a_commit_while_another_remote_hangs(remote, hangi
         assert (await rig.client.list_syncs("stuck")).syncs[0].state is SyncState.PENDING
 
 
+@pytest.mark.slow
 async def test_commits_that_are_invalid_or_read_host_files_fail_and_deploy_nothing(
     remote, tmp_path, monkeypatch
 ):
@@ -95,6 +96,7 @@ async def test_remove_orphans_removes_services_only_on_a_fast_forward_or_forced_
         assert rig.images.keys() == {"web"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["automatic", "service", "project"])
 async def test_a_rolled_back_commit_is_not_retried(remote, how):
     """Not by a new leader, an unrelated commit, or a reset of the branch; only by `force`."""

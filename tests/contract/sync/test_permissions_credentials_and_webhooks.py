@@ -24,6 +24,7 @@ pytestmark = pytest.mark.usefixtures("loader_in_thread")
 TEAM = User("team", Role.DEPLOYER, ("shop*",))
 
 
+@pytest.mark.slow
 async def test_a_sync_fails_when_its_user_exceeds_quota_loses_the_project_or_is_removed(
     remote, https
 ):
@@ -91,6 +92,7 @@ async def test_a_tenant_cannot_sync_other_projects_local_paths_or_private_addres
         assert [sync.project for sync in (await tenant.list_syncs()).syncs] == ["shop"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["leadership", "user"])
 async def test_losing_leadership_or_the_user_aborts_a_sync_write(remote, https, monkeypatch, lost):
     """The write compares the leader's key and the user's record."""

@@ -115,6 +115,7 @@ def plan(snapshot, observed):
     return describe(wait) if wait else "", [event.message for event in events]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("door", DOORS)
 async def test_preconditions_for_stopping_old_tasks_apply_to_updates_from_every_client(
     door, remote, tmp_path

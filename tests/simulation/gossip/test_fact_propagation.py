@@ -33,6 +33,7 @@ def time_to_all_s(cluster: GossipCluster, publisher: str, value: bytes) -> float
     return world.now_s - begin_s
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed_number", "loss"), [(1, 0.0), (2, 0.0), (3, 0.03), (4, 0.03)])
 def test_an_update_reaches_every_node(seed_number: int, loss: float) -> None:
     """Updates of 64 nodes, one upon the other, are everywhere soon, also when packets are lost."""

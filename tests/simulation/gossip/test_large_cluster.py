@@ -28,6 +28,7 @@ def held(cluster: GossipCluster, name: str) -> dict[MemberState | None, int]:
     return counted
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_gossip_stays_cheap_and_accurate_with_a_thousand_nodes() -> None:
     """Cheap at rest; the dead are found by all, a fact reaches all, nobody else is suspected."""

@@ -10,6 +10,7 @@ from tests.simulation.gossip.multi_zone_cluster import Sites
 FAILOVER_CONDITIONS = {NodeCondition.DOWN, NodeCondition.ISOLATED}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rtt_s", [0.08, 0.3, 0.7])
 def test_a_slow_link_causes_no_false_death_and_a_power_cut_is_still_detected(rtt_s: float) -> None:
     """Once the round trips are measured, nobody is even suspected."""

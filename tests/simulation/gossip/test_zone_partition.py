@@ -29,6 +29,7 @@ def list_lost_with_zone(sites: Sites) -> list[str]:
     return [name for name in sites.cluster.names if nodes[node_id_of(name)].cut_off_zone]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sizes", "behind_nat"), [((1, 2), ""), ((6, 2, 2), ""), ((2, 7), ""), ((3, 3), "b")]
 )

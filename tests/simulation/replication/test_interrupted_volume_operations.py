@@ -71,6 +71,7 @@ def test_an_interrupted_operation_completes_safely(name, step, fault):
             assert (played.operation.error is None) == (scenario.undo is None), played.operation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "second"),
     list(itertools.product([name for name, s in SCENARIOS.items() if not s.undo], repeat=2)),

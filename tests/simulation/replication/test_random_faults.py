@@ -385,6 +385,7 @@ async def remove_holder(world: World) -> None:
     assert measure_age_s(world, holder) > 65.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "story",
     [
@@ -403,6 +404,7 @@ def test_scripted_scenarios_have_no_violation(story) -> None:
     assert run_story(1, story).checker.violations == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("story", "owner", "name", "broken", "kind"),
     [

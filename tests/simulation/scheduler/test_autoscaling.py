@@ -9,6 +9,7 @@ from tests.simulation.scheduler.autoscaling import FOLLOWED_S, Scaled, scaled_wo
 from tests.simulation.scheduler.virtual_time_loop import VirtualLoop, run_virtual
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(2))
 def test_each_load_change_causes_one_scaling_step(number: int) -> None:
     """Where no look falls into a rise and no third leader comes: not a change more, in time."""
@@ -32,6 +33,7 @@ def test_each_load_change_causes_one_scaling_step(number: int) -> None:
     run_virtual(main)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [12, 91])
 def test_replicas_follow_the_load(number: int) -> None:
     """Up at once, down after five minutes; never back and forth, whoever leads."""

@@ -92,6 +92,7 @@ def lose_both(world: SchedulerWorld) -> None:
     lose_leader(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("befall", [lose_leader, lose_node, lose_both])
 @pytest.mark.parametrize("number", range(4))
 def test_a_canary_completes_despite_losing_the_leader_or_a_node_mid_step(

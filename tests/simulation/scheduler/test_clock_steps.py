@@ -64,6 +64,7 @@ async def step_and_restart(world, step_s):
     world.restart(leader)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_s", STEPS_S)
 @pytest.mark.parametrize("fault", [step_clock, change_leader, step_and_restart])
 @pytest.mark.parametrize("update", UPDATES)
@@ -87,6 +88,7 @@ def test_an_update_waits_as_long_as_its_file_says(update, fault, step_s):
     run_virtual(main)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_s", STEPS_S)
 @pytest.mark.parametrize("fault", [step_clock, change_leader])
 def test_a_failover_delay_keeps_its_length(fault, step_s):
@@ -144,6 +146,7 @@ def test_a_failover_delay_begins_again_on_a_manager_that_has_just_started():
     run_virtual(main)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "step_s"),
     [*((step_clock, s) for s in STEPS_S), *((change_leader, s) for s in STEPS_S[:3])],

@@ -12,6 +12,7 @@ from tests.support.compose_edits.run_in_simulation import run_edits
 EDITS = 40
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("world", range(1, 9))
 def test_running_tasks_match_the_file_after_each_edit(world: int) -> None:
     """Or the edit was refused, and nothing has changed. A world has the same edits each time."""

@@ -54,12 +54,14 @@ def replaced_after_s(seed: int, befall: Callable[[SchedulerWorld, SimNode], None
     return run_virtual(main)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", SEEDS)
 def test_a_worker_power_cut_fails_over_within_four_seconds(number: int) -> None:
     """Its replicas run elsewhere within four seconds: detection, one plan, one start."""
     assert replaced_after_s(number, lambda _, node: node.power_off()) < 4.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", SEEDS)
 def test_a_power_cut_of_the_leaders_host_fails_over_promptly(number: int) -> None:
     """Nobody is told. Nodes find it silent and say so, and the next leader judges at once."""
@@ -78,6 +80,7 @@ def test_a_power_cut_of_the_leaders_host_fails_over_promptly(number: int) -> Non
     assert replaced_after_s(number, befall) < (6.0 if has_others else 12.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", SEEDS)
 def test_losing_the_leader_and_a_node_fails_over_within_twelve_seconds(number: int) -> None:
     """The lease runs out, another scheduler waits for the nodes and judges: twelve seconds."""
@@ -92,6 +95,7 @@ def test_losing_the_leader_and_a_node_fails_over_within_twelve_seconds(number: i
     assert replaced_after_s(number, befall) < 12.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", SEEDS)
 def test_a_node_daemon_restart_keeps_the_same_tasks_running(number: int) -> None:
     """Its containers go on, nobody takes their place, and the node is ready again."""

@@ -10,6 +10,7 @@ import pytest
 from tests.simulation.scheduler.risk_predictions import compare_losses
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [0, 1, 16, 243, 453])
 def test_outage_prediction_misses_no_outage_caused_by_a_node_or_zone_loss(number):
     """Each node and zone of a random cluster loses power; the last three preempt tasks."""

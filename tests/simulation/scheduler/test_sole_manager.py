@@ -225,6 +225,7 @@ def test_a_successor_leads_at_once_after_a_sole_manager_restarts_or_stops(has_cr
     in_world(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", range(10))
 def test_no_old_leader_grants_leases_after_a_later_term_has_begun(run):
     """Schedulers come, go, lose the store and its responses, and get wrong proofs of death."""

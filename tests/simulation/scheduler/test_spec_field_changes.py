@@ -240,6 +240,7 @@ def _tasks(cluster: Cluster, service: str = "web") -> set[TaskId]:
     return {each.task.task_id for each in cluster.containers(ServiceKey("shop", service))}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", VALUES)
 def test_each_field_change_has_its_declared_effect_on_tasks(path: str) -> None:
     """Tasks are replaced if the row says so, and only then; what is refused changes nothing."""

@@ -1,7 +1,8 @@
 """A pytest plugin that divides the tests into the main suite and the rest; CI runs both.
 
 The main suite has the in-process tests, the compatibility tests, and those tests of real daemons
-that the guarantees cite. Of a simulation with many seeds, it has the first ones.
+that the guarantees cite. It leaves out the tests that are marked `slow`, and the later seeds of a
+simulation.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import pytest
 GUARANTEES: Final = Path(__file__).parents[3] / "docs/concepts/guarantees.md"
 DAEMON_DIRECTORIES: Final = ("tests/contract/runtime", "tests/integration", "tests/e2e")
 SIMULATION_DIRECTORY: Final = "tests/simulation"
+COMPATIBILITY_DIRECTORY: Final = "tests/compatibility"
 MAIN_SEEDS: Final = 20
 
 
@@ -34,20 +36,19 @@ def read_cited_tests() -> frozenset[tuple[Path, str]]:
     return frozenset((Path(path), name) for name, path in links)
 
 
-def choose_suite(path: Path, name: str, seed: int = 0) -> Suite:
+def choose_suite(path: Path, name: str, seed: int = 0, *, is_slow: bool = False) -> Suite:
     """Return the suite of a test. The path is relative to the repository."""
-    if _tests_daemons(path):
-        return Suite.MAIN if (path, name) in read_cited_tests() else Suite.REST
-    is_later_seed = path.is_relative_to(SIMULATION_DIRECTORY) and seed >= MAIN_SEEDS
-    return Suite.REST if is_later_seed else Suite.MAIN
+    if path.is_relative_to(SIMULATION_DIRECTORY) and seed >= MAIN_SEEDS:
+        return Suite.REST
+    if (path, name) in read_cited_tests() or path.is_relative_to(COMPATIBILITY_DIRECTORY):
+        return Suite.MAIN
+    return Suite.REST if _tests_daemons(path) or is_slow else Suite.MAIN
 
 
 def find_suites(path: Path) -> frozenset[Suite]:
     """Return the suites that may have tests in a layer or a part, without collecting them."""
-    if _tests_daemons(path):
-        is_cited = any(file.is_relative_to(path) for file, _ in read_cited_tests())
-        return frozenset(Suite if is_cited else {Suite.REST})
-    return frozenset(Suite if path.is_relative_to(SIMULATION_DIRECTORY) else {Suite.MAIN})
+    is_cited = any(file.is_relative_to(path) for file, _ in read_cited_tests())
+    return frozenset({Suite.REST} if _tests_daemons(path) and not is_cited else Suite)
 
 
 @functools.cache
@@ -69,4 +70,5 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def _choose_suite_of(item: pytest.Item) -> Suite:
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
     path = Path(item.nodeid.partition("::")[0])
-    return choose_suite(path, item.name.partition("[")[0], parameters.get("seed", 0))
+    name, is_slow = item.name.partition("[")[0], item.get_closest_marker("slow") is not None
+    return choose_suite(path, name, parameters.get("seed", 0), is_slow=is_slow)

@@ -24,6 +24,7 @@ def run_without_extras(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 def test_modules_import_without_extras() -> None:
     """So the preflight checks can report what is missing, and a worker needs no numpy."""
     done = run_without_extras(

@@ -50,6 +50,7 @@ EXPANDING = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 @pytest.mark.parametrize("text", EXPANDING.values(), ids=EXPANDING)
 def test_a_file_that_expands_beyond_a_size_limit_is_rejected(text: str) -> None:

@@ -34,6 +34,7 @@ def count_lines(body: str, count: int) -> int:
     return lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [

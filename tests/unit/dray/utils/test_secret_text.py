@@ -89,6 +89,7 @@ def test_text_that_only_resembles_credentials_is_unchanged(text: str) -> None:
     assert hide_secrets(text) == text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "unit", ["a", "a:", "@", "a=", "://", "-p ", " ", "curl -u", "pass='", "A"]
 )

@@ -152,6 +152,7 @@ async def test_the_only_replica_restarts_at_once_every_time():
         cluster.restart(1, Health.STARTING)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("health", "turn_s"), [(Health.UNHEALTHY, FAILED_TURN_S), (Health.STARTING, TURN_TIMEOUT_S)]
 )

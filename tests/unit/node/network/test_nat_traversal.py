@@ -164,6 +164,7 @@ def test_relayed_traffic_is_paused_when_it_displaces_a_direct_path():
     assert network.paused == [relayed(RELAY, OFFICE)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_one_percent_packet_loss_rarely_moves_a_direct_path_to_a_relay(seed):
     """And a relay is never reached through another, which could nest packets without end."""

@@ -94,6 +94,7 @@ def set_time(path, offset_s):
     os.utime(path, (time.time() + offset_s,) * 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [

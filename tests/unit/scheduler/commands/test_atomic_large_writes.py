@@ -155,6 +155,7 @@ async def _made() -> WatchedStore:
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 @pytest.mark.parametrize("is_applied", [False, True])
 @pytest.mark.parametrize("asked", [_applying("a:2", 30, SERVICES), _removing], ids=["up", "down"])
@@ -226,6 +227,7 @@ async def test_a_large_environment_is_stored_once() -> None:
         assert one.spec.task.container.environment is other.spec.task.container.environment
 
 
+@pytest.mark.slow
 async def test_a_change_that_would_fill_etcd_is_refused_before_any_write() -> None:
     """Elections need room, too; and what was refused has written nothing."""
     world = await _made()
@@ -252,6 +254,7 @@ async def test_a_large_write_is_refused_while_an_older_scheduler_is_registered()
         await world.write(mirror, lambda v, call: writes.scale_services(v, "shop", scales, call))
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 async def test_large_environments_of_old_revisions_are_pruned(
     monkeypatch: pytest.MonkeyPatch,

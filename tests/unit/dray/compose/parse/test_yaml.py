@@ -188,6 +188,7 @@ _HOSTILE: list[tuple[str, str | bytes]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "content", [each[1] for each in _HOSTILE], ids=[each[0] for each in _HOSTILE]
@@ -212,6 +213,7 @@ def test_a_file_over_1_mib_with_1000_services_and_env_files_loads() -> None:
     assert len(config_of(files)["services"]) == count
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 def test_a_10000_entry_file_loads_within_the_memory_limit() -> None:
     """A tenth of the largest project takes a tenth of what is promised."""

@@ -601,6 +601,7 @@ def test_an_invalid_network_priority_is_an_error(value: float) -> None:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 def test_deploy_errors_are_capped_at_1000_and_the_rest_counted() -> None:
     """A project with endless mistakes is told of a thousand, quickly."""

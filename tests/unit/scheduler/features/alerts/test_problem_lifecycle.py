@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
+import pytest
+
 from dray.scheduler.features.alerts.core import routing
 from dray.scheduler.features.alerts.core.tracking import (
     OPEN_PROBLEMS_MAX,
@@ -87,6 +89,7 @@ def test_a_silence_delays_new_alerts_but_not_recovery_alerts():
     assert story.send() == [("shop/web", False)]
 
 
+@pytest.mark.slow
 def test_a_flaky_alert_target_gets_every_recovery_exactly_once():
     """Even of a problem that was over before it responded, or ended while its start was sent."""
     for seed in range(20):
@@ -116,6 +119,7 @@ def test_a_project_over_the_open_problem_limit_does_not_crowd_out_node_problems(
     assert len(encode(story.log)) < 200_000
 
 
+@pytest.mark.slow
 def test_projects_over_the_open_problem_limit_do_not_crowd_out_other_projects():
     """Not even beside a second one with many."""
     story = Story()

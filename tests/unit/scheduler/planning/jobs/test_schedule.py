@@ -61,6 +61,7 @@ def test_daylight_saving_changes_neither_skip_nor_repeat_runs(
     assert ", ".join(ticks(Schedule.parse(text, BERLIN), *night)) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["30 2 * * *", "*/7 1-3 * * *", "15 30 * * * *", "0 0 1 * *"])
 @pytest.mark.parametrize("day", ["2026-03-28", "2026-10-24"])
 def test_ticks_do_not_depend_on_when_they_are_asked_for(text: str, day: str) -> None:

@@ -87,6 +87,7 @@ changes = st.tuples(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 @given(rounds=st.lists(st.lists(changes, max_size=3), max_size=3))
 def test_an_incrementally_updated_view_equals_a_fresh_one(
@@ -205,6 +206,7 @@ def grouped(spec: ServiceSpec, count: int, wanted: int) -> TaskGroup:
     return TaskGroup(a_key(spec.name), spec, slots, wanted)
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 @pytest.mark.parametrize("spec", SPECS, ids=lambda spec: spec.name)
 @pytest.mark.parametrize("labels", [(), ("zone",), ("zone", "rack")], ids=str)

@@ -266,6 +266,7 @@ def test_every_planned_move_fits_and_stays_within_the_budget(
         assert plan.load_max_after <= plan.load_max_before
 
 
+@pytest.mark.slow
 @given(counts=st.lists(st.lists(st.integers(0, 4), min_size=3, max_size=3), min_size=2, max_size=5))
 def test_rebalancing_converges(counts: list[list[int]]) -> None:
     """No move undoes another: after a few looks there is nothing left to do."""

@@ -121,6 +121,7 @@ def test_members_sharing_a_node_are_not_moved_but_get_a_volume_move_suggestion(f
         check_move(cluster.snapshot, *move, may_stop_member=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_an_update_takes_one_member_at_a_time_and_the_primary_last(seed):
     """Whatever `update_config` and `depends_on` say."""

@@ -154,6 +154,7 @@ class PlainService(Leader):
         self.snapshot = replace(self.snapshot, **fields)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_updating_to_a_slow_starting_server_never_reduces_listening_replicas(replicas):
     """The new release is slower than any standby would be."""
@@ -184,6 +185,7 @@ def test_a_restarted_leader_whose_clock_is_ahead_completes_no_crashing_release(r
     assert service.server_counts[-1] == replicas
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("replicas", "kept"), [(1, 1), (2, 1), (3, 2), (20, 14)])
 def test_a_release_that_crashes_within_monitor_leaves_old_replicas(replicas, kept):
     """It listens before it crashes."""
@@ -287,6 +289,7 @@ def test_a_rollback_restores_the_ingress_port_that_was_changed_in_place():
     assert [route.port for route in list_routes(service.snapshot, a_key())] == [80]
 
 
+@pytest.mark.slow
 def test_replicas_that_listen_only_while_holding_a_lock_do_not_block_an_update():
     """The oldest running task has the lock, and only that one listens."""
     queue = {}
@@ -345,6 +348,7 @@ def test_errors_that_end_or_that_hit_both_releases_roll_nothing_back(error_rate)
     assert visited_service(error_rate).deploy(listen_after(1), 50) is RolloutState.COMPLETED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("delay_s", "cpu_millis", "state"),
     [(2, 0, "ROLLED_BACK"), (-10, 0, "ROLLED_BACK"), (-35, 0, "COMPLETED"), (2, 900, "COMPLETED")],
