@@ -8,7 +8,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
-from dray.clock import ManualClock
+from dray.clock import SystemClock
 from dray.machine.tools import run_tool
 from dray.model import PortProtocol, PublishedPort, ServiceKey
 from dray.node.gossip.core.facts.packing import encode_service_facts
@@ -100,7 +100,7 @@ class Node(Namespace):
         self.firewall = self.stack.enter_context(contextlib.closing(Firewall()))
         claims = self.stack.enter_context(contextlib.closing(PortClaims()))
         self.balancer = LoadBalancerTable(
-            self.config, self.firewall, claims, ManualClock(), has_return_path=has_return_path
+            self.config, self.firewall, claims, SystemClock(), has_return_path=has_return_path
         )
 
 

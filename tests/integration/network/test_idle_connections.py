@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import socket
 from contextlib import ExitStack
 
@@ -55,8 +56,17 @@ def set_link(network, *, is_up):
     network.follow()
 
 
-def assert_reset(connections):
+def assert_reset(network, connections):
     """Check that the ends that remain are reset without sending anything."""
+    poller, node = select.poll(), network.nodes[0]
+    for waiting, _ in connections:
+        poller.register(waiting, select.POLLIN)
+
+    def have_all_ended():
+        node.call(node.balancer.close_ended_connections)  # repeats probes, as the daemon does
+        return len(poller.poll(0)) == len(connections)
+
+    wait_for(have_all_ended, "the connections end")
     for waiting, _ in connections:
         with pytest.raises(ConnectionResetError):
             waiting.recv(1)
@@ -70,7 +80,7 @@ def test_waiting_peers_are_reset_when_the_task_is_replaced(network):
     assert server.recv(1) == b""
     set_link(network, is_up=False)
     network.start(network.nodes[2])
-    assert_reset([*connections, (half_closed, server)])
+    assert_reset(network, [*connections, (half_closed, server)])
 
 
 def test_after_a_blip_only_connections_that_the_server_has_forgotten_are_reset(network):
@@ -81,7 +91,7 @@ def test_after_a_blip_only_connections_that_the_server_has_forgotten_are_reset(n
         server.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
         server.close()
     set_link(network, is_up=True)
-    assert_reset(forgotten)
+    assert_reset(network, forgotten)
     for connection in kept:
         assert_works(*connection)
 
@@ -91,12 +101,12 @@ def test_another_replica_ends_only_balanced_connections(network):
     balanced, direct = connect_balanced(network), connect_directly(network)
     network.start(network.nodes[2], slot=2)
     set_link(network, is_up=False)
-    assert_reset(balanced)
+    assert_reset(network, balanced)
     network.router.ip(f"link set p{network.nodes[1].thread_id} master nodes")
     for connection in direct:
         assert_works(*connection)
     network.start(network.nodes[0])
-    assert_reset(direct)
+    assert_reset(network, direct)
 
 
 def test_a_half_closed_connection_is_tracked_for_an_hour(network):
