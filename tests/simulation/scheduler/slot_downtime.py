@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from dray.model import NodeRecord, ServiceRecord, SlotKey, TaskAssignment
+from dray.model import NodeRecord, ServiceModeKind, ServiceRecord, SlotKey, TaskAssignment
 from dray.names import NodeId
+from dray.scheduler.planning.reconcile.failover import PROJECT_WAIT_S
 from dray.scheduler.store.core import keys
 from tests.simulation.scheduler.node import Daemon, SimNode
 from tests.simulation.scheduler.scheduler_process import SimScheduler
@@ -27,6 +28,14 @@ MISSING_MAX_S: Final = 30.0
 holds back for 15 s; a singleton waits 12 s more. Then one plan, and one start."""
 
 
+def _find_slots_beside_lost_data(wanted, assigned, home_of, missing) -> set[SlotKey]:
+    """Return the single replicas without data on the nodes whose task with data is missing."""
+    replicated = {s for s in missing if wanted[s].spec.mode.kind is ServiceModeKind.REPLICATED}
+    singles = {s for s in replicated - home_of.keys() if wanted[s].spec.mode.replicas == 1}
+    homes = {home_of[slot] for slot in replicated & home_of.keys()}
+    return singles & {task.slot for node in homes for task in assigned.get(node, ())}
+
+
 class Gaps:
     """Since when slots are missing."""
 
@@ -34,6 +43,7 @@ class Gaps:
         """Start with nothing missing."""
         self._world = world
         self._since_s: dict[SlotKey, float] = {}
+        self._waiting_with_data: set[SlotKey] = set()
         self.longest_s = 0.0
 
     def look(
@@ -60,9 +70,12 @@ class Gaps:
             for slot in missing
             if self.has_room(slot, wanted[slot], assigned, home_of.get(slot))
         }
+        self._waiting_with_data |= _find_slots_beside_lost_data(wanted, assigned, home_of, missing)
+        self._waiting_with_data &= set(missing)
         for slot, since_s in self._since_s.items():
             self.longest_s = max(self.longest_s, now_s - since_s)
-            if now_s - since_s > MISSING_MAX_S:
+            wait_s = PROJECT_WAIT_S if slot in self._waiting_with_data else 0.0
+            if now_s - since_s > MISSING_MAX_S + wait_s:
                 found.append(f"{slot} has had no task since {since_s:.1f} s, and there is room")
         return found
 
