@@ -35,7 +35,7 @@ _BUSY_CPU_MILLIS: Final = 200  # a task that waits for a lock uses less
 _REPORT_DELAY_S: Final = 1.0  # by which the times of two reports may be off
 _BACKLOG_MAX_S: Final = 30.0  # under load, the first blocked request came before its blocker
 _ORDER_HINT: Final = "if they cannot run together, set `order: stop-first` in deploy.update_config"
-_SUSPICION: Final = "some of its requests fail; waits for more, to compare it with the old revision"
+_SUSPICION: Final = "its requests may fail or hang; waits to compare it with the old revision"
 
 
 @dataclass(frozen=True, slots=True)

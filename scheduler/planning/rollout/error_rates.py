@@ -20,6 +20,7 @@ COMPARISON_TIMEOUT_S: Final = 90.0
 SILENCE_TIMEOUT_S: Final = 15.0  # without requests, there is nothing to wait for
 _SAMPLE_MIN_S: Final = 6.0  # the counts arrive up to 3 s late
 _SAMPLE_REQUESTS_MIN: Final = 10
+_TOTAL_FAILURE_REQUESTS_MIN: Final = 5  # of each revision; by chance once in 1,000 at most
 _STEADY_TRAFFIC_MIN: Final = 3  # requests since the update began
 _EXCESS_MIN: Final = 0.15  # of the error rate
 _CHANCE_STDDEVS: Final = 3.5
@@ -79,8 +80,12 @@ def advance_comparison(
     if _compute_rate(new) - _compute_rate(old) >= _EXCESS_MIN:
         return _begin_sample(replace(state, suspected_unix_s=now_unix_s), traffic, now_unix_s)
     # A request that hangs is counted only when its client gives up.
-    may_hang = has_visitors and not new.requests and traffic.served_s < SILENCE_TIMEOUT_S
-    return ComparisonStep(state, is_pending=may_hang)
+    may_hang = has_visitors and not new.requests
+    is_long_silent = traffic.served_s >= SILENCE_TIMEOUT_S
+    if may_hang and is_long_silent and traffic.is_old_serving:
+        # The old revision's requests will show whether the visitors are still there.
+        return _begin_sample(replace(state, suspected_unix_s=now_unix_s), traffic, now_unix_s)
+    return ComparisonStep(state, is_pending=may_hang and not is_long_silent)
 
 
 def _judge_sample(
@@ -95,11 +100,15 @@ def _judge_sample(
     excess = _compute_rate(new) - _compute_rate(old)
     is_worse = is_complete and excess >= _EXCESS_MIN and _exceeds_chance(old, new)
     is_alike = is_complete and excess < _EXCESS_MIN / 3
-    has_no_errors = sampled_s >= SILENCE_TIMEOUT_S and not new.errors
+    does_only_old_respond = traffic.is_old_serving and old.requests > 0 and not new.requests
+    has_no_errors = sampled_s >= SILENCE_TIMEOUT_S and not (new.errors or does_only_old_respond)
     is_after_warm_up = state.sampled_unix_s - state.suspected_unix_s >= WARM_UP_S - _SAMPLE_MIN_S
     has_only_failed = new.errors == new.requests and suspected_s >= WARM_UP_S
     has_timed_out = suspected_s >= COMPARISON_TIMEOUT_S
-    if is_worse and (is_after_warm_up or has_only_failed or has_timed_out):
+    is_lastingly_worse = is_worse and (is_after_warm_up or has_only_failed or has_timed_out)
+    has_small_samples = min(old.requests, new.requests) >= _TOTAL_FAILURE_REQUESTS_MIN
+    is_total_failure = has_small_samples and has_only_failed and not old.errors
+    if is_lastingly_worse or (is_total_failure and has_timed_out and traffic.is_old_serving):
         failure = f"{format_error_rate(new)} of its requests failed, but only "
         return ComparisonStep(
             state, True, f"{failure}{format_error_rate(old)} of the old revision's"

@@ -53,3 +53,35 @@ def test_a_clearly_higher_error_rate_fails_nearly_every_release(rate, is_old_ser
 def test_a_few_failed_requests_fail_no_release():
     """They may come from one crawler."""
     assert not is_failed(0, 0.0, 1.0, per_s=1, visited_s=8)
+
+
+def compare_shared_traffic(count_old, count_new):
+    """Return the last step, given each revision's counts by the seconds since traffic is shared."""
+    state, before = begin_comparison(RevisionTraffic(RequestCounts(), RequestCounts())), 5
+    for second in range(1, 200):
+        shared_s = int(second - (state.suspected_unix_s or second))
+        old = RequestCounts(before + count_old(shared_s))
+        traffic = RevisionTraffic(old, count_new(shared_s), second, is_old_serving=True)
+        step = advance_comparison(state, traffic, second)
+        state = step.comparison
+        if step.failure or not step.is_pending:
+            return step
+    pytest.fail("the comparison does not end")
+
+
+def test_a_release_that_only_fails_is_rolled_back_on_a_quiet_site():
+    """It gets fewer than ten requests until the comparison ends."""
+    step = compare_shared_traffic(lambda s: s // 8, lambda s: RequestCounts(*[1 + s // 12] * 2))
+    assert step.failure
+
+
+def test_a_release_that_hangs_is_held_until_its_clients_give_up():
+    """They wait for a minute, and no request is counted before that."""
+    step = compare_shared_traffic(lambda s: s, lambda s: RequestCounts(*[max(0, s - 45)] * 2))
+    assert step.failure
+
+
+@pytest.mark.parametrize("old_per_s", [0, 1])
+def test_silence_alone_fails_no_release(old_per_s):
+    """The visitors may have left, or stick to the old task."""
+    assert not compare_shared_traffic(lambda s: s * old_per_s, lambda _: RequestCounts()).failure
