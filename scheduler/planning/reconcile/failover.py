@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from dray.data.databases import is_store_or_broker
 from dray.model import (
     JOB_KINDS,
     AttemptState,
@@ -12,7 +13,9 @@ from dray.model import (
     NodeCondition,
     RestartCondition,
     ServiceKey,
+    ServiceModeKind,
     ServiceSpec,
+    has_data,
 )
 from dray.names import NodeId
 from dray.scheduler.planning import reasons
@@ -92,6 +95,8 @@ def find_project_wait_end(
     if node is None or not context.is_down(node_id) or node.is_leaving:
         return None
     awaited = list_awaited_members(snapshot, key, node_id)
+    if not awaited and _is_sole_store_without_data(context, key):
+        awaited = [key]  # its successor would start empty
     if not awaited or snapshot.services[key].spec.dray.failover_delay_s is not None:
         return None
     cluster, ends = snapshot.cluster, []
@@ -102,6 +107,18 @@ def find_project_wait_end(
         due_unix_s = context.failover_due_unix_s(node_id, member) or 0.0
         ends.append(due_unix_s if has_delay else due_unix_s + PROJECT_WAIT_S)
     return None if context.has_passed_else_wake_at(max(ends)) else max(ends)
+
+
+def _is_sole_store_without_data(context: PlanningContext, key: ServiceKey) -> bool:
+    """Return whether a service is a store or broker whose only state is in its one container."""
+    record = context.snapshot.services.get(key)
+    if record is None:
+        return False
+    mode, container = record.spec.mode, record.spec.task.container
+    is_single = mode.kind is ServiceModeKind.REPLICATED and mode.replicas == 1
+    if not is_single or has_data(container) or not is_store_or_broker(container, ()):
+        return False
+    return not list_service_pins(context.snapshot, key)
 
 
 def awaits_data_destination(context: PlanningContext, key: ServiceKey, node_id: NodeId) -> bool:

@@ -25,6 +25,7 @@ from dray.scheduler.planning.reconcile.data.project_groups import (
     get_project_group,
     list_service_pins,
 )
+from dray.scheduler.planning.reconcile.update_order import is_store
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.usage_records import UsageRecord
 from dray.views import Task
@@ -79,6 +80,8 @@ def _explain_apart(
         reason = "its constraints or that node's taints exclude it"
     elif list_service_pins(snapshot, key):
         reason = "it stays with its own data; see `dray volume move`"
+    elif is_store(snapshot, key, spec):
+        reason = "a move would empty this store, so rebalancing leaves it where it is"
     elif choice is NodeChoice.RELIEF:
         reason = "it was moved to free memory; see `dray cluster rebalance`"
     elif choice in (NodeChoice.PROJECT_PART, NodeChoice.NO_ROOM):

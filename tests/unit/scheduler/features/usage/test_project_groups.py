@@ -289,3 +289,13 @@ def test_relief_takes_a_small_project_or_the_least_connected_service(neighbours,
     cluster.run(300)
     assert [move.slot.service for move in cluster.moves] == moved
     assert set(_locate(cluster, moved)) == {2}
+
+
+@pytest.mark.parametrize(("down_s", "node"), [(12, 1), (40, 2)])
+def test_a_store_without_a_volume_outlasts_a_short_outage(down_s, node):
+    """Its successor would start empty, while the old container still has the keys."""
+    cluster = UsageCluster(*[10 * GIB] * 2)
+    cluster.deploy(_service("redis"))
+    assert _locate(cluster, ["redis"]) == [1]
+    _lose_first_node(cluster, down_s)
+    assert _locate(cluster, ["redis"]) == [node]
