@@ -23,6 +23,7 @@ from dray.bundle.builder.workspace import BuildError, Workspace
 GLIBC_MINOR: Final = 28  # RHEL 8's
 UNUSED_DIRECTORIES: Final = frozenset(("tests", "include", "_pyinstaller", "f2py", "_examples"))
 UNUSED_SUFFIXES: Final = (".h", ".c", ".cc", ".cpp", ".a", ".pxd", ".pyx", ".pxi", ".exe", ".pyc")
+UNUSED_AWS_SERVICE: Final = re.compile(r"botocore/data/(?!route53/)[^/]+/")  # most of that wheel
 LICENCE_PATH: Final = re.compile(r"[^/]+\.dist-info/(LICEN[CS]E|COPYING|NOTICE)", re.IGNORECASE)
 
 
@@ -81,6 +82,8 @@ def _unpack_wheel(wheel: Path, directory: Path) -> None:
             name = re.sub(r"^[^/]+\.data/(pure|plat)lib/", "", member)
             parts = name.split("/")
             if name.endswith("/") or parts[0].endswith(".data"):  # scripts and man pages
+                continue
+            if UNUSED_AWS_SERVICE.match(name):
                 continue
             if LICENCE_PATH.match(name):
                 write_file(licences.joinpath(*parts[1:]), archive.read(member))
