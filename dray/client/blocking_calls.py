@@ -128,6 +128,7 @@ class BlockingCalls(BlockingCore):
     transfer_volume = wrap_stream(Client.transfer_volume)
     update_cluster = wrap_call(Client.update_cluster)
     update_directory = wrap_call(Client.update_directory)
+    update_entry = wrap_call(Client.update_entry)
     update_node = wrap_call(Client.update_node)
     update_protection = wrap_call(Client.update_protection)
     update_rebalancing = wrap_call(Client.update_rebalancing)

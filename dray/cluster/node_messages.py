@@ -40,6 +40,7 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId, TaskId
 from dray.views.directories import DirectoryCommand, HostPathReport
+from dray.views.entry import EntryConfig, EntryReport, FloatingReport
 from dray.views.images import ImageFetch, ImageIdentity, ImageLookup, ImageQuery
 from dray.views.nodes import Orphan
 from dray.views.storage import DataQuery, SecondServer, StorageQuery, StorageRemoval
@@ -554,6 +555,8 @@ Up: TypeAlias = (
     | IngressReport
     | PortReport
     | LayerReport
+    | EntryReport
+    | FloatingReport
 )
 
 
@@ -1093,6 +1096,7 @@ Down: TypeAlias = (
     | UpgradeOrder
     | ReleaseVolumes
     | AssignmentUnchanged
+    | EntryConfig
 )
 
 GRANT_S: Final = 10.0  # lease duration of a singleton, from the node's request

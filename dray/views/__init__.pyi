@@ -64,6 +64,15 @@ from .directories import LocateDirectoriesResponse as LocateDirectoriesResponse
 from .directories import MirrorState as MirrorState
 from .directories import SendDirectoryResponse as SendDirectoryResponse
 from .directories import UpdateDirectoryResponse as UpdateDirectoryResponse
+from .entry import EntryConfig as EntryConfig
+from .entry import EntryDecision as EntryDecision
+from .entry import EntryNode as EntryNode
+from .entry import EntryReport as EntryReport
+from .entry import EntrySettings as EntrySettings
+from .entry import FloatingAddress as FloatingAddress
+from .entry import FloatingConfig as FloatingConfig
+from .entry import FloatingReport as FloatingReport
+from .entry import ProjectEntry as ProjectEntry
 from .explanations import ExplainServiceResponse as ExplainServiceResponse
 from .explanations import RestartExplanation as RestartExplanation
 from .header import NO_HEADER as NO_HEADER
@@ -83,6 +92,7 @@ from .ingress import GetIngressResponse as GetIngressResponse
 from .ingress import RenewIngressCertificatesResponse as RenewIngressCertificatesResponse
 from .ingress import RouteStatus as RouteStatus
 from .ingress import RouteTraffic as RouteTraffic
+from .ingress import UpdateEntryResponse as UpdateEntryResponse
 from .jobs import Job as Job
 from .jobs import ListJobsResponse as ListJobsResponse
 from .jobs import Run as Run

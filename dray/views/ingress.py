@@ -6,6 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dray.model import IngressRoute, ServiceKey
+from dray.views.entry import EntrySettings
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
@@ -14,6 +15,7 @@ __all__ = [
     "RenewIngressCertificatesResponse",
     "RouteStatus",
     "RouteTraffic",
+    "UpdateEntryResponse",
 ]
 
 
@@ -101,6 +103,19 @@ class GetIngressResponse:
     routes: tuple[RouteStatus, ...] = ()
     authority: bytes = b""
     certificates: tuple[CertificateStatus, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class UpdateEntryResponse:
+    """The settings were stored.
+
+    Attributes:
+        header: The response header.
+        settings: The new settings.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    settings: EntrySettings | None = None
 
 
 @dataclass(frozen=True, slots=True)

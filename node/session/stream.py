@@ -81,6 +81,7 @@ from dray.retry import Backoff
 from dray.tls import Tls, client_channel
 from dray.utils.grpc_text import describe_grpc_failure
 from dray.utils.timeouts import cleanup_timeout
+from dray.views import EntryConfig
 
 MIN_SCHEDULER_VERSION: Final = "0.0.1"  # oldest version of dray that this node can work with
 CONNECT_TIMEOUT_S: Final = 5.0  # for the response to a Hello
@@ -394,6 +395,7 @@ class Session:
 
         The proxy's certificates and keys are dropped too.
         """
+        await self._parts.on_message(EntryConfig())
         await self._parts.on_message(IngressConfig())
         assigned = self._agent.assigned
         if assigned is not None and assigned.assignment.tasks:

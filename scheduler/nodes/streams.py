@@ -64,6 +64,7 @@ from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
 from dray.scheduler.state.core.traffic import TrafficRates
 from dray.scheduler.state.core.warnings import describe_disconnected_node
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import EntryConfig
 
 TICK_PAUSE_FACTOR: Final = 4.0  # pause this many times as long as a tick takes, for large clusters
 TICK_INTERVAL_MAX_S: Final = 0.3
@@ -89,6 +90,7 @@ class NodeConnection:
         self.peer_host = ""  # IP address that the stream comes from
         self.last_config: NodeConfig | None = None
         self.last_ingress_config: IngressConfig | None = None
+        self.last_entry_config: EntryConfig | None = None
         self.upgrade_report: UpgradeReport | None = None
         self.activity = asyncio.Event()  # set by each message of the node, and by the stream's end
         self._outbox = Outbox()
@@ -356,6 +358,13 @@ class NodeStreams:
         link = self._connection_of(node_id)
         if link is not None and link.last_ingress_config != config:
             link.last_ingress_config = config
+            link.put(config)
+
+    def send_entry_config(self, node_id: NodeId, config: EntryConfig) -> None:
+        """Send a node its entry configuration, if it differs from the last one on its stream."""
+        link = self._connection_of(node_id)
+        if link is not None and link.last_entry_config != config:
+            link.last_entry_config = config
             link.put(config)
 
     def get_upgrade_report(self, node_id: NodeId) -> UpgradeReport | None:

@@ -22,6 +22,7 @@ Rules
 from collections import abc as _abc
 from dray.api.v1 import backup_pb2 as _backup_pb2
 from dray.api.v1 import directories_pb2 as _directories_pb2
+from dray.api.v1 import entry_pb2 as _entry_pb2
 from dray.api.v1 import node_pb2 as _node_pb2
 from dray.api.v1 import spec_pb2 as _spec_pb2
 from dray.api.v1 import state_pb2 as _state_pb2
@@ -10613,6 +10614,84 @@ class GetIngressResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetIngressResponse: _TypeAlias = GetIngressResponse  # noqa: Y015
+
+@_typing.final
+class UpdateEntryRequest(_message.Message):
+    """Changes the settings of the entry nodes; what is absent stays."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    HEALTH_PORT_FIELD_NUMBER: _builtins.int
+    ADDED_ADDRESSES_FIELD_NUMBER: _builtins.int
+    REMOVED_ADDRESSES_FIELD_NUMBER: _builtins.int
+    health_port: _builtins.int
+    """The TCP port of every node's health URL; 0: none."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """Write options."""
+
+    @_builtins.property
+    def added_addresses(self) -> _containers.RepeatedCompositeFieldContainer[_entry_pb2.FloatingAddress]:
+        """Floating addresses to add or replace."""
+
+    @_builtins.property
+    def removed_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Floating addresses to remove."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        health_port: _builtins.int | None = ...,
+        added_addresses: _abc.Iterable[_entry_pb2.FloatingAddress] | None = ...,
+        removed_addresses: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_health_port", b"_health_port", "header", b"header", "health_port", b"health_port", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_health_port", b"_health_port", "added_addresses", b"added_addresses", "header", b"header", "health_port", b"health_port", "removed_addresses", b"removed_addresses", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__health_port: _TypeAlias = _typing.Literal["health_port"]  # noqa: Y015
+    _WhichOneofArgType__health_port: _TypeAlias = _typing.Literal["_health_port", b"_health_port"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__health_port) -> _WhichOneofReturnType__health_port | None: ...
+
+Global___UpdateEntryRequest: _TypeAlias = UpdateEntryRequest  # noqa: Y015
+
+@_typing.final
+class UpdateEntryResponse(_message.Message):
+    """The settings were stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def settings(self) -> _entry_pb2.EntrySettings:
+        """The new settings."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        settings: _entry_pb2.EntrySettings | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateEntryResponse: _TypeAlias = UpdateEntryResponse  # noqa: Y015
 
 @_typing.final
 class CertificateStatus(_message.Message):

@@ -705,6 +705,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RenewIngressCertificatesRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RenewIngressCertificatesResponse.FromString,
                 _registered_method=True)
+        self.UpdateEntry = channel.unary_unary(
+                '/dray.api.v1.ClusterService/UpdateEntry',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateEntryRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateEntryResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServiceServicer(object):
@@ -1660,6 +1665,13 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def UpdateEntry(self, request, context):
+        """Changes how visitors are sent to the entry nodes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -2332,6 +2344,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RenewIngressCertificates,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RenewIngressCertificatesRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RenewIngressCertificatesResponse.SerializeToString,
+            ),
+            'UpdateEntry': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateEntry,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateEntryRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateEntryResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -5953,6 +5970,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/RenewIngressCertificates',
             dray_dot_api_dot_v1_dot_cluster__pb2.RenewIngressCertificatesRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RenewIngressCertificatesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateEntry(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/UpdateEntry',
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateEntryRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateEntryResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -339,6 +339,8 @@ class ClusterServiceStub:
     """Says which host names lead to which services, and how their certificates are."""
     RenewIngressCertificates: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RenewIngressCertificatesRequest, _cluster_pb2.RenewIngressCertificatesResponse]
     """Makes the leader order certificates now, whatever their back-off or remaining validity."""
+    UpdateEntry: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateEntryRequest, _cluster_pb2.UpdateEntryResponse]
+    """Changes how visitors are sent to the entry nodes."""
 
 @_typing.type_check_only
 class ClusterServiceAsyncStub(ClusterServiceStub):
@@ -635,6 +637,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Says which host names lead to which services, and how their certificates are."""
     RenewIngressCertificates: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RenewIngressCertificatesRequest, _cluster_pb2.RenewIngressCertificatesResponse]  # type: ignore[assignment]
     """Makes the leader order certificates now, whatever their back-off or remaining validity."""
+    UpdateEntry: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateEntryRequest, _cluster_pb2.UpdateEntryResponse]  # type: ignore[assignment]
+    """Changes how visitors are sent to the entry nodes."""
 
 class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     """Served by every scheduler, for users."""
@@ -1732,5 +1736,13 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RenewIngressCertificatesResponse, _abc.Awaitable[_cluster_pb2.RenewIngressCertificatesResponse]]:
         """Makes the leader order certificates now, whatever their back-off or remaining validity."""
+
+    @_abc_1.abstractmethod
+    def UpdateEntry(
+        self,
+        request: _cluster_pb2.UpdateEntryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.UpdateEntryResponse, _abc.Awaitable[_cluster_pb2.UpdateEntryResponse]]:
+        """Changes how visitors are sent to the entry nodes."""
 
 def add_ClusterServiceServicer_to_server(servicer: ClusterServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

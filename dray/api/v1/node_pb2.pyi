@@ -24,6 +24,7 @@ Rules
 from collections import abc as _abc
 from dray.api.v1 import backup_pb2 as _backup_pb2
 from dray.api.v1 import directories_pb2 as _directories_pb2
+from dray.api.v1 import entry_pb2 as _entry_pb2
 from dray.api.v1 import replication_pb2 as _replication_pb2
 from dray.api.v1 import spec_pb2 as _spec_pb2
 from dray.api.v1 import state_pb2 as _state_pb2
@@ -332,6 +333,8 @@ class SessionRequest(_message.Message):
     INGRESS_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
     LAYERS_FIELD_NUMBER: _builtins.int
+    ENTRY_FIELD_NUMBER: _builtins.int
+    FLOATING_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the node belongs to; empty only in the Hello of a node that has not joined
     one yet.
@@ -408,6 +411,14 @@ class SessionRequest(_message.Message):
     def layers(self) -> Global___LayerReport:
         """Which tasks keep a database in their containers."""
 
+    @_builtins.property
+    def entry(self) -> _entry_pb2.EntryReport:
+        """Its state as an entry node."""
+
+    @_builtins.property
+    def floating(self) -> _entry_pb2.FloatingReport:
+        """Which floating addresses it has."""
+
     def __init__(
         self,
         *,
@@ -430,12 +441,14 @@ class SessionRequest(_message.Message):
         ingress: Global___IngressReport | None = ...,
         ports: Global___PortReport | None = ...,
         layers: Global___LayerReport | None = ...,
+        entry: _entry_pb2.EntryReport | None = ...,
+        floating: _entry_pb2.FloatingReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "layers", b"layers", "message", b"message", "orphans", b"orphans", "pong", b"pong", "ports", b"ports", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "entry", b"entry", "evidence", b"evidence", "faults", b"faults", "floating", b"floating", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "layers", b"layers", "message", b"message", "orphans", b"orphans", "pong", b"pong", "ports", b"ports", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "layers", b"layers", "message", b"message", "orphans", b"orphans", "pong", b"pong", "ports", b"ports", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "entry", b"entry", "evidence", b"evidence", "faults", b"faults", "floating", b"floating", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "layers", b"layers", "message", b"message", "orphans", b"orphans", "pong", b"pong", "ports", b"ports", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade", "kept_volumes", "ingress", "ports", "layers"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade", "kept_volumes", "ingress", "ports", "layers", "entry", "floating"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -1553,6 +1566,7 @@ class SessionResponse(_message.Message):
     UPGRADE_FIELD_NUMBER: _builtins.int
     RELEASE_VOLUMES_FIELD_NUMBER: _builtins.int
     ASSIGNMENT_UNCHANGED_FIELD_NUMBER: _builtins.int
+    ENTRY_FIELD_NUMBER: _builtins.int
     SENT_UNIX_S_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the scheduler serves. A node of another one ends the stream."""
@@ -1634,6 +1648,10 @@ class SessionResponse(_message.Message):
     def assignment_unchanged(self) -> Global___AssignmentUnchanged:
         """The node should run what it holds; only sent if its Hello has an `assignment_digest`."""
 
+    @_builtins.property
+    def entry(self) -> _entry_pb2.EntryConfig:
+        """What the node does for visitors."""
+
     def __init__(
         self,
         *,
@@ -1656,13 +1674,14 @@ class SessionResponse(_message.Message):
         upgrade: Global___UpgradeOrder | None = ...,
         release_volumes: Global___SessionResponse.ReleaseVolumes | None = ...,
         assignment_unchanged: Global___AssignmentUnchanged | None = ...,
+        entry: _entry_pb2.EntryConfig | None = ...,
         sent_unix_s: _builtins.float = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "assignment_unchanged", b"assignment_unchanged", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "release_volumes", b"release_volumes", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "assignment_unchanged", b"assignment_unchanged", "config", b"config", "entry", b"entry", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "release_volumes", b"release_volumes", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "assignment_unchanged", b"assignment_unchanged", "cluster_id", b"cluster_id", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "release_volumes", b"release_volumes", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "sent_unix_s", b"sent_unix_s", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "assignment_unchanged", b"assignment_unchanged", "cluster_id", b"cluster_id", "config", b"config", "entry", b"entry", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "release_volumes", b"release_volumes", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "sent_unix_s", b"sent_unix_s", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "not_leader", "refused", "assignment", "specs", "ping", "config", "open_relay", "resync", "remove_orphans", "remove_volumes", "rejoin", "grants", "ingress", "upgrade", "release_volumes", "assignment_unchanged"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "not_leader", "refused", "assignment", "specs", "ping", "config", "open_relay", "resync", "remove_orphans", "remove_volumes", "rejoin", "grants", "ingress", "upgrade", "release_volumes", "assignment_unchanged", "entry"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 

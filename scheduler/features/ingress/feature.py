@@ -17,6 +17,7 @@ from dray.scheduler.features.ingress.config_push import proxy_nodes, push_proxy_
 from dray.scheduler.features.ingress.core.attempts import list_certificate_symptoms
 from dray.scheduler.features.ingress.core.renewal_requests import request_renewal
 from dray.scheduler.features.ingress.dns_records import DnsRecords
+from dray.scheduler.features.ingress.entry.handlers import EntryHandlers
 from dray.scheduler.planning.reconcile.inputs.task_index import TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import acme_settings, route_statuses
@@ -118,5 +119,10 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
 
 
 INGRESS: Final = Feature(
-    handlers=(IngressHandlers,), leader_loops=_list_leader_loops, checks=_list_checks
+    handlers=(
+        IngressHandlers,
+        EntryHandlers,
+    ),
+    leader_loops=_list_leader_loops,
+    checks=_list_checks,
 )

@@ -81,7 +81,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_
 from dray.scheduler.planning.wall_clock import UNSET_CLOCK
 from dray.scheduler.state.core.traffic import TrafficAggregator
 from dray.utils.sharded_map import ShardedMap
-from dray.views import HostPathReport, Orphan, SecondServer
+from dray.views import EntryReport, FloatingReport, HostPathReport, Orphan, SecondServer
 
 WARMUP_ALL_CONNECTED_S: Final = (
     0.5  # earliest verdict of a new leader, if all nodes are accounted for
@@ -143,6 +143,8 @@ class _NodeState:
     ingress_error: str = ""
     service_ports: Mapping[ServiceKey, ServicePorts] | None = None
     busy_ports: tuple[str, ...] = ()
+    entry: EntryReport | None = None
+    floating: FloatingReport | None = None
     pulls: tuple[PullProgress, ...] = ()
     decode_error: str = ""
     lease_granted_at_s: float = 0.0
@@ -188,6 +190,8 @@ class _NodeState:
                 ingress_error=self.ingress_error,
                 service_ports=self.service_ports,
                 busy_ports=self.busy_ports,
+                entry=self.entry,
+                floating=self.floating,
                 unreadable_report_error=self.decode_error,
                 assignment_rejection=self.assignment_refusal,
                 singleton_lease_expiry_unix_s=self.lease_expires_unix_s,
@@ -282,6 +286,7 @@ class Observations:
         # It may have returned with an older release.
         node.kept_volumes = node.service_ports = node.cached_observation = None
         node.busy_ports = node.layers = ()
+        node.entry = node.floating = None
         node.is_catching_up = bool(node.tasks)
         self._lease_requested_at_s.pop(hello.node.node_id, None)
         self._forget_reporter(hello.node.node_id)
@@ -442,6 +447,12 @@ class Observations:
             case PortReport():
                 node.service_ports = {item.service: item for item in message.services}
                 node.busy_ports = message.busy_ports
+                return True
+            case EntryReport():
+                node.entry = message
+                return True
+            case FloatingReport():
+                node.floating = message
                 return True
             case KeptVolumeReport():
                 node.kept_volumes, node.cached_observation = message, None

@@ -28,6 +28,7 @@ from dray.cluster.node_messages import (
 )
 from dray.cluster.upgrades import UpgradeOrder
 from dray.model import ServiceRevision, TaskSpecEntry
+from dray.views import EntryConfig
 
 UNSENT_MESSAGES_MAX: Final = 256  # a node that leaves more of them unread is disconnected
 PUSH_SPECS_MAX: Final = 12  # of at most 256 KiB each: below the 4 MiB of a message
@@ -55,7 +56,10 @@ class Outbox:
         Returns:
             False: there are `UNSENT_MESSAGES_MAX` already, since the node does not read.
         """
-        if isinstance(message, NodeConfig | IngressConfig | Resync | UpgradeOrder | ReleaseVolumes):
+        if isinstance(
+            message,
+            NodeConfig | IngressConfig | EntryConfig | Resync | UpgradeOrder | ReleaseVolumes,
+        ):
             self._messages = deque(
                 queued for queued in self._messages if type(queued) is not type(message)
             )

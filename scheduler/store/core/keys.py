@@ -36,7 +36,7 @@ from dray.scheduler.store.core.volume_records import (
     ProtectionRecord,
 )
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
-from dray.views import Reboot, Silence, Takeover, Upgrade, User
+from dray.views import EntryDecision, EntrySettings, Reboot, Silence, Takeover, Upgrade, User
 
 KEY_ROOT: Final = "/dray/v1/"
 CA_KEY: Final = KEY_ROOT + "authority"
@@ -58,6 +58,8 @@ REBALANCING_STATUS_KEY: Final = KEY_ROOT + "status/moves"
 SEALING_KEYS_KEY: Final = KEY_ROOT + "sealing"
 UPGRADE_KEY: Final = KEY_ROOT + "upgrade"
 REBOOT_KEY: Final = KEY_ROOT + "reboot"
+ENTRY_KEY: Final = KEY_ROOT + "entry"
+ENTRY_DECISION_KEY: Final = KEY_ROOT + "status/entry"
 WEB_KEY: Final = KEY_ROOT + "web"
 KEY_NUMBER_MAX: Final = 9_999_999_999  # ten digits: a revision a second lasts for 300 years
 EVENT_SLOT_MAX: Final = 99_999  # five digits: the ring of events has 10,000 by default
@@ -143,6 +145,8 @@ class KeyKind(enum.Enum):
     REBALANCING = "rebalancing", 0, records.RebalancingRecord, "rebalancing"
     REBALANCING_STATUS = "status/moves", 0, records.MovesRecord, "moves"
     INGRESS_KEY = "ingress-keys", 1, records.IngressKey, "ingress_keys"
+    ENTRY = "entry", 0, EntrySettings, "entry"
+    ENTRY_DECISION = "status/entry", 0, EntryDecision, "entry_decision"
     UPGRADE = "upgrade", 0, Upgrade, "upgrade"
     REBOOT = "reboot", 0, Reboot, "reboot"
     WEB = "web", 0, WebRecord, "web"

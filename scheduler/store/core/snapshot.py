@@ -59,7 +59,7 @@ from dray.scheduler.store.core.volume_records import (
     ProtectionRecord,
 )
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
-from dray.views import Reboot, Silence, Takeover, Upgrade, User
+from dray.views import EntryDecision, EntrySettings, Reboot, Silence, Takeover, Upgrade, User
 
 _Key = TypeVar("_Key")
 
@@ -201,6 +201,8 @@ class Snapshot:
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
     protection: ProtectionRecord | None = None
+    entry: EntrySettings | None = None
+    entry_decision: EntryDecision | None = None
 
     def service_revision(self, key: ServiceKey, revision: ServiceRevision) -> ServiceRecord | None:
         """Return a revision of a service, the newest or an older one; None: it is not kept."""

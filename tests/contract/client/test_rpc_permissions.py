@@ -77,7 +77,7 @@ TABLE = {
     "ReadComposeFile StartTakeover EndTakeover": "admin",
     "SetBackupTarget RemoveBackupTarget BackUpCluster": "admin",
     "SetAlertTarget RemoveAlertTarget TestAlertTarget": "admin",
-    "UploadBundle StartUpgrade UpdateWeb": "admin",
+    "UploadBundle StartUpgrade UpdateWeb UpdateEntry": "admin",
     "CreateWebLink": USERS,
     "RemoveWebSessions": f"{USERS} {KEYS}",
     "GetWebSession": SESSIONS,

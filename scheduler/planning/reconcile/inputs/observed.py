@@ -26,7 +26,7 @@ from dray.model import (
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
 from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
-from dray.views import HostPathReport, SecondServer
+from dray.views import EntryReport, FloatingReport, HostPathReport, SecondServer
 
 _CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 
@@ -72,6 +72,8 @@ class NodeObservation:
         ingress_error: Why its proxy rejects newer routes; empty: it rejects none.
         service_ports: The ports in its table; None: it does not report them.
         busy_ports: Ports that a service wants, and another program keeps holding.
+        entry: Its state as an entry node; None: it has not reported it.
+        floating: Its floating addresses; None: it has not reported them.
         layers: Its tasks whose containers hold a database, or cannot be inspected.
         unreadable_volumes: Those of `volumes` whose files its storage pool cannot provide.
         adopted_volumes: Those of `volumes` that are adopted, and whether a removal releases each.
@@ -116,6 +118,8 @@ class NodeObservation:
         default_factory=dict
     )
     unused_volumes: frozenset[str] = frozenset()
+    entry: EntryReport | None = None
+    floating: FloatingReport | None = None
 
     @property
     def is_shutting_down(self) -> bool:

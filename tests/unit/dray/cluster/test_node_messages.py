@@ -66,7 +66,7 @@ from dray.model import (
     StoreRevision,
 )
 from dray.names import SchedulerId, id_bytes
-from dray.views import Orphan
+from dray.views import EntryConfig, EntryReport, FloatingReport, Orphan
 from tests.support.builders import (
     CLUSTER_ID,
     EPOCH,
@@ -91,6 +91,8 @@ UPS: dict[str, Up] = {
     "orphans": OrphanReport((Orphan(task_id(1)),)),
     "volumes": VolumeReport(False, (NodeVolume("shop", "data", "shop_data"),), ("x",)),
     "layers": LayerReport((TaskLayer(task_id(1), (LayerDatabase("/a.db", "SQLite", True),)),)),
+    "entry": EntryReport(True, 8404, True),
+    "floating": FloatingReport(("192.0.2.9",)),
     "kept_volumes": KeptVolumeReport((NodeVolume("shop", "data", "shop_data"),)),
     "ingress": IngressReport((LoadedRoutes(ServiceKey("shop", "web"), b"digest"),), "no"),
     "ports": PortReport(
@@ -118,6 +120,7 @@ DOWNS: dict[str, Down] = {
     "remove_orphans": RemoveOrphans((task_id(1),)),
     "remove_volumes": RemoveVolumes("shop", ("shop_data",)),
     "release_volumes": ReleaseVolumes(("shop_data",)),
+    "entry": EntryConfig(True, True, 8404),
     "ingress": IngressConfig(
         (IngressTarget(ServiceKey("shop", "web"), "", IngressRoute("a.test", 80)),),
         (IngressCertificate(b"chain", b"key"),),

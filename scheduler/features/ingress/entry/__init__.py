@@ -1,0 +1,1 @@
+"""Decides which nodes receive visitors, and withdraws a node before its proxy stops."""
