@@ -207,6 +207,12 @@ class Runner:
                 if state.step != operation.step:
                     state = _StepState(operation.step, term.clock.monotonic_s())
                     self.report_of(operation_id).progress = None
+                    term.environment.log.info(
+                        "volume operation step",
+                        kind=operation.kind,
+                        volume=pins[0].volume,
+                        step=operation.step,
+                    )
                 await self._take_step(pins, operation, state)
             except DrayError:  # the store does not respond, or the term ends
                 await term.clock.sleep(SLOW_POLL_INTERVAL_S)
