@@ -41,19 +41,32 @@ async def _stop_containers(node: Node, stop: HostShutdownKind) -> None:
     """Hand over what can move, stop the other containers, and replicate their last writes."""
     node.log.info("the host is shutting down: stopping its containers", reason=stop.name)
     node.is_stopping_containers = True
+    is_reboot = stop is HostShutdownKind.RESTART
     async with extend_stop_timeout():
         await _run_with_timeout(_request_handover(node))
         if node.handover.is_requested and not await node.handover.wait():
             node.log.warning("no leader has completed the handover of the replicated volumes")
+        elif is_reboot:
+            await node.session.wait_for_leader()  # while the containers still serve
+        has_leader = node.session.connection is not None
+        has_stopped_all = True
         try:
             await node.agent.stop_all_containers()
         except DrayError as error:
+            has_stopped_all = False
             node.log.warning("not all containers were stopped", error=str(error))
+        if is_reboot:
+            node.session.announce_reboot()
+            if not has_leader and node.session.connection is None:
+                return  # as on the only manager, where any wait would prolong the outage
         await _run_with_timeout(_request_last_snapshots(node))
-        if stop is HostShutdownKind.RESTART:
-            await node.session.announce_reboot()
+        if is_reboot:
+            await node.session.wait_for_leader()
         if behind := await node.replicas.last_snapshots.wait():
             node.log.warning("replicas may lack the last writes", volume=", ".join(behind))
+        elif has_stopped_all and node.awaits_last_snapshots:
+            # If the shutdown hangs, further renewals would count as time in which it wrote.
+            await node.fence.stop()
 
 
 async def _run_with_timeout(request: Coroutine[None, None, None]) -> None:

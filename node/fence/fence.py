@@ -90,6 +90,7 @@ class Fence:
         self._may_have_leases = asyncio.Event()
         self._assign_lock = asyncio.Lock()
         self._start_lock = asyncio.Lock()
+        self._is_stopped = False
         self._stop_signals: dict[str, int] | None = None  # None: the process keeps its own
 
     async def assign(self, assignment: LeaseAssignment) -> tuple[LeaseState, ...]:
@@ -134,6 +135,13 @@ class Fence:
                     self._log.warning("cannot run the volume fence", error=str(error))
                 last_error = str(error)
             await self._clock.sleep(SUPERVISION_INTERVAL_S)
+
+    async def stop(self) -> None:
+        """Give up all leases until the next daemon starts. No container may be running."""
+        async with self._start_lock:
+            self._is_stopped = True
+            with contextlib.suppress(DrayError):  # it then ends with the host
+                await asyncio.to_thread(kill_process, self._files)
 
     async def find_expiring(self, volumes: Collection[str]) -> str:
         """Return the first of these volumes on which no container may start; empty: none.
@@ -200,6 +208,8 @@ class Fence:
             Unavailable: It does not start.
         """
         async with self._start_lock:
+            if self._is_stopped:
+                return
             # Twice: a timeout may also mean that this daemon was stalled.
             if await self._is_process_current() or await self._is_process_current():
                 return

@@ -658,12 +658,12 @@ class Session:
                         return
                     await tasks.reports_changed.wait(number)
 
-    async def announce_reboot(self) -> None:
-        """Make the goodbye announce a host reboot; return once there is a leader.
-
-        The leader may have run on this host. Returns after `LEADER_WAIT_TIMEOUT_S` in any case.
-        """
+    def announce_reboot(self) -> None:
+        """Make the goodbye announce a host reboot."""
         self._goodbye_kind = GoodbyeKind.REBOOT
+
+    async def wait_for_leader(self) -> None:
+        """Wait up to `LEADER_WAIT_TIMEOUT_S` for a leader; the last one may have run here."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEADER_WAIT_TIMEOUT_S):
                 while self.connection is None and not self._is_leaving:

@@ -149,7 +149,11 @@ class _Round:
         if replica and await self._accept_replica(compare, on_source):
             self._note_warning(on_source)
             return replica.snapshot_id
-        snapshot_id = name_snapshot(self._holder_id, self._term.environment.random_bytes(8).hex())
+        snapshot_id = name_snapshot(
+            self._holder_id,
+            self._term.environment.random_bytes(8).hex(),
+            is_final=_is_shutting_down(self._term.view(), self._group),
+        )
         report = await self._source.execute(
             replace(inspect, action=ReplicaAction.SNAPSHOT, snapshot_id=snapshot_id)
         )

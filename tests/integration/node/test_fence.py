@@ -184,3 +184,13 @@ async def test_the_fence_process_starts_with_the_first_lease_and_exits_without_a
             await asyncio.sleep(0.02)
     with pytest.raises(DrayError, match="outdated"):
         await nodes.fence("witness").assign(nodes.witnessed)
+
+
+async def test_a_fence_that_a_shutdown_has_stopped_stays_stopped(nodes: FencedNodes) -> None:
+    """A late assignment from the leader does not start it again."""
+    fence = nodes.fence("witness")
+    await fence.assign(nodes.witnessed)
+    await fence.stop()
+    with pytest.raises(DrayError, match="did not confirm"):
+        await fence.assign(nodes.witnessed)
+    assert await nodes.pid("witness") is None

@@ -11,7 +11,8 @@ from dray.cluster.replication import PoolSnapshot, ReplicaReport
 from dray.model import JOB_KINDS, AttemptState, EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.delays import find_start_delay_s
-from dray.scheduler.features.volumes.core.snapshots import find_replica
+from dray.scheduler.features.volumes.core.leases import find_lease_duration_s
+from dray.scheduler.features.volumes.core.snapshots import find_replica, is_final_snapshot
 from dray.scheduler.planning.reconcile.data.copies import (
     current_copy,
     is_copy_gone,
@@ -39,6 +40,7 @@ from dray.scheduler.store.core.volume_records import LostWrites, ReplicaPromotio
 from dray.units import format_duration
 
 PROMOTIONS_MAX: Final = 16
+LEASE_RELEASE_S: Final = 10.0  # from a shutdown's final snapshot until its node stops renewing
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +170,6 @@ def choose_takeover(
     # A volume that is yet to be converted back still has its replicas.
     if not all(volume.state.is_pooled for volume in group.volumes):
         return explain_immovable(group) or "it has no replica"
-    stopped_s = _limit_stopped_s(view, group, stopped_s)
     takeovers, reasons = [], []
     for node_id, report in reports.items():
         replica = find_replica(group.volumes, report)
@@ -177,7 +178,7 @@ def choose_takeover(
         elif reason := view.explain_unsuitable(group, node_id, with_sidecars=False):
             reasons.append(reason)
         else:
-            loss_max_s = None if stopped_s is None else max(0.0, replica.age_s - stopped_s)
+            loss_max_s = _find_loss_max_s(view, group, replica, stopped_s)
             takeovers.append(Takeover(node_id, replica, loss_max_s, view.now_unix_s))
     if takeovers:
         return min(takeovers, key=lambda takeover: takeover.snapshot.age_s)
@@ -187,16 +188,20 @@ def choose_takeover(
     return "; ".join(reasons) or "it has no replica"
 
 
-def _limit_stopped_s(
-    view: ReplicationView, group: VolumeGroup, stopped_s: float | None
+def _find_loss_max_s(
+    view: ReplicationView, group: VolumeGroup, replica: PoolSnapshot, stopped_s: float | None
 ) -> float | None:
-    """Return for how long nothing has written: a host whose fence died wrote while it was up."""
+    """Return how many seconds of writes a replica may lack; None: the old node may still write."""
     if stopped_s is None or is_host_up(view, group):
         return None
+    # A node that had booted again would have renewed its lease long after its final snapshot.
+    renewed_after_s = replica.age_s - stopped_s - find_lease_duration_s(group)
+    has_shut_down = is_final_snapshot(replica.snapshot_id) and renewed_after_s <= LEASE_RELEASE_S
     node = view.observed.nodes.get(group.node_id)
-    if node is None or not node.host_silent_since_unix_s:
-        return stopped_s
-    return min(stopped_s, view.seconds_since(node.host_silent_since_unix_s))
+    if node is not None and node.host_silent_since_unix_s and not has_shut_down:
+        # If its fence died, the host wrote for as long as it was up.
+        stopped_s = min(stopped_s, view.seconds_since(node.host_silent_since_unix_s))
+    return max(0.0, replica.age_s - stopped_s)
 
 
 def explain_excess_loss(view: ReplicationView, group: VolumeGroup, takeover: Takeover) -> str:

@@ -24,15 +24,21 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
 
 RELEASE_PREFIX: Final = "release"  # of snapshots from before a deployment, which no round removes
+_FINAL_SUFFIX: Final = "final"
 _HOLDER_CHARS: Final = 12
 
 # A cluster that was restored from an old backup may have forgotten a volume that nobody removed.
 UNKNOWN_REPLICA_TTL_S: Final = 7 * 86_400.0
 
 
-def name_snapshot(holder: NodeId, unique: str) -> str:
+def name_snapshot(holder: NodeId, unique: str, *, is_final: bool = False) -> str:
     """Return the id of a snapshot for one holder. Each has its own, so none waits for another."""
-    return f"{holder[-_HOLDER_CHARS:]}-{unique}"
+    return f"{holder[-_HOLDER_CHARS:]}-{unique}{_FINAL_SUFFIX if is_final else ''}"
+
+
+def is_final_snapshot(snapshot_id: str) -> bool:
+    """Return whether a snapshot was taken after a host's shutdown had stopped its containers."""
+    return snapshot_id.endswith(_FINAL_SUFFIX)
 
 
 def name_diverged_suffix(generation: int) -> str:

@@ -187,6 +187,13 @@ def test_the_data_loss_bound_extends_until_the_host_went_silent(silent_s, loss_s
     assert take_over(view, 280.0, n2=300.0).loss_max_s == loss_s
 
 
+@pytest.mark.parametrize(("stopped_s", "loss_s"), [(288.0, 12.0), (200.0, 297.0)])
+def test_a_hung_shutdown_does_not_count_as_time_with_writes(stopped_s, loss_s) -> None:
+    """It does count if the node has renewed its lease later, because it may have booted."""
+    view = lose(protected(), is_host_up=False, host_silent_since_unix_s=NOW_S - 3.0)
+    assert take_over(view, stopped_s, n2_final=300.0).loss_max_s == loss_s
+
+
 # ---- anonymous volumes
 
 
