@@ -527,7 +527,9 @@ class Agent:
 
     async def hold_for_successor(self, state: TaskState) -> bool:
         """Make a stopping task's new connections wait, if a successor follows; return whether."""
-        return await self._holder.hold_before_stop(self.get_attempt_spec(state), state)
+        work = self.get_attempt_spec(state)
+        await self._holder.wait_for_stopping_clients(work, self.get_attempt_spec)
+        return await self._holder.hold_before_stop(work, state)
 
     def has_lease_expired(self, task_id: TaskId) -> bool:
         """Return whether a singleton was killed because its lease expired."""

@@ -21,18 +21,22 @@ from dray.node.agent.core.held_connections import (
     HOLD_TIMEOUT_S,
     StandIn,
     has_waiting_clients,
+    is_client_of,
     make_stand_in,
     review_stand_in,
 )
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.task_table import TaskTable
-from dray.node.core.usable_endpoints import is_ready
+from dray.node.core.usable_endpoints import is_ready, is_service_ready
 from dray.node.interfaces import NodeNetwork, ViewSource
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal
+from dray.utils.polling import poll
 
 POLL_INTERVAL_S: Final = 0.2
 FIRST_REQUEST_S: Final = 0.2  # for the last accepted clients to send their request
+CLIENT_POLL_INTERVAL_S: Final = 0.05
+CLIENT_STOP_TIMEOUT_S: Final = 30.0  # half of what a volume operation allows beyond grace periods
 WITHDRAWAL_S: Final = 5.0  # until no node leads to a withdrawn stand-in any more
 
 
@@ -57,6 +61,25 @@ class ConnectionHolder:
         self._starting: dict[TaskId, tuple[TaskState, float]] = {}  # with the deadline
         self._written: tuple[frozenset[str], frozenset[str]] = (frozenset(), frozenset())
         self._added = ChangeSignal()
+
+    async def wait_for_stopping_clients(
+        self, work: AttemptSpec, get_spec: Callable[[TaskState], AttemptSpec]
+    ) -> None:
+        """Keep a stopping server open until the clients that pause with it have exited.
+
+        Otherwise their last requests would wait for its successor, and use up their grace period.
+        """
+
+        def is_awaited(state: TaskState) -> bool:
+            return (
+                state.state is AttemptState.STOPPING
+                and is_client_of(get_spec(state).spec_entry, work.spec_entry)
+                and not is_service_ready(self._gossip.view(), state.slot.service_key)
+            )
+
+        async for _ in poll(self._clock, CLIENT_POLL_INTERVAL_S, CLIENT_STOP_TIMEOUT_S):
+            if not _is_held(work) or not any(map(is_awaited, self._tasks.states.values())):
+                return
 
     async def hold_before_stop(self, work: AttemptSpec, state: TaskState) -> bool:
         """Hold a stopping server's new connections if a successor follows; return whether."""

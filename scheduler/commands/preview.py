@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from dray.convert.fields import LIST_ITEMS_MAX
 from dray.model import NO_EPOCH, ServiceKey, SlotKey
 from dray.names import NodeId
-from dray.scheduler.planning.placement import PlacementResult, UnplacedSlots
+from dray.scheduler.planning.placement import UnplacedSlots
 from dray.scheduler.planning.reasons import Awaited, DependencyWait
 from dray.scheduler.planning.rebalance import (
     plan_allowed_moves,
@@ -178,7 +178,7 @@ class DryRunPlanner:
             if project in ("", move.slot.project) and only in (None, move.slot.service_key)
         )
         return PlanPreview(
-            (*_planned_actions(after, plan, planned.placement, only), *drain_moves),
+            (*_planned_actions(after, plan, planned, only), *drain_moves),
             tuple(
                 _explain_unplaced(group_refusal, nodes.get(group_refusal.slots[0], ()))
                 for group_refusal in unplaced
@@ -237,12 +237,16 @@ def _slots_by_node(snapshot: Snapshot) -> dict[tuple[NodeId, ServiceKey], list[S
 
 
 def _planned_actions(
-    snapshot: Snapshot, plan: Plan, placement: PlacementResult, only: ServiceKey | None
+    snapshot: Snapshot, plan: Plan, round_plan: RoundPlan, only: ServiceKey | None
 ) -> tuple[PlannedAction, ...]:
     names = {node_id: record.name for node_id, record in snapshot.nodes.items()}
-    target_nodes: dict[SlotKey, str] = {
-        placed.slot: names.get(placed.node_id, "") for placed in placement.placed
+    targets = {
+        action.slot: round_plan.target_by_slot[action.slot]
+        for action in plan.actions
+        if action.reason is ActionReason.NODE_DRAINED and action.slot in round_plan.target_by_slot
     }
+    targets |= {placed.slot: placed.node_id for placed in round_plan.placement.placed}
+    target_nodes = {slot: names.get(node_id, "") for slot, node_id in targets.items()}
     return tuple(
         planned
         for action in plan.actions

@@ -11,7 +11,16 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.model import Endpoint, FactView, ServiceFacts, ServiceKey, SlotKey
+from dray.data.databases import has_database_files, is_store_or_broker
+from dray.model import (
+    DependencyCondition,
+    Endpoint,
+    FactView,
+    ServiceFacts,
+    ServiceKey,
+    SlotKey,
+    TaskSpecEntry,
+)
 from dray.names import NodeId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import TaskState
@@ -36,6 +45,22 @@ class StandIn:
     settings: ServiceFacts
     began_at_s: float
     assigned_at_s: float
+
+
+def is_client_of(client: TaskSpecEntry, server: TaskSpecEntry) -> bool:
+    """Return whether a service probably needs another one to finish its requests."""
+    if client.service.project != server.service.project:
+        return False
+    if any(dependency.service == server.service.service for dependency in client.depends_on):
+        return True
+    # A guess about a server that needs other servers could make them all wait for each other.
+    needs_only_jobs = all(d.condition is DependencyCondition.COMPLETED for d in server.depends_on)
+    return needs_only_jobs and _is_store(server) and not _is_store(client)
+
+
+def _is_store(entry: TaskSpecEntry) -> bool:
+    container = entry.template.container
+    return has_database_files(container) or is_store_or_broker(container, ())
 
 
 def make_stand_in(state: TaskState, view: FactView, now_s: float) -> StandIn | None:

@@ -20,6 +20,7 @@ from dray.model import (
 from dray.names import NodeId
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reasons import Reason
+from dray.scheduler.planning.reconcile.data.handovers import list_preparing_moves
 from dray.scheduler.planning.reconcile.data.project_groups import (
     list_awaited_members,
     list_service_pins,
@@ -121,22 +122,32 @@ def _is_sole_store_without_data(context: PlanningContext, key: ServiceKey) -> bo
     return not list_service_pins(context.snapshot, key)
 
 
-def awaits_data_destination(context: PlanningContext, key: ServiceKey, node_id: NodeId) -> bool:
-    """Return whether a service stays on a drained node until its project's data has a destination.
+def awaits_handover(
+    context: PlanningContext, key: ServiceKey, node_id: NodeId, *, stops_first: bool
+) -> bool:
+    """Return whether a service stays on a drained node for the move of its project's data.
 
-    That is not known in advance with several replicas, or in a rolling reboot. The wait ends when
-    the move is stored, or when the volume gets a problem because it cannot move.
+    One that stops first waits until the data's services stop, so that the project pauses once. Any
+    other waits only for the destination, which is not known in advance with several replicas, or
+    in a rolling reboot. Nothing waits for a volume that has a problem because it cannot move.
     """
     snapshot, node = context.snapshot, context.node_observation(node_id)
     if node is None or node.condition is not NodeCondition.READY:
         return False
+    if context.observed.node_checks is None:  # a preview shows the move that follows the wait
+        return False
     is_rebooting = snapshot.reboot is not None and snapshot.reboot.is_running
     members = list_awaited_members(snapshot, key, node_id)
-    for pin in (pin for member in members for pin in list_service_pins(snapshot, member)):
+    pins = [pin for member in members for pin in list_service_pins(snapshot, member)]
+    if stops_first and pins and list_preparing_moves(snapshot, pins[0]):
+        return True
+    if any(pin.is_held for pin in pins):
+        return False
+    for pin in pins:
         state = pin.replication
         if state and state.is_pooled and not (state.problem or pin.running_operation):
             holder_count = sum(map(context.is_schedulable, state.holders))
-            if holder_count > 1 or (holder_count == 1 and is_rebooting):
+            if holder_count > 1 or (holder_count == 1 and (is_rebooting or stops_first)):
                 return True
     return False
 

@@ -40,7 +40,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StopTask,
 )
 from dray.scheduler.planning.reconcile.failover import (
-    awaits_data_destination,
+    awaits_handover,
     find_project_wait_end,
     is_blocked_by_full_disk,
     is_blocked_by_unresponsive_engine,
@@ -398,7 +398,10 @@ def _move_task_if_needed(
     key = slot.key.service_key
     if reason is None or find_project_wait_end(context, key, keep.node_id):
         return []
-    if reason is ActionReason.NODE_DRAINED and awaits_data_destination(context, key, keep.node_id):
+    order = _update_order(context, slot, keep, reason)
+    if reason is ActionReason.NODE_DRAINED and awaits_handover(
+        context, key, keep.node_id, stops_first=order is UpdateOrder.STOP_FIRST
+    ):
         return []
     target = slot.pinned_to
     if reason is ActionReason.REBALANCED:
@@ -411,7 +414,7 @@ def _move_task_if_needed(
             context.new_task_id(),
             slot.revision,
             reason,
-            _update_order(context, slot, keep, reason),
+            order,
             target,
             slot.volumes_to_pin,
         )

@@ -25,6 +25,7 @@ from dray.scheduler.planning.reconcile.actions import (
 )
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
+from dray.scheduler.planning.reconcile.data.handovers import awaits_other_moves
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
     external_volume_pins,
@@ -132,7 +133,10 @@ class StaleCopyGuard:
     def _uses_held_volume(self, item: AssignedTask) -> bool:
         slot = item.task.slot
         pins = self._volume_pins_of_slot(slot.service_key, item.task.service_revision, slot.slot)
-        return any(pin.is_held for pin in pins)
+        return any(
+            pin.is_held and (item.task.stop or not awaits_other_moves(self._context.snapshot, pin))
+            for pin in pins
+        )
 
     def _moves_alone(self, item: AssignedTask) -> bool:
         """Return whether a task stops for a move or conversion that leaves its peers running."""

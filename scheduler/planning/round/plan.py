@@ -68,6 +68,7 @@ class RoundPlan:
         deferred_projects: Projects with steps that are left to the next round.
         wait_by_slot: What the stop gate makes slots wait for, other than a node.
         node_needs: What the round needs nodes to confirm.
+        target_by_slot: The likely nodes of the successors of tasks that stop first.
     """
 
     snapshot: Snapshot
@@ -79,6 +80,7 @@ class RoundPlan:
     deferred_projects: frozenset[str] = frozenset()
     wait_by_slot: Mapping[SlotKey, Reason] = field(default_factory=dict)
     node_needs: frozenset[NodeNeed] = frozenset()
+    target_by_slot: Mapping[SlotKey, NodeId] = field(default_factory=dict)
 
     @property
     def unplaced_count(self) -> int:
@@ -148,7 +150,16 @@ def plan_round(
     waiting += tuple(slot for group in gate.unplaced for slot in group.slots)
     needs = plan.node_needs | gate.node_needs
     return RoundPlan(
-        snapshot, observed, plan, placement, tuple(steps), waiting, left, gate.wait_by_slot, needs
+        snapshot,
+        observed,
+        plan,
+        placement,
+        tuple(steps),
+        waiting,
+        left,
+        gate.wait_by_slot,
+        needs,
+        gate.target_by_slot,
     )
 
 

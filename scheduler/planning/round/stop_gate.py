@@ -127,6 +127,7 @@ class GateDecision:
     Attributes:
         actions: The plan's actions that may be carried out.
         evictions: The stops of displaced tasks that may be carried out.
+        target_by_slot: The likely nodes of the successors of tasks that stop first.
         unplaced: The slots whose successors would have no node.
         wait_by_slot: What other slots wait for.
         node_needs: The images and roles that they wait for.
@@ -137,6 +138,7 @@ class GateDecision:
     unplaced: tuple[UnplacedSlots, ...] = ()
     wait_by_slot: dict[SlotKey, Reason] = field(default_factory=dict)
     node_needs: set[NodeNeed] = field(default_factory=set)
+    target_by_slot: dict[SlotKey, NodeId] = field(default_factory=dict)
 
 
 class StopGate:
@@ -204,7 +206,7 @@ class StopGate:
     def _hold_for_successors(self, gaps: Iterable[MoveTask], held: set[TaskId]) -> set[TaskId]:
         """Return the further tasks whose successors lack a node, an image or a port."""
         moves = [move for move in gaps if move.old_task_id not in held]
-        targets = self._place_successors(moves)
+        targets = self._decision.target_by_slot = self._place_successors(moves)
         return {
             move.old_task_id
             for move in moves

@@ -218,11 +218,12 @@ async def test_a_task_being_replaced_on_another_node_does_not_block_a_drain() ->
         assert not any(await predict_drain_problems(client, "n1"))
 
 
-async def test_a_drain_preview_lists_the_tasks_to_move() -> None:
+@pytest.mark.parametrize("image", ["web:1", "redis"], ids=["start-first", "stop-first"])
+async def test_a_drain_preview_lists_the_tasks_to_move(image: str) -> None:
     """The tasks of a node that is to be drained are told before it is done."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
-        await client.apply_project(project_of(a_service("web")))
+        await client.apply_project(project_of(a_service("web", image=image)))
         await made.assign({1: [a_task(1)]})
         made.report(running(a_task(1)))
         made.lead()

@@ -22,7 +22,6 @@ from dray.scheduler.planning.replication.drains import explain_immovable, list_d
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.planning.replication.trial_placement import list_slots
-from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
 BEGIN_TIMEOUT_S: Final = 10.0  # for the nodes with the replicas to reach a new leader
@@ -94,20 +93,6 @@ def _list_other_nodes(
         if view.zone_of(node) == view.zone_of(group.node_id)
         if not (view.explain_gap(node, Use.REPLICATION) or view.explain_unsuitable(group, node))
     ]
-
-
-def list_preparing_moves(snapshot: Snapshot, pin: VolumePin) -> set[str]:
-    """Return the ids of the leader's moves of a pin's project and node that stop nothing yet."""
-    operations = (
-        other.running_operation
-        for other in snapshot.volume_pins.values()
-        if (other.project, other.node_id) == (pin.project, pin.node_id)
-    )
-    return {
-        operation.operation_id
-        for operation in filter(None, operations)
-        if operation.kind == Kind.MOVE and operation.is_automatic and not operation.is_holding
-    }
 
 
 def is_moving(group: VolumeGroup) -> bool:

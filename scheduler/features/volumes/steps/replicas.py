@@ -21,7 +21,7 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.attempt import Attempt
 from dray.scheduler.features.volumes.core import delays, leases, promotion
 from dray.scheduler.features.volumes.core.file_order import find_awaited_database
-from dray.scheduler.features.volumes.core.handovers import is_handover_due, list_preparing_moves
+from dray.scheduler.features.volumes.core.handovers import is_handover_due
 from dray.scheduler.features.volumes.core.health import HolderHealth
 from dray.scheduler.features.volumes.core.intents import choose_destination
 from dray.scheduler.features.volumes.core.operations import Kind, Postponed
@@ -34,6 +34,7 @@ from dray.scheduler.features.volumes.start_checks import find_start_obstacle
 from dray.scheduler.features.volumes.steps.transfers import list_stored_volumes
 from dray.scheduler.features.volumes.term import PinChange, Term
 from dray.scheduler.nodes.core.image_sources import can_copy_by_name
+from dray.scheduler.planning.reconcile.data.handovers import list_preparing_moves
 from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_images
 from dray.scheduler.planning.replication.nodes import ReplicationView

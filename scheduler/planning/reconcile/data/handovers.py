@@ -1,4 +1,4 @@
-"""Decides which tasks follow their project's volumes off a host that reboots or shuts down."""
+"""Decides which tasks follow their project's volumes in a handover, and when they stop."""
 
 from __future__ import annotations
 
@@ -38,3 +38,27 @@ def _outlasts_node(pin: VolumePin, node_id: NodeId) -> bool:
         return False
     operation = pin.running_operation
     return pin.node_id != node_id or (operation is not None and operation.kind == "move")
+
+
+def list_preparing_moves(snapshot: Snapshot, pin: VolumePin) -> set[str]:
+    """Return the ids of the leader's moves of a pin's project and node that stop nothing yet."""
+    operations = (
+        other.running_operation
+        for other in snapshot.volume_pins.values()
+        if (other.project, other.node_id) == (pin.project, pin.node_id)
+    )
+    return {
+        operation.operation_id
+        for operation in filter(None, operations)
+        if operation.kind == "move" and operation.is_automatic and not operation.is_holding
+    }
+
+
+def awaits_other_moves(snapshot: Snapshot, pin: VolumePin) -> bool:
+    """Return whether a held volume's tasks run on until the project's other moves hold theirs.
+
+    The node then gets all the stops at once, and can stop clients before their servers.
+    """
+    operation = pin.running_operation
+    is_handover = operation is not None and operation.kind == "move" and operation.is_automatic
+    return is_handover and bool(list_preparing_moves(snapshot, pin))

@@ -13,6 +13,7 @@ from dray.daemon.log import get_logger
 from dray.model import (
     Assignment,
     AttemptState,
+    Dependency,
     Health,
     ProjectParts,
     ProjectSpec,
@@ -230,3 +231,34 @@ async def test_connections_are_held_while_no_node_has_the_task_of_a_moving_volum
             projects = {parts.project: parts for parts in push.projects}
             node.assigned = AssignedTasks(push.assignment, projects)
             assert await node.advance(2 * ASSIGNMENT_TIMEOUT_S) == endpoints
+
+
+@pytest.mark.parametrize(
+    ("image", "depends_on", "is_replaced", "waits"),
+    [
+        ("api", (Dependency("db"),), False, True),
+        ("postgres", (), False, True),
+        ("api", (), False, False),
+        ("postgres", (), True, False),
+    ],
+    ids=["a dependency", "a store", "unrelated", "the client serves elsewhere"],
+)
+async def test_a_server_stays_open_for_a_stopping_client(image, depends_on, is_replaced, waits):
+    """The client's last requests would otherwise hang until its grace period is over."""
+    node = Node()
+    client = node.assign(1, AttemptState.STOPPING, is_wanted=False)
+    client = replace(client, spec_entry=replace(client.spec_entry, depends_on=depends_on))
+    if is_replaced:
+        node.world.publish("b", WEB, an_endpoint(1, NEW, task=99))
+    server = replace(
+        client,
+        task=a_task(2, a_slot(1, "db")),
+        spec_entry=a_record(a_service("db", image=image)).spec_entry,
+        project_parts=ProjectParts("shop", held_services=("db",)),
+    )
+    wait = asyncio.create_task(node.holder.wait_for_stopping_clients(server, lambda _: client))
+    await node.clock.advance(1)
+    assert wait.done() is not waits
+    node.assign(1, AttemptState.STOPPED, is_wanted=False)
+    await node.clock.advance(1)
+    assert wait.done()

@@ -11,18 +11,21 @@ from dray.scheduler.features.reboots.core.machine import RebootFacts, order_node
 from dray.scheduler.features.upgrades.core.facts import NodeFacts
 from dray.scheduler.features.volumes.core.handovers import choose_destinations
 from dray.scheduler.features.volumes.core.leases import choose_witnesses
+from dray.scheduler.features.volumes.core.operations import Step, enter_step, with_operation
+from dray.scheduler.planning.reconcile import reconcile
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node, with_copy_generation
 from dray.scheduler.planning.reconcile.data.handovers import follows_handover
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.views import Reboot, RebootPhase, StoredVolume
-from tests.support.builders import a_service, a_slot, an_id
+from tests.support.builders import CountingIds, a_service, a_slot, a_task, an_id
 from tests.unit.scheduler.features.volumes.builders import (
     DATA,
     N1,
     N2,
     N3,
     N4,
+    NOW_S,
     cluster,
     group_of,
     protected,
@@ -113,3 +116,28 @@ def test_a_task_follows_a_moving_volume_unless_it_would_leave_files_behind():
 def test_only_a_volume_that_could_fail_over_has_a_lease(view, has_lease):
     """Otherwise the loss of a witness would stop its writer for nothing."""
     assert bool(choose_witnesses(view, group_of(view), (N2,), (), ())) == has_lease
+
+
+@pytest.mark.parametrize(
+    ("steps", "leaving"),
+    [
+        (("", ""), {"proxy"}),
+        ((Step.CATCH_UP, Step.CATCH_UP), {"proxy"}),
+        ((Step.STOP, Step.CATCH_UP), {"proxy"}),
+        ((Step.STOP, Step.STOP), {"proxy", "cache", "db", "web"}),
+    ],
+)
+def test_a_drain_stops_a_cache_and_the_services_with_data_in_one_plan(steps, leaving):
+    """The proxy starts first elsewhere, so it does not have to wait."""
+    cache = a_service("cache", image="redis")
+    specs = (service(), service("web", ("wal",)), cache, a_service("proxy"))
+    tasks = [a_task(number, a_slot(1, spec.name)) for number, spec in enumerate(specs, 1)]
+    view = with_record(cluster(*specs, tasks={1: tasks}), N1, availability=Availability.DRAIN)
+    pins = {}
+    for (key, pin), step in zip(view.snapshot.volume_pins.items(), steps, strict=True):
+        move = enter_step(VolumeOperation(pin.volume, "move", is_automatic=True, node_id=N2), step)
+        replicated = replace(pin, replication=replace(pin.replication, holders=(N2,)))
+        pins[key] = with_operation(replicated, move)
+    snapshot = replace(view.snapshot, volume_pins=pins)
+    plan = reconcile(snapshot, replace(view.observed, node_checks={}), NOW_S, CountingIds())
+    assert {action.slot.service for action in plan.actions} == leaving
