@@ -100,6 +100,8 @@ def find_project_wait_end(
         awaited = [key]  # its successor would start empty
     if not awaited or snapshot.services[key].spec.dray.failover_delay_s is not None:
         return None
+    if _has_project_failed_over(context, key.project, node_id, node.condition_since_unix_s):
+        return None
     cluster, ends = snapshot.cluster, []
     has_cluster_delay = cluster.failover_delay_s or cluster.has_explicit_failover_delay
     for member in awaited:
@@ -108,6 +110,18 @@ def find_project_wait_end(
         due_unix_s = context.failover_due_unix_s(node_id, member) or 0.0
         ends.append(due_unix_s if has_delay else due_unix_s + PROJECT_WAIT_S)
     return None if context.has_passed_else_wake_at(max(ends)) else max(ends)
+
+
+def _has_project_failed_over(
+    context: PlanningContext, project: str, node_id: NodeId, down_since_unix_s: float
+) -> bool:
+    """Return whether one of a project's volumes has left a node since that went down."""
+    return any(
+        pin.project == project
+        and any(copy.node_id == node_id for copy in pin.stale_copies)
+        and context.locate_date(pin.since_unix_s) >= down_since_unix_s
+        for pin in context.snapshot.volume_pins.values()
+    )
 
 
 def _is_sole_store_without_data(context: PlanningContext, key: ServiceKey) -> bool:

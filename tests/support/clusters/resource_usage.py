@@ -51,6 +51,7 @@ class UsageCluster:
         killed: The services whose tasks the kernel kills because their nodes are full.
         down: The nodes that are down.
         changed_s: When a node got its present condition, by node; long ago by default.
+        checks: The nodes' responses to the planner. With None it plans as for a preview.
         moves: The moves that have begun.
         write_count: The number of usage records that were stored.
     """
@@ -66,6 +67,7 @@ class UsageCluster:
             reserve = compute_system_reserve(host)
             info = replace(an_info(number), capacity=compute_capacity(host, reserve, 508))
             self._nodes[number] = host, reserve, info, PressureTracker()
+        self.checks = None
         self.change_leader()
         self.report()
 
@@ -119,7 +121,7 @@ class UsageCluster:
             condition = NodeCondition.DOWN if number in self.down else NodeCondition.READY
             nodes[info.node_id] = NodeObservation(condition, self.changed_s[number], info, measured)
             usage |= {task.task_id: task for task in tasks}
-        self.observed = ObservedState(nodes, self._attempts, usage=usage)
+        self.observed = ObservedState(nodes, self._attempts, usage=usage, node_checks=self.checks)
 
     def build_context(self):
         """Return the present state, as the planner takes it."""

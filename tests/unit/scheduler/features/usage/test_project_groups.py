@@ -201,6 +201,7 @@ def test_a_drain_takes_the_group_to_the_node_that_gets_its_data(holders):
     """The second node is just as empty."""
     cluster = _deploy_site()
     _replicate(cluster, 1, *holders)
+    cluster.checks = {}
     _change_node(cluster, 1, availability=Availability.DRAIN)
     _replicate(cluster, 3, 1)
     cluster.settle()

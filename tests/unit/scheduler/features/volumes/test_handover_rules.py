@@ -28,6 +28,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     NOW_S,
     cluster,
     group_of,
+    lose,
     protected,
     remove,
     service,
@@ -141,3 +142,14 @@ def test_a_drain_stops_a_cache_and_the_services_with_data_in_one_plan(steps, lea
     snapshot = replace(view.snapshot, volume_pins=pins)
     plan = reconcile(snapshot, replace(view.observed, node_checks={}), NOW_S, CountingIds())
     assert {action.slot.service for action in plan.actions} == leaving
+
+
+@pytest.mark.parametrize(("moved_ago_s", "is_replaced"), [(1.0, True), (60.0, False)])
+def test_a_cache_stops_waiting_for_its_node_when_the_database_fails_over(moved_ago_s, is_replaced):
+    """A move from before the outage does not end its wait."""
+    task = a_task(1, a_slot(1, "cache"))
+    view = lose(cluster(service(), a_service("cache", image="redis"), tasks={1: [task]}), for_s=25)
+    pin = pin_volume_to_node(view.snapshot, DATA, N2, NOW_S - moved_ago_s, is_made=True)
+    snapshot = replace(view.snapshot, volume_pins={DATA: pin})
+    plan = reconcile(snapshot, view.observed, NOW_S, CountingIds())
+    assert any(action.slot == task.slot for action in plan.actions) is is_replaced
