@@ -72,6 +72,25 @@ def pick_visits(row: str, key: str) -> Reader:
     return functools.partial(read_visits, row, key)
 
 
+def describe_visits(row: str, event_text: str, *keys: str) -> list[Figure]:
+    """Return some figures of one event of `cluster.visitor`."""
+    texts = {
+        "pause_s": "pause",
+        "after_return_s": "pause after its return",
+        "failed": "failed or refused requests",
+        "lost": "lost orders",
+        "lost_s": "span of the lost orders",
+        "without_upload": "rows without their upload",
+        "nodes_used": "nodes that the site uses afterwards",
+    }
+    return [
+        Figure(
+            f"{event_text}: {texts[key]}", "s" if key.endswith("_s") else "", pick_visits(row, key)
+        )
+        for key in keys
+    ]
+
+
 EVERYDAY: Final = Benchmark(
     "everyday",
     "Docker Swarm",
@@ -161,37 +180,32 @@ PAGE_TIMES: Final = Benchmark(
 OUTAGES: Final = Benchmark(
     "visitor_outages",
     "Outages of a plain site",
-    "cluster.visitor --repeats 5 --pages 0",
-    22,
+    "cluster.visitor --events compose-restart drain reboot link --repeats 5 --pages 0",
+    10,
     "The node of the same site is taken away five times in each way. A visitor places five orders "
     "a second through each of the other two nodes; an order stores an upload and then a row. The "
-    "pause is the longest time without an acknowledged order. Pauses are medians, and the other "
-    "figures are from the worst run. A reboot uses a stand-in for systemd, and a power cut keeps "
-    "the host's page cache.",
+    "pause is the longest time without an acknowledged order. Times are medians, and losses and "
+    "counts are from the worst run. A reboot uses a stand-in for systemd.",
     (
-        Figure("`docker compose restart`: pause", "s", pick_visits("compose-restart", "pause_s")),
-        *(
-            Figure(f"{event_text}: {text}", unit, pick_visits(event, key))
-            for event, event_text in (
-                ("drain", "drain"),
-                ("reboot", "reboot"),
-                ("power", "power cut"),
-                ("power-no-delay", "power cut with a failover delay of 0"),
-                ("link", "link lost for 20 s"),
-            )
-            for key, text, unit in (
-                ("pause_s", "pause", "s"),
-                ("refused", "refused connections", ""),
-                ("lost_s", "span of the lost orders", "s"),
-                ("without_upload", "rows without their upload", ""),
-                ("nodes_used", "nodes that the site uses afterwards", ""),
-            )
-        ),
-        Figure(
-            "from the link's return until the site serves",
-            "s",
-            pick_visits("link", "after_return_s"),
-        ),
+        *describe_visits("compose-restart", "`docker compose restart`", "pause_s", "failed"),
+        *describe_visits("drain", "drain", "pause_s", "failed", "lost"),
+        *describe_visits("reboot", "reboot", "pause_s", "failed", "lost"),
+        *describe_visits("link", "link lost for 20 s", "after_return_s", "lost", "nodes_used"),
+    ),
+    is_routine=False,
+)
+FAILOVERS: Final = Benchmark(
+    "visitor_failovers",
+    "Failover of a database",
+    "cluster.visitor --events power power-no-delay --repeats 5 --pages 0",
+    12,
+    "The node of the same site loses power five times with each setting. The pause lasts until the "
+    "whole site takes orders again. The lab's power cut keeps the page cache, so it does not test "
+    "`fsync`.",
+    tuple(
+        figure
+        for row, text in (("power", "by default"), ("power-no-delay", "with a failover delay of 0"))
+        for figure in describe_visits(row, text, "pause_s", "lost_s", "without_upload")
     ),
     is_routine=False,
 )
@@ -252,22 +266,6 @@ COMMIT_RATE: Final = Benchmark(
         )
     ),
     baseline="a plain volume",
-)
-REPLICATION: Final = Benchmark(
-    "replication",
-    "Failover of a database",
-    "storage.replication --power-cuts 3 --move-gb 0 --etcd-away 0 --faults 0",
-    5,
-    "PostgreSQL's volume is replicated among three managers with `every: 15s`, and its node loses "
-    "power three times. The lab's power cut keeps the page cache, so it does not test `fsync`.",
-    (
-        Figure(
-            "a power cut, until PostgreSQL commits again",
-            "s",
-            lambda result: get_median(result["power_cuts"]["away_s"]),
-        ),
-        Figure("writes lost, at worst", "s", pick("power_cuts", "lost_s", "worst")),
-    ),
 )
 ENCRYPTION: Final = Benchmark(
     "encryption",
@@ -450,7 +448,7 @@ YEAR_PROJECTS: Final = Benchmark(
     is_routine=False,
 )
 BENCHMARKS: Final = (
-    *(EVERYDAY, PAGE_TIMES, OUTAGES, PLAIN_UPDATES, COMMIT_RATE, REPLICATION, ENCRYPTION, DNS),
+    *(EVERYDAY, PAGE_TIMES, OUTAGES, FAILOVERS, PLAIN_UPDATES, COMMIT_RATE, ENCRYPTION, DNS),
     *(FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
     *(FAILURES, PROJECTS, UP_NOTICES, YEAR_PROJECTS),
 )

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import sys
 import time
 from collections import Counter
@@ -86,6 +87,7 @@ def main() -> None:
         log("the cluster is up")
         try:
             for name, figures in measure(Site(cluster), args):
+                figures["load"] = os.getloadavg()[0]
                 log(f"{name}:", json.dumps(shown(figures)))
                 runs.setdefault(name, []).append(figures)
         except (Failed, LabError) as failure:
