@@ -42,6 +42,8 @@ def check_client_addresses():
         for connection in connections:
             assert_works(*connection)
         _check_datagrams(network, container)
+        home.ip("link set dray-vx mtu 1420")
+        _check_path_mtu(container, *connections[2], 1420)  # whose source port is translated
         # The smallest MTU is that of the tunnel, and then that of the client's router.
         for mtu, hop, device in ((1390, home, "dray-vx"), (1300, network.router, "home")):
             hop.ip(f"link set {device} mtu {mtu}")

@@ -25,7 +25,6 @@ ZONES_MAP: Final = "entry_zones"  # by the entry node's hardware address
 GATEWAYS_MAP: Final = "entry_gateways"  # by zone
 ENTRY_CHAIN: Final = "entry"  # for the tunnel's packets with a source outside the cluster
 _ZONE_MAX: Final = 65_535
-_DONT_FRAGMENT: Final = 0x4000
 
 
 @functools.lru_cache(maxsize=4_096)  # called for every peer when one changes
@@ -52,10 +51,6 @@ def render_return_path(subnet: str, gateway: str, tunnel: str, bridge: str) -> l
         "chain entry_reply {",
         f"meta mark set ct original zone ip daddr set {entry_gateway}",
         "meta mark set 0",
-        # The kernel checks the MTU before the address is restored, and again afterwards. Only the
-        # second ICMP error is of use to the container, so the flag travels in the address until
-        # then: a gateway's address ends in the bits 01.
-        f"ip frag-off {_DONT_FRAGMENT} ip frag-off set 0 ip daddr set ip daddr | 0.0.0.2",
         "}",
         "chain entry_replace {",
         "type filter hook prerouting priority -80; policy accept;",
@@ -70,7 +65,36 @@ def render_return_path(subnet: str, gateway: str, tunnel: str, bridge: str) -> l
         f'iifname "{tunnel}" ct direction original ip saddr set ct original ip saddr accept',
         f'iifname != "{bridge}" accept',
         f'oifname != "{tunnel}" ct direction reply drop',  # the entry node was removed
-        f"ct direction reply ip daddr & 0.0.0.2 != 0.0.0.0 ip frag-off set {_DONT_FRAGMENT}",
         "ct direction reply ip daddr set ct original ip saddr",
+        "}",
+        *_render_mtu_error_chain(gateway, bridge),
+    ]
+
+
+def _render_mtu_error_chain(gateway: str, bridge: str) -> list[str]:
+    """Return the chain that restores the client's address inside "fragmentation needed" errors.
+
+    The kernel checks a reply's size while its address is replaced, so the error quotes a packet
+    that the container does not know. Recent kernels let no rule clear the DF flag to avoid that.
+
+    nftables updates the ICMP checksum only for named fields. So each half of the quoted address is
+    copied to the field `mtu` and changed there, while the MTU waits in the unused field before it.
+    """
+    unused, mtu = "@th,32,16", "@th,48,16"
+    halves = (("@th,192,16", "@nh,96,16"), ("@th,208,16", "@nh,112,16"))
+    return [
+        "chain entry_mtu_error {",
+        f"ip saddr set ct original ip saddr {unused} set {mtu}",
+        *(
+            f"icmp type destination-unreachable {mtu} set {quoted} icmp mtu set {source} "
+            f"{quoted} set {source}"
+            for quoted, source in halves
+        ),
+        f"{mtu} set {unused} {unused} set 0 ip saddr set {gateway}",
+        "}",
+        "chain entry_errors {",
+        "type filter hook output priority -4; policy accept;",
+        f'icmp type destination-unreachable icmp code 4 oifname "{bridge}" '
+        "ct original zone != 0 goto entry_mtu_error",
         "}",
     ]
