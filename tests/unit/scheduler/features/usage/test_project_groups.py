@@ -201,8 +201,9 @@ def test_a_drain_takes_the_group_to_the_node_that_gets_its_data(holders):
     """The second node is just as empty."""
     cluster = _deploy_site()
     _replicate(cluster, 1, *holders)
-    cluster.checks = {}
+    cluster.checks = {}  # a preview would not wait for the data's destination
     _change_node(cluster, 1, availability=Availability.DRAIN)
+    cluster.checks = None
     _replicate(cluster, 3, 1)
     cluster.settle()
     assert _locate(cluster) == [3] * 4
