@@ -44,6 +44,9 @@ class NodeRegistration(Protocol):
     async def drain(self) -> None:
         """Drain the node, so that its tasks are rescheduled."""
 
+    async def describe_withdrawal(self) -> str:
+        """Return why visitors may still be sent to the node; empty: they are not."""
+
     async def list_task_service_names(self) -> Sequence[str]:
         """Return the services that still have tasks here, one for each task."""
 
@@ -242,6 +245,8 @@ async def wait_until_drained(
 
 async def _describe_remains(registry: NodeRegistration) -> str:
     """Return what has yet to move. A volume's last changes are sent after its tasks have gone."""
+    if wait := await registry.describe_withdrawal():
+        return f"visitors ({wait})"
     if services := await registry.list_task_service_names():
         names = join_truncated(sorted(set(services)), SERVICES_SHOWN_MAX)
         return f"{pluralize(len(services), 'task')} ({names})"

@@ -29,6 +29,7 @@ from dray.node.features.containers.feature import declare_containers
 from dray.node.features.directories.feature import declare_directories
 from dray.node.features.identity.feature import declare_identity, make_clone_detector
 from dray.node.features.images.feature import declare_images
+from dray.node.features.ingress.entry import EntryState
 from dray.node.features.ingress.feature import AccessLogTailer, declare_ingress
 from dray.node.features.memory.feature import declare_memory
 from dray.node.features.monitoring.feature import declare_monitoring
@@ -114,12 +115,14 @@ class Server:
 async def _run_features(node: Node) -> None:
     requests = AccessLogTailer(node.settings.run_dir, node.gossip.view, node.clock)
     upgrader = NodeUpgrader(UpgradeJob(), node.settings.data_dir, node.clock, node.log)
+    entry = EntryState(node)
     features = (
         declare_identity(node),
         declare_volumes(node),
         declare_directories(node),
         declare_networking(node),
         declare_ingress(node, requests),
+        entry.declare(),
         declare_monitoring(node, requests.route_counts),
         declare_memory(node),
         declare_containers(),
@@ -129,4 +132,4 @@ async def _run_features(node: Node) -> None:
         declare_takeovers(),
         declare_upgrades(node, upgrader),
     )
-    await node.run(features, partial(shut_down, node, upgrader.is_switching))
+    await node.run(features, partial(shut_down, node, upgrader.is_switching, entry.withdraw))

@@ -134,6 +134,13 @@ class SchedulerSettings(DaemonSettings):
             "rights of the scheduler."
         ),
     )
+    on_entry_change: str = Field(
+        "",
+        max_length=4_096,
+        description="Command that the leader runs to move a cloud's floating IP to the node that "
+        "should receive visitors; the same for all schedulers. It gets the node as JSON on "
+        "standard input, and has 1 minute. Danger: it runs with the rights of the scheduler.",
+    )
     acme_dns: str = Field(
         "",
         max_length=4_096,
@@ -173,7 +180,7 @@ class SchedulerSettings(DaemonSettings):
 
     @model_validator(mode="after")
     def _check_relations(self) -> Self:
-        for name in ("on_scale", "acme_dns"):
+        for name in ("on_scale", "on_entry_change", "acme_dns"):
             try:
                 shlex.split(getattr(self, name))
             except ValueError as error:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import functools
+import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -27,6 +28,7 @@ EXAMPLES = {
     "dray ingress renew": "retry failed certificate orders now",
     "dray ingress renew shop.example.com": "replace a valid certificate",
     "dray ingress root-cert > ca.pem": "save the CA of internal host names",
+    "dray ingress health-port 8404": "give each node a health URL for a load balancer",
     "dray ingress disable": "stop the proxies",
 }
 
@@ -80,8 +82,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     _add_proxy_flags(enable)
     add_wait_flags(enable)
-    add_format_flag(actions.add_parser("status", help="list host names and their certificates"))
+    add_format_flag(
+        actions.add_parser("status", help="list host names, certificates and entry nodes")
+    )
     _add_renew_action(actions)
+    health = actions.add_parser("health-port", help="give each node a URL for load balancers")
+    health.add_argument(
+        "port",
+        metavar="PORT",
+        help="its TCP port, or `off`; the URL fails before a node is drained",
+    )
     actions.add_parser("root-cert", help="print the CA certificate of internal host names, as PEM")
     add_wait_flags(
         actions.add_parser("disable", help="stop the proxies; routes and certificates stay")
@@ -203,11 +213,17 @@ async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
 
 
 def _show_status(_args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.base.settings import OutputFormat
+    from dray.cli.views.entry_nodes import EntryNodesView
     from dray.cli.views.ingress import IngressView
 
     reply = context.call(lambda client: client.get_ingress())
     context.print_result(IngressView(reply, context.unix_s()))
-    if not reply.is_enabled:
+    if reply.entry_nodes and context.settings.output_format in (None, OutputFormat.TABLE):
+        print(file=context.out)
+        context.print_result(EntryNodesView(reply.entry_nodes, reply.health_port))
+    has_own_proxy = bool(reply.entry_nodes) and not reply.routes
+    if not (reply.is_enabled or has_own_proxy):
         context.warn("ingress is not enabled: run `dray ingress enable`")
     return ExitCode.CONVERGED
 
@@ -223,6 +239,15 @@ def _renew_certificates(args: argparse.Namespace, context: Context) -> ExitCode:
             client, context, args.hosts, is_all=args.all, timeout_s=timeout_s
         )
     )
+
+
+def _set_health_port(args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.workflows.ingress.health_port import set_health_port
+
+    if not re.fullmatch(r"off|[1-9][0-9]{0,4}", args.port):
+        raise UsageError("give a port number, or `off`")
+    port = 0 if args.port == "off" else int(args.port)
+    return context.call(lambda client: set_health_port(client, context, port))
 
 
 def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
@@ -259,6 +284,7 @@ _HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], 
     "enable": _enable_ingress,
     "status": _show_status,
     "renew": _renew_certificates,
+    "health-port": _set_health_port,
     "root-cert": _print_ca,
     "disable": _disable_ingress,
 }

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from dray.cli.views.certificates import certificate_to_json, describe_certificate
+from dray.cli.views.entry_nodes import EntryNodesView
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_number, format_timestamp
 from dray.views import CertificateStatus, GetIngressResponse, RouteStatus, RouteTraffic
@@ -60,6 +61,8 @@ class IngressView:
         """Return an object; its keys are stable across versions."""
         return {
             "enabled": self.reply.is_enabled,
+            "entry_nodes": EntryNodesView(self.reply.entry_nodes).to_json(),
+            "health_port": self.reply.health_port or None,
             "routes": [
                 {
                     "url": status.route.url,

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 MESH_RANGE: Final = ipaddress.IPv4Network("248.0.0.0/6")
 PUBLIC_ADDRESS_LABEL: Final = "public-address"
-"""Label of a manager: where nodes and users outside its own network reach it, comma-separated."""
-PUBLIC_ADDRESSES_MAX: Final = 4  # of one manager
+"""Label of a node: where it is reached from outside its own network, comma-separated."""
+PUBLIC_ADDRESSES_MAX: Final = 4  # of one node
 _MESH_PREFIXES: Final = ("248.", "249.", "250.", "251.")
 
 
@@ -34,9 +34,12 @@ def derive_mesh_address(node_id: str) -> str:
 
 
 def parse_public_addresses(node: NodeRecord) -> tuple[str, ...]:
-    """Return the addresses in a manager's label; anything else in it is ignored."""
-    if not node.is_manager:
-        return ()
+    """Return the addresses in a manager's label; a worker has none for the API."""
+    return parse_address_label(node) if node.is_manager else ()
+
+
+def parse_address_label(node: NodeRecord) -> tuple[str, ...]:
+    """Return the addresses in a node's label; anything else in it is ignored."""
     words = dict(node.labels).get(PUBLIC_ADDRESS_LABEL, "").replace(",", " ").split()
     addresses = (str(ipaddress.ip_address(word)) for word in words if is_ip(word))
     return tuple(addresses)[:PUBLIC_ADDRESSES_MAX]

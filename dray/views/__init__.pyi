@@ -67,6 +67,7 @@ from .directories import UpdateDirectoryResponse as UpdateDirectoryResponse
 from .entry import EntryConfig as EntryConfig
 from .entry import EntryDecision as EntryDecision
 from .entry import EntryNode as EntryNode
+from .entry import EntryNodeStatus as EntryNodeStatus
 from .entry import EntryReport as EntryReport
 from .entry import EntrySettings as EntrySettings
 from .entry import FloatingAddress as FloatingAddress

@@ -11,6 +11,7 @@ __all__ = [
     "EntryConfig",
     "EntryDecision",
     "EntryNode",
+    "EntryNodeStatus",
     "EntryReport",
     "EntrySettings",
     "FloatingAddress",
@@ -51,10 +52,12 @@ class EntryNode:
     Attributes:
         node_id: The node.
         addresses: Where visitors reach it, IPv4 and IPv6.
+        wait: What a withdrawn node waits for.
     """
 
     node_id: NodeId
     addresses: tuple[str, ...] = ()
+    wait: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,11 +81,39 @@ class EntryDecision:
         nodes: The entry nodes. The first is the holder: it should have the floating addresses.
         leaving: Withdrawn nodes that keep serving, because clients may still be sent to them.
         projects: The preferred nodes of the projects whose DNS records dray keeps.
+        is_last_resort: No node qualifies. The last ones stay in `nodes`, and nothing waits for
+            their withdrawal.
+        commanded_node_id: The holder for which `on_entry_change` has last succeeded. None: none.
+        command_error: Why its last call failed; empty: it did not.
     """
 
     nodes: tuple[EntryNode, ...] = ()
     leaving: tuple[EntryNode, ...] = ()
     projects: tuple[ProjectEntry, ...] = ()
+    is_last_resort: bool = False
+    commanded_node_id: NodeId | None = None
+    command_error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class EntryNodeStatus:
+    """Whether a node receives visitors.
+
+    Attributes:
+        node: Its name.
+        state: "entry", "leaving" or "withdrawn".
+        addresses: Where visitors reach it.
+        reason: Why it is in that state; empty: it serves.
+        is_holder: `on_entry_change` has last succeeded for this node.
+        health_problem: Why it lacks the health URL although it is ready; empty: it does not.
+    """
+
+    node: str
+    state: str
+    addresses: tuple[str, ...] = ()
+    reason: str = ""
+    is_holder: bool = False
+    health_problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dray.model import IngressRoute, ServiceKey
-from dray.views.entry import EntrySettings
+from dray.views.entry import EntryNodeStatus, EntrySettings
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
@@ -96,6 +96,8 @@ class GetIngressResponse:
         authority: Certificate of the CA for names that are not public, PEM; empty: none was needed
             yet.
         certificates: The certificates that the routes need, by host name.
+        entry_nodes: All nodes, by name; empty unless something sends visitors to the entry nodes.
+        health_port: The TCP port of the nodes' health URL; 0: there is none.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -103,6 +105,8 @@ class GetIngressResponse:
     routes: tuple[RouteStatus, ...] = ()
     authority: bytes = b""
     certificates: tuple[CertificateStatus, ...] = ()
+    entry_nodes: tuple[EntryNodeStatus, ...] = ()
+    health_port: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -148,6 +148,8 @@ class GetNodeResponse:
         orphans: Containers on it that no assignment explains.
         evidence: The results of other nodes' probes of it.
         replicated_volumes: Those that a drain has yet to move off it, as PROJECT/KEY.
+        withdrawal_wait: Why visitors may still be sent to it; empty: a drain need not wait for
+            them.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -155,6 +157,7 @@ class GetNodeResponse:
     orphans: tuple[Orphan, ...] = ()
     evidence: tuple[WitnessEvidence, ...] = ()
     replicated_volumes: tuple[str, ...] = ()
+    withdrawal_wait: str = ""
 
 
 @dataclass(frozen=True, slots=True)

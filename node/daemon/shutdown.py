@@ -12,6 +12,7 @@ from typing import Final
 
 from dray.errors import DrayError
 from dray.node.daemon.node import Node
+from dray.node.system.signals import wait_at_most
 from dray.utils.processes import run_process
 from dray.utils.programs import DEVNULL
 from dray.utils.timeouts import cancel_and_wait
@@ -23,21 +24,31 @@ EXTEND_INTERVAL_S: Final = 10.0
 STOP_TIMEOUT_EXTENSION_S: Final = 60.0  # from each request; then systemd kills the service
 
 
-async def shut_down(node: Node, is_upgrading: Callable[[], Awaitable[bool]]) -> None:
-    """Let tasks move away if configured, and stop them if the host stops; all loops still run."""
+async def shut_down(
+    node: Node, is_upgrading: Callable[[], Awaitable[bool]], withdraw: Callable[[], Awaitable[None]]
+) -> None:
+    """Let tasks move away if configured, and stop them if the host stops; all loops still run.
+
+    Args:
+        withdraw: Returns once visitors are no longer sent to this node.
+    """
     drain_s = node.settings.drain_on_stop_s
     if drain_s > 0 and not await is_upgrading():
         node.log.info("waiting for tasks to move away", duration_ms=drain_s * 1000)
-        await node.session.drain_and_leave(drain_s)
+        await asyncio.gather(
+            node.session.drain_and_leave(drain_s), wait_at_most(withdraw(), drain_s)
+        )
         await node.gossip.leave()
     if (stop := await detect_host_shutdown()) is not None:
         # In a task that is not being cancelled, or Python 3.11.2 would raise no timeouts.
-        await asyncio.create_task(_stop_containers(node, stop), name="host shutdown")
+        await asyncio.create_task(_stop_containers(node, stop, withdraw), name="host shutdown")
     elif node.session.connection is not None:
         await asyncio.create_task(node.agent.singletons.renew_before_exit(), name="leases")
 
 
-async def _stop_containers(node: Node, stop: HostShutdownKind) -> None:
+async def _stop_containers(
+    node: Node, stop: HostShutdownKind, withdraw: Callable[[], Awaitable[None]]
+) -> None:
     """Hand over what can move, stop the other containers, and replicate their last writes."""
     node.log.info("the host is shutting down: stopping its containers", reason=stop.name)
     node.is_stopping_containers = True
@@ -48,6 +59,7 @@ async def _stop_containers(node: Node, stop: HostShutdownKind) -> None:
             node.log.warning("no leader has completed the handover of the replicated volumes")
         elif is_reboot:
             await node.session.wait_for_leader()  # while the containers still serve
+        await withdraw()
         has_leader = node.session.connection is not None
         has_stopped_all = True
         try:

@@ -59,6 +59,8 @@ def describe(reason: Reason) -> str:
 
 def _describe_budget_wait(reason: reasons.BudgetWait) -> str:
     match reason:
+        case reasons.VisitorsLeaving(node):
+            return f"visitors must leave {node} first; see `dray ingress status`"
         case reasons.ReplicasDown(service, slots):
             names = ", ".join(slot_name(service, number) for number in slots)
             return f"{names} must serve first{_BUDGET_HINT}"

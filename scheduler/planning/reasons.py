@@ -39,6 +39,13 @@ class DependencyWait:
 
 
 @dataclass(frozen=True, slots=True)
+class VisitorsLeaving:
+    """A task listens on a node that must first be withdrawn from the entry nodes."""
+
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
 class ReplicasDown:
     """Other replicas use up the disruption budget."""
 
@@ -105,6 +112,7 @@ class MembersDown:
 
 BudgetWait: TypeAlias = (
     ReplicasDown
+    | VisitorsLeaving
     | PrimaryUnknown
     | PrimaryGoesLast
     | SurplusMembers

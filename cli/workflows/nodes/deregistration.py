@@ -78,6 +78,12 @@ class RegisteredNode:
         with _SuppressIfRemoved():
             await self._client.update_node(self._node_id, availability=Availability.DRAIN)
 
+    async def describe_withdrawal(self) -> str:
+        """Return why visitors may still be sent to the node; empty: they are not."""
+        with _SuppressIfRemoved():
+            return (await self._client.get_node(self._node_id)).withdrawal_wait
+        return ""
+
     async def list_task_service_names(self) -> Sequence[str]:
         """Return the services that still have tasks here, one for each task."""
         with _SuppressIfRemoved():

@@ -5129,6 +5129,9 @@ class GetNodeResponse(_message.Message):
     ORPHANS_FIELD_NUMBER: _builtins.int
     EVIDENCE_FIELD_NUMBER: _builtins.int
     REPLICATED_VOLUMES_FIELD_NUMBER: _builtins.int
+    WITHDRAWAL_WAIT_FIELD_NUMBER: _builtins.int
+    withdrawal_wait: _builtins.str
+    """Why visitors may still be sent to it; empty: a drain need not wait for them."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -5157,10 +5160,11 @@ class GetNodeResponse(_message.Message):
         orphans: _abc.Iterable[_node_pb2.Orphan] | None = ...,
         evidence: _abc.Iterable[_state_pb2.WitnessEvidence] | None = ...,
         replicated_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        withdrawal_wait: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["evidence", b"evidence", "header", b"header", "node", b"node", "orphans", b"orphans", "replicated_volumes", b"replicated_volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["evidence", b"evidence", "header", b"header", "node", b"node", "orphans", b"orphans", "replicated_volumes", b"replicated_volumes", "withdrawal_wait", b"withdrawal_wait"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -10582,10 +10586,14 @@ class GetIngressResponse(_message.Message):
     ROUTES_FIELD_NUMBER: _builtins.int
     AUTHORITY_FIELD_NUMBER: _builtins.int
     CERTIFICATES_FIELD_NUMBER: _builtins.int
+    ENTRY_NODES_FIELD_NUMBER: _builtins.int
+    HEALTH_PORT_FIELD_NUMBER: _builtins.int
     is_enabled: _builtins.bool
     """There are proxies: `dray ingress enable` was run."""
     authority: _builtins.bytes
     """Certificate of the CA for names that are not public, PEM; empty: none was needed yet."""
+    health_port: _builtins.int
+    """The TCP port of the nodes' health URL; 0: there is none."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -10598,6 +10606,10 @@ class GetIngressResponse(_message.Message):
     def certificates(self) -> _containers.RepeatedCompositeFieldContainer[Global___CertificateStatus]:
         """The certificates that the routes need, by host name."""
 
+    @_builtins.property
+    def entry_nodes(self) -> _containers.RepeatedCompositeFieldContainer[_entry_pb2.EntryNodeStatus]:
+        """All nodes, by name; empty unless something sends visitors to the entry nodes."""
+
     def __init__(
         self,
         *,
@@ -10606,10 +10618,12 @@ class GetIngressResponse(_message.Message):
         routes: _abc.Iterable[Global___RouteStatus] | None = ...,
         authority: _builtins.bytes = ...,
         certificates: _abc.Iterable[Global___CertificateStatus] | None = ...,
+        entry_nodes: _abc.Iterable[_entry_pb2.EntryNodeStatus] | None = ...,
+        health_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["authority", b"authority", "certificates", b"certificates", "header", b"header", "is_enabled", b"is_enabled", "routes", b"routes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authority", b"authority", "certificates", b"certificates", "entry_nodes", b"entry_nodes", "header", b"header", "health_port", b"health_port", "is_enabled", b"is_enabled", "routes", b"routes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

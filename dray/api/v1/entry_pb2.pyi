@@ -61,8 +61,11 @@ class EntryNode(_message.Message):
 
     NODE_ID_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
+    WAIT_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
     """The node."""
+    wait: _builtins.str
+    """What a withdrawn node waits for."""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Where visitors reach it, IPv4 and IPv6."""
@@ -72,10 +75,11 @@ class EntryNode(_message.Message):
         *,
         node_id: _builtins.bytes = ...,
         addresses: _abc.Iterable[_builtins.str] | None = ...,
+        wait: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "node_id", b"node_id", "wait", b"wait"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -120,6 +124,15 @@ class EntryDecision(_message.Message):
     NODES_FIELD_NUMBER: _builtins.int
     LEAVING_FIELD_NUMBER: _builtins.int
     PROJECTS_FIELD_NUMBER: _builtins.int
+    IS_LAST_RESORT_FIELD_NUMBER: _builtins.int
+    COMMANDED_NODE_ID_FIELD_NUMBER: _builtins.int
+    COMMAND_ERROR_FIELD_NUMBER: _builtins.int
+    is_last_resort: _builtins.bool
+    """No node qualifies. The last ones stay in `nodes`, and nothing waits for their withdrawal."""
+    commanded_node_id: _builtins.bytes
+    """The holder for which `on_entry_change` has last succeeded. Empty: none."""
+    command_error: _builtins.str
+    """Why its last call failed; empty: it did not."""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___EntryNode]:
         """The entry nodes. The first is the holder: it should have the floating addresses."""
@@ -138,14 +151,63 @@ class EntryDecision(_message.Message):
         nodes: _abc.Iterable[Global___EntryNode] | None = ...,
         leaving: _abc.Iterable[Global___EntryNode] | None = ...,
         projects: _abc.Iterable[Global___ProjectEntry] | None = ...,
+        is_last_resort: _builtins.bool = ...,
+        commanded_node_id: _builtins.bytes = ...,
+        command_error: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leaving", b"leaving", "nodes", b"nodes", "projects", b"projects"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command_error", b"command_error", "commanded_node_id", b"commanded_node_id", "is_last_resort", b"is_last_resort", "leaving", b"leaving", "nodes", b"nodes", "projects", b"projects"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___EntryDecision: _TypeAlias = EntryDecision  # noqa: Y015
+
+@_typing.final
+class EntryNodeStatus(_message.Message):
+    """Whether a node receives visitors.
+    python: required=node,state
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    IS_HOLDER_FIELD_NUMBER: _builtins.int
+    HEALTH_PROBLEM_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """Its name."""
+    state: _builtins.str
+    """"entry", "leaving" or "withdrawn"."""
+    reason: _builtins.str
+    """Why it is in that state; empty: it serves."""
+    is_holder: _builtins.bool
+    """`on_entry_change` has last succeeded for this node."""
+    health_problem: _builtins.str
+    """Why it lacks the health URL although it is ready; empty: it does not."""
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Where visitors reach it."""
+
+    def __init__(
+        self,
+        *,
+        node: _builtins.str = ...,
+        state: _builtins.str = ...,
+        addresses: _abc.Iterable[_builtins.str] | None = ...,
+        reason: _builtins.str = ...,
+        is_holder: _builtins.bool = ...,
+        health_problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "health_problem", b"health_problem", "is_holder", b"is_holder", "node", b"node", "reason", b"reason", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EntryNodeStatus: _TypeAlias = EntryNodeStatus  # noqa: Y015
 
 @_typing.final
 class EntryConfig(_message.Message):

@@ -28,6 +28,7 @@ from dray.scheduler.features.cluster.core.node_data import (
 )
 from dray.scheduler.planning.rebalance.shortages import predict_drain_shortages
 from dray.scheduler.planning.replication.drains import list_movable_volumes
+from dray.scheduler.planning.round.withdrawals import describe_withdrawal
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.state.environment import HandlerResult
@@ -55,6 +56,7 @@ class NodeHandlers(Handlers):
             node=state.node_view(record),
             orphans=memory.orphans.get(record.node_id, ()) if memory else (),
             evidence=tuple(finding for finding in evidence if finding.target == record.node_id),
+            withdrawal_wait=describe_withdrawal(state.snapshot, record.node_id),
             replicated_volumes=list_movable_volumes(
                 state.snapshot, record.node_id, is_leaving=True
             ),

@@ -17,7 +17,12 @@ from dray.scheduler.features.ingress.config_push import proxy_nodes, push_proxy_
 from dray.scheduler.features.ingress.core.attempts import list_certificate_symptoms
 from dray.scheduler.features.ingress.core.renewal_requests import request_renewal
 from dray.scheduler.features.ingress.dns_records import DnsRecords
+from dray.scheduler.features.ingress.entry.core.status import (
+    list_entry_statuses,
+    list_entry_symptoms,
+)
 from dray.scheduler.features.ingress.entry.handlers import EntryHandlers
+from dray.scheduler.features.ingress.entry.loop import EntryLoop
 from dray.scheduler.planning.reconcile.inputs.task_index import TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import acme_settings, route_statuses
@@ -32,7 +37,7 @@ from dray.views import EtcdStatus, GetIngressResponse, RouteStatus, RouteTraffic
 class IngressHandlers(Handlers):
     """The RPCs of routes and their certificates."""
 
-    @Rpc("GetIngress", Right.READ, Routing.PREFER_LEADER)
+    @Rpc("GetIngress", Right.READ, Routing.PREFER_LEADER, operator_fields=("entry_nodes",))
     async def get_ingress(self, _: cluster_pb2.GetIngressRequest) -> HandlerResult:
         """Return the routes, and the status of their certificates."""
         state = self._states.current()
@@ -41,6 +46,8 @@ class IngressHandlers(Handlers):
         reply = GetIngressResponse(
             is_enabled=acme_settings(snapshot) is not None,
             routes=tuple(self._with_traffic(status, state) for status in route_statuses(snapshot)),
+            entry_nodes=tuple(list_entry_statuses(state)),
+            health_port=snapshot.entry.health_port if snapshot.entry else 0,
             authority=authority.public if authority else b"",
             certificates=certificate_statuses(snapshot, state.now_unix_s),
         )
@@ -97,6 +104,7 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
     )
     return {
         "ingress certificates": lambda: CertificateLoop(dependencies).run(),
+        "entry nodes": lambda: EntryLoop(daemon).run(),
         "ingress": lambda: push_proxy_configs(
             environment.mirror,
             streams,
@@ -115,7 +123,11 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
         if record.spec.dray.ingress
     }
     certificates = partial(list_certificate_symptoms, state.snapshot, state.now_unix_s)
-    return {"certificates": certificates, **routes}
+    return {
+        "certificates": certificates,
+        "entry nodes": partial(list_entry_symptoms, state),
+        **routes,
+    }
 
 
 INGRESS: Final = Feature(

@@ -40,6 +40,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import (
 )
 from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
 from dray.scheduler.planning.round.reconnection import ReconnectionHold
+from dray.scheduler.planning.round.withdrawals import list_visited_nodes
 from dray.scheduler.planning.wall_clock import UNSET_CLOCK
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.sharded_map import changed_keys
@@ -140,6 +141,8 @@ class DirtyProjects:
             edited = _projects_changed_in_store(before, snapshot)
             hold.record_edits(edited)
             _enqueue(self._changed_projects, edited)
+            for node_id in _list_released_nodes(before, snapshot):
+                _enqueue(self._changed_projects, self._task_index.projects_on(node_id))
         if nodes:
             everywhere = confirmed if len(routine) == len(nodes) else reported
             everywhere |= _projects_with_global_services(snapshot)
@@ -244,6 +247,13 @@ class DirtyProjects:
 def _enqueue(queue: dict[str, None], projects: Iterable[str]) -> None:
     """Add projects to the end of a queue that does not hold them yet."""
     queue.update(dict.fromkeys(sorted(set(projects) - queue.keys())))
+
+
+def _list_released_nodes(before: Snapshot, after: Snapshot) -> Set[NodeId]:
+    """Return the nodes whose proxies need no longer wait for visitors to leave."""
+    if before.entry_decision is after.entry_decision:
+        return set()
+    return list_visited_nodes(before, includes_last=True) - list_visited_nodes(after)
 
 
 def _projects_with_global_services(snapshot: Snapshot) -> set[str]:

@@ -12,6 +12,8 @@ could not start sooner, and it may still work or recover. A displaced task waits
 or a budget would outrank a priority. One whose volume moves skips the second: that operation has
 checked it.
 
+A proxy also keeps running until visitors have left its node (`withdrawals`).
+
 For an eviction, placement names the node, the service and the number of tasks, within budgets where
 it can. Tasks that do not serve are chosen first, then the highest slots. They are stopped normally,
 with their grace period. A later round gives the freed capacity to the preempting slot, because
@@ -66,6 +68,7 @@ from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.project_ties import ProjectTies
 from dray.scheduler.planning.round.set_budget import SetBudget
+from dray.scheduler.planning.round.withdrawals import list_visited_nodes, receives_visitors
 from dray.scheduler.store.core.snapshot import Snapshot
 
 _NAMED_SLOTS_MAX: Final = 3
@@ -172,6 +175,9 @@ class StopGate:
         if held_members := self._hold_members(stops, held):
             held |= held_members
             held |= self._hold_for_successors(gaps, held)  # those members free no capacity
+        if held_proxies := self._hold_for_visitors(actions, held):
+            held |= held_proxies
+            held |= self._hold_for_successors(gaps, held)
         self._decision.actions = tuple(
             action
             for action in actions
@@ -212,6 +218,42 @@ class StopGate:
             for move in moves
             if move.slot not in targets or not self._can_start(move, targets[move.slot])
         }
+
+    def _hold_for_visitors(self, actions: Sequence[Action], held: set[TaskId]) -> set[TaskId]:
+        """Return the further tasks that wait for the withdrawal of their nodes."""
+        is_preview = self._observed.node_checks is None
+        if is_preview or self._snapshot.entry_decision is None:
+            return set()
+        replaceable = list_visited_nodes(self._snapshot)
+        visited = list_visited_nodes(self._snapshot, includes_last=True)
+        kept: set[TaskId] = set()
+        for action in actions:
+            if gap := _find_gap(action):
+                task_id, node_id = gap.old_task_id, gap.old_node_id
+            elif isinstance(action, StopTask) and (
+                action.reason is ActionReason.DUPLICATE
+                or classify_stop(action.reason) is StopKind.REPLACEMENT
+            ):
+                task_id, node_id = action.task_id, action.node_id
+            else:
+                continue
+            # The node of a serving successor is about to qualify, so even the last node waits.
+            nodes = visited if self._has_successor(action.slot, node_id) else replaceable
+            is_due = node_id in nodes and task_id not in held
+            if is_due and receives_visitors(self._context, action.slot, task_id):
+                kept.add(task_id)
+                name = self._context.node_name(node_id)
+                self._decision.wait_by_slot[action.slot] = reasons.VisitorsLeaving(name)
+        return kept
+
+    def _has_successor(self, slot: SlotKey, node_id: NodeId) -> bool:
+        """Return whether a proxy's slot has a serving task on another node."""
+        return any(
+            item.node_id != node_id
+            and self._context.is_task_serving(item)
+            and receives_visitors(self._context, slot, item.task.task_id)
+            for item in self._assigned.get(slot.service_key, {}).get(slot.slot, ())
+        )
 
     def _lacks_image_at_target(self, slot: SlotKey) -> bool:
         """Return whether a plain volume moves to a node that has not confirmed a task's image."""

@@ -168,7 +168,10 @@ def drain_blockers(
         if task.node_id not in drained or task.state is SlotState.STOPPING or task.node_id is None:
             continue
         service = f"{task.slot.project}/{task.slot.service}"
-        if pending := memory.pending_reasons.get(task.slot):
+        pending = memory.pending_reasons.get(task.slot)
+        if isinstance(pending, reasons.VisitorsLeaving):  # a normal step of a drain
+            continue
+        if pending:
             reason = "there is no other node" if len(snapshot.nodes) == 1 else describe(pending)
             cause.setdefault(task.node_id, f", until another node can take them: {reason}")
         elif notes := memory.planning_notes.get(service):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import ipaddress
 from typing import Final
 
+from dray.cluster.entry import has_web_port
+from dray.model import PublishMode
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import EntrySettings
+from dray.views import EntryNode, EntrySettings
 
 NODES_PER_NAME_MAX: Final = 8  # keeps a DNS response within one UDP packet
 
@@ -15,13 +18,30 @@ def is_entry_configured(snapshot: Snapshot) -> bool:
     return snapshot.entry not in (None, EntrySettings())
 
 
-def list_routed_projects(snapshot: Snapshot, name: str) -> set[str]:
-    """Return the projects that have a route for a host name."""
+def list_managed_names(snapshot: Snapshot) -> set[str]:
+    """Return the host names whose A and AAAA records follow the decision."""
+    del snapshot
+    return set()
+
+
+def list_named_projects(snapshot: Snapshot) -> set[str]:
+    """Return the projects behind all managed names."""
+    names = list_managed_names(snapshot)
+    return _list_projects(snapshot, names) if names else set()
+
+
+def _list_projects(snapshot: Snapshot, names: set[str]) -> set[str]:
+    """Return the projects with routes for the names, and one with its own proxy for all names."""
     return {
         key.project
         for key, record in snapshot.services.items()
-        if any(route.host == name for route in record.spec.dray.ingress)
+        if any(not names.isdisjoint(route.hosts) for route in record.spec.dray.ingress)
+        or has_web_port(record.spec.ports, PublishMode.INGRESS)
     }
+
+
+def _has_global_address(node: EntryNode) -> bool:
+    return any(ipaddress.ip_address(address).is_global for address in node.addresses)
 
 
 def select_addresses(snapshot: Snapshot, name: str) -> tuple[str, ...] | None:
@@ -31,7 +51,7 @@ def select_addresses(snapshot: Snapshot, name: str) -> tuple[str, ...] | None:
     """
     if (decision := snapshot.entry_decision) is None:
         return None
-    projects = list_routed_projects(snapshot, name)
+    projects = _list_projects(snapshot, {name})
     preferred = {
         node_id
         for item in decision.projects
@@ -39,6 +59,7 @@ def select_addresses(snapshot: Snapshot, name: str) -> tuple[str, ...] | None:
         for node_id in item.node_ids
     }
     reachable = [node for node in decision.nodes if node.addresses]
+    reachable = list(filter(_has_global_address, reachable)) or reachable
     nodes = [node for node in reachable if node.node_id in preferred] or reachable
     addresses = {address for node in nodes[:NODES_PER_NAME_MAX] for address in node.addresses}
     return tuple(sorted(addresses)) or None

@@ -77,6 +77,10 @@ class Machine:
         """Be drained."""
         self.do("drain")
 
+    async def describe_withdrawal(self) -> str:
+        """No visitors are sent here."""
+        return ""
+
     async def list_task_service_names(self) -> Sequence[str]:
         """Return fewer tasks each time."""
         return self.moving.pop(0) if self.moving else ()

@@ -107,6 +107,8 @@ def check_tenant_ports(
     """
     # Bit masks of port numbers, since ranges can be long.
     taken = dict.fromkeys(PortProtocol, sum(1 << number for number in DAEMON_PORTS))
+    if snapshot.entry and snapshot.entry.health_port:
+        taken[PortProtocol.TCP] |= 1 << snapshot.entry.health_port
     for spec in _list_foreign_services(snapshot, rights):
         for port in spec.ports:
             taken[port.protocol] |= _build_mask(port)

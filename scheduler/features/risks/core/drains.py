@@ -27,6 +27,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import list_down_members
 from dray.scheduler.planning.replication.drains import is_only_peer_drained, list_movable_volumes
 from dray.scheduler.planning.replication.trial_placement import list_sidecars, list_slots
+from dray.scheduler.planning.round.withdrawals import describe_withdrawal
 from dray.scheduler.store.core.keys import drain_key, format_drained_slot
 from dray.views import CheckDrainResponse
 from dray.views.text import join_truncated
@@ -47,6 +48,7 @@ def check_drain(base: Baseline) -> Steps[CheckDrainResponse]:
         movable = (yield from plan_loss(led, name, nodes)).restarted
     earlier = _find_earlier_drains(base, nodes)
     waits = [
+        *_list_withdrawals(base, nodes),
         *_list_unfinished_moves(base, nodes, movable),
         *_list_unproven_moves(base, nodes),
         *_list_obsolete_leases(base, nodes),
@@ -73,6 +75,13 @@ def _find_earlier_drains(base: Baseline, nodes: Set[NodeId]) -> set[NodeId]:
     }
     own = [turns.get(node_id, 0) for node_id in nodes]
     return {node for node, turn in turns.items() if turn < max(own) or not all(own)} - nodes
+
+
+def _list_withdrawals(base: Baseline, nodes: Set[NodeId]) -> Iterator[str]:
+    for node_id in sorted(nodes):
+        wait = describe_withdrawal(base.snapshot, node_id)
+        if wait and base.context.is_drained(node_id) and not base.context.is_down(node_id):
+            yield f"visitors may still reach {base.context.node_name(node_id)}: {wait}"
 
 
 def _list_unfinished_moves(

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from dray.cluster.ingress import PROXY, is_public
+from dray.cluster.mesh import parse_address_label
 from dray.model import NodeCondition, ServiceModeKind
 from dray.names import NodeId
 from dray.scheduler.features.risks.core.effects import (
@@ -21,6 +22,7 @@ from dray.scheduler.features.risks.core.image_copies import describe_missing_cop
 from dray.scheduler.features.risks.core.losses import Baseline, plan_loss
 from dray.scheduler.features.risks.core.rehearsal import Steps
 from dray.scheduler.planning.reconcile.data.member_sets import has_replicating_peers
+from dray.scheduler.state.core.entry import list_managed_names
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ProjectNodes, Risk
 from dray.views.text import join_truncated
@@ -96,15 +98,22 @@ def _describe_unknown_state(base: Baseline) -> Iterator[Risk]:
 def _describe_host_names(base: Baseline) -> Iterator[Risk]:
     """Yield the names that lead to no proxy after a loss, and those that cannot be checked."""
     by_address = map_nodes_by_address(base.context.observed)
+    for node_id, record in base.snapshot.nodes.items():
+        by_address |= dict.fromkeys(parse_address_label(record), node_id)
+    settings, managed = base.snapshot.entry, list_managed_names(base.snapshot)
+    floating = {item.address for item in settings.floating_addresses} if settings else set()
     proxies = set[NodeId]().union(*base.serving[PROXY].values())
     for project, host in list_host_names(base.snapshot) if PROXY in base.snapshot.services else ():
         addresses = base.facts.addresses.get(host)
         # Nodes advertise IPv4 addresses, and not every client has IPv6.
         targets = {by_address.get(address) for address in addresses or () if ":" not in address}
         nodes = set(filter(None, targets))
-        fix = "add a DNS record for another node with a proxy"
-        if not nodes or None in targets:
-            nodes, fix = proxies, "run a proxy on another node: dray ingress enable"
+        fix = "let the name follow the nodes: dray ingress dns add, or dray ingress address add"
+        proxy_fix = "run a proxy on another node: dray ingress enable"
+        if host in managed or not floating.isdisjoint(addresses or ()):
+            nodes, fix = proxies, proxy_fix
+        elif not nodes or None in targets:
+            nodes, fix = proxies, proxy_fix
             if addresses is None and is_public(host):
                 effect = f"{project}: the leader could not look up {host}"
                 yield Risk("", UNKNOWN, "host-name", effect, "check the leader's DNS", project)

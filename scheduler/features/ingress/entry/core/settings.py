@@ -5,7 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.errors import InvalidRequest
+from dray.cluster.entry import WEB_PORTS
+from dray.cluster.ports import DAEMON_PORTS, NODE_METRICS_PORT, SCHEDULER_METRICS_PORT
+from dray.errors import AlreadyExists, InvalidRequest
 from dray.model import StoreRevision
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.features.ingress.entry.core.floating import update_addresses
@@ -34,8 +36,8 @@ def update_settings(snapshot: Snapshot, change: EntryChange, call: WriteContext)
     addresses = update_addresses(snapshot, change.added_addresses, change.removed_addresses)
     settings = replace(snapshot.entry or EntrySettings(), floating_addresses=addresses)
     if change.health_port is not None:
-        if not 0 <= change.health_port <= _PORT_MAX:
-            raise InvalidRequest(f"a port must be between 1 and {_PORT_MAX}")
+        if change.health_port:
+            _check_health_port(snapshot, change.health_port)
         settings = replace(settings, health_port=change.health_port)
     return Draft(
         (Compare(ENTRY_KEY, CompareField.MOD_REVISION, revision),),
@@ -43,3 +45,14 @@ def update_settings(snapshot: Snapshot, change: EntryChange, call: WriteContext)
         replace(snapshot, entry=settings),
         UpdateEntryResponse(settings=settings),
     )
+
+
+def _check_health_port(snapshot: Snapshot, number: int) -> None:
+    if not 1 <= number <= _PORT_MAX:
+        raise InvalidRequest(f"a port must be between 1 and {_PORT_MAX}")
+    hint = "choose a free port, such as 8404"
+    if number in (*WEB_PORTS, *DAEMON_PORTS, NODE_METRICS_PORT, SCHEDULER_METRICS_PORT):
+        raise InvalidRequest(f"port {number} is reserved for dray and the proxies", hint=hint)
+    for key, record in snapshot.services.items():
+        if any(port.published <= number <= port.last_published for port in record.spec.ports):
+            raise AlreadyExists(f"{key.project}/{key.service} publishes port {number}", hint=hint)

@@ -1,0 +1,129 @@
+"""Stores the decision on entry nodes, and sends each node its part; runs only on the leader."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from dray.clock import sleep_in_step
+from dray.daemon.failures import log_failure
+from dray.daemon.tasks import wait_for_first
+from dray.errors import DrayError
+from dray.model import NodeCondition
+from dray.scheduler.application.feature import LeadingDaemon
+from dray.scheduler.commands.event_commit import commit_with_events
+from dray.scheduler.features.ingress.entry.command import HolderCommand
+from dray.scheduler.features.ingress.entry.core.candidates import assess_nodes
+from dray.scheduler.features.ingress.entry.core.decision import EntryPlanner
+from dray.scheduler.features.ingress.entry.core.floating import build_floating_configs
+from dray.scheduler.features.ingress.entry.core.status import list_entry_events
+from dray.scheduler.planning.reconcile import ObservedState
+from dray.scheduler.planning.round.withdrawals import list_visited_nodes
+from dray.scheduler.state.core.entry import is_entry_configured, list_named_projects
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import ENTRY_DECISION_KEY, ENTRY_KEY
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Delete, Put
+from dray.views import EntryConfig, EntryDecision, EntryNode
+
+POLL_INTERVAL_S: Final = 0.5
+GRACE_S: Final = 5.0  # for the requests that are under way
+BALANCER_GRACE_S: Final = 15.0  # also for a load balancer's failing checks
+
+
+class EntryLoop:
+    """Keeps the decision current during one term."""
+
+    def __init__(self, daemon: LeadingDaemon) -> None:
+        self._daemon = daemon
+        self._environment = daemon.app.environment
+        self._planner = EntryPlanner()
+        self._command: HolderCommand | None = None
+
+    async def run(self) -> None:
+        """Run until cancelled; it polls only while something follows the decision."""
+        environment, leadership = self._environment, self._daemon.leadership
+        mirror, clock = environment.mirror, environment.clock
+        await mirror.wait_revision(self._daemon.term.fence.revision)
+        async with asyncio.TaskGroup() as group:
+            if command := self._daemon.settings.on_entry_change.strip():
+                self._command = HolderCommand(command, mirror, clock, environment.log)
+                group.create_task(self._command.run(), name="on_entry_change")
+            while True:
+                await sleep_in_step(clock, POLL_INTERVAL_S)
+                leader = leadership.leader_state()
+                with log_failure(environment.log, "entry nodes not updated", DrayError):
+                    if leader is not None and leader.tasks is not None:  # it has planned
+                        await self.step(leader.observed)
+                    if not self._is_needed(mirror.snapshot) and not mirror.snapshot.entry_decision:
+                        reported = leadership.wait_for_state_change(leader)
+                        await wait_for_first(reported, mirror.wait_update())
+
+    def _is_needed(self, snapshot: Snapshot) -> bool:
+        return self._command is not None or is_entry_configured(snapshot)
+
+    async def step(self, observed: ObservedState) -> None:
+        """Decide once. Nodes learn only of a decision that is stored."""
+        mirror = self._environment.mirror
+        snapshot, decision = mirror.snapshot, None
+        if ENTRY_KEY in snapshot.damaged:  # unreadable settings are not empty ones
+            return
+        if self._is_needed(snapshot):
+            decision = self._decide(observed)
+        if decision == snapshot.entry_decision or await self._store(snapshot, decision):
+            self._send_configs(replace(snapshot, entry_decision=decision), observed)
+
+    def _decide(self, observed: ObservedState) -> EntryDecision:
+        state, now_s = self._daemon.app.states.current(), self._environment.clock.monotonic_s()
+        snapshot, candidates, command = state.snapshot, assess_nodes(state), self._command
+        stored = snapshot.entry_decision or EntryDecision()
+        decision = self._planner.decide(stored, candidates, list_named_projects(snapshot), now_s)
+        grace_s = BALANCER_GRACE_S if snapshot.entry and snapshot.entry.health_port else GRACE_S
+        describe_wait = partial(self._describe_wait, decision, observed)
+        return replace(
+            self._planner.release(decision, candidates, describe_wait, grace_s, now_s),
+            commanded_node_id=command.confirmed if command else None,
+            command_error=command.error if command else "",
+        )
+
+    def _describe_wait(
+        self, decision: EntryDecision, observed: ObservedState, leaving: EntryNode
+    ) -> str:
+        """Return what still sends clients to a withdrawn node; empty: nothing does."""
+        node = observed.nodes.get(leaving.node_id)
+        if self._command and leaving.node_id in self._command.possible_holders:
+            return "the command on_entry_change has not moved the address yet"
+        if node is not None and node.condition is NodeCondition.DOWN:
+            return ""
+        if node is None or node.condition is NodeCondition.UNKNOWN:
+            return "it has not reported to the leader"
+        if node.entry and node.entry.is_passing:
+            return "its health URL still reports success"
+        if node.floating and node.floating.held_addresses and decision.nodes:
+            return "it still has a floating address"
+        return ""
+
+    async def _store(self, snapshot: Snapshot, decision: EntryDecision | None) -> bool:
+        environment, key = self._environment, ENTRY_DECISION_KEY
+        revision = await commit_with_events(
+            environment.store,
+            snapshot,
+            self._daemon.term.fence,
+            environment.clock.unix_s(),
+            [Put(key, encode(decision)) if decision else Delete(key)],
+            list(list_entry_events(snapshot, decision)) if decision else [],
+        )
+        if revision:
+            await environment.mirror.wait_revision(revision)
+        return bool(revision)
+
+    def _send_configs(self, snapshot: Snapshot, observed: ObservedState) -> None:
+        entry_ids = {node.node_id for node in (snapshot.entry_decision or EntryDecision()).nodes}
+        visited, floating = list_visited_nodes(snapshot), build_floating_configs(snapshot, observed)
+        port = snapshot.entry.health_port if snapshot.entry else 0
+        for key, node in observed.nodes.items():
+            if node.entry is not None:  # an older release sends no report
+                config = EntryConfig(key in entry_ids, key in visited, port, floating.get(key))
+                self._daemon.streams.send_entry_config(key, config)
