@@ -20,7 +20,7 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.views import EntryDecision
 from tests.support.builders import a_key, a_service, node_id
-from tests.unit.scheduler.planning.round.test_task_stop_preconditions import FaultyRounds
+from tests.unit.scheduler.planning.round.faulty_rounds import FaultyRounds
 
 PORTS = (PublishedPort(80, 80, mode=PublishMode.HOST),)
 SINGLE = replace(a_service(), ports=PORTS)
@@ -80,6 +80,7 @@ def test_an_update_of_the_proxies_withdraws_one_node_at_a_time():
     """`advance` checks that no visitor is sent to a node without a proxy."""
     site = Site(GLOBAL)
     site.update(replace(GLOBAL, task=a_service(image="web:2").task))
+    site.confirm_images(2)
     site.advance(10)
     assert len(site.kept()) == 2
     site.wait = ""
