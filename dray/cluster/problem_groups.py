@@ -24,7 +24,9 @@ class ProblemGroup(NamedTuple):
         lines = []
         for problem in shown:
             headline = problem.headline or f"{problem.subject} ({problem.kind})"
-            has_detail = problem.cause and (is_verbose or problem.service)
+            has_detail = problem.cause and (
+                is_verbose or problem.service or problem.kind == "volume"
+            )
             lines.append(f"{headline}: {problem.cause}" if has_detail else headline)
         omitted = len(self.consequences) - len(shown)
         return [*lines, f"and {omitted} more"] if omitted else lines

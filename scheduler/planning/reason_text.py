@@ -244,7 +244,10 @@ def _describe_project_reason(reason: reasons.ProjectReason) -> str:
 def describe_volume_loss(reason: reasons.VolumeLost) -> str:
     """Return where a lost volume is and which copies it has, without the options."""
     text = _describe_need(reason.service, reason.volume)
-    if reason.holders:
+    if (delay_s := reason.fails_over_after_s) is not None:
+        text += f"; it fails over to {' or '.join(reason.holders)} automatically"
+        text += f" if the node stays down for {delay_s:.0f} s" if delay_s else ""
+    elif reason.holders:
         holders = ", ".join(reason.holders)
         text += f"; {reason.problem or f'it is replicated to {holders}'}"
     elif reason.refusing_service:

@@ -304,6 +304,7 @@ class VolumeLost:
         starts_empty_after_s: The grace period, if the service accepts the loss.
         refusing_service: One that shares the volume, and does not accept it.
         has_rejoined: A new node of the same name has a copy.
+        fails_over_after_s: The least downtime before a replica takes over; None: none is due to.
     """
 
     service: str
@@ -314,6 +315,7 @@ class VolumeLost:
     refusing_service: str
     has_backup: bool
     has_rejoined: bool
+    fails_over_after_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -603,7 +603,7 @@ class ClusterState:
         if verdict is None:
             return None
         updated = sum(
-            _is_ready(task) and self._is_up_to_date(key, task.service_revision)
+            is_ready(task) and self._is_up_to_date(key, task.service_revision)
             for task in tasks
             if task.task_id is not None
         )
@@ -842,7 +842,7 @@ def _is_known_down(report: AttemptReport | None) -> bool:
     return report.state in TERMINAL_ATTEMPT_STATES or report.health is Health.UNHEALTHY
 
 
-def _is_ready(task: Task) -> bool:
+def is_ready(task: Task) -> bool:
     """Return whether a task runs, and its health check, if it has one, has succeeded."""
     health = task.observed.health if task.observed else Health.NONE
     return task.state is SlotState.RUNNING and health is not Health.STARTING
@@ -865,7 +865,7 @@ def _is_in_desired_state(task: Task, record: ServiceRecord) -> bool:
     may_end = record.spec.task.restart.condition in _NON_RESTARTING_CONDITIONS
     if task.observed is not None and task.observed.is_asleep:
         return True
-    return _is_ready(task) or (may_end and task.state is SlotState.COMPLETED)
+    return is_ready(task) or (may_end and task.state is SlotState.COMPLETED)
 
 
 def _problem_reasons(tasks: list[Task]) -> tuple[str, ...]:
@@ -874,7 +874,7 @@ def _problem_reasons(tasks: list[Task]) -> tuple[str, ...]:
     troubled = (task for task in tasks if task.state not in fine or task.is_crash_looping)
     reasons = Counter(task.reason for task in troubled if task.reason)
     reasons[HEALTH_PENDING_REASON] = sum(
-        task.state is SlotState.RUNNING and not (_is_ready(task) or task.reason) for task in tasks
+        task.state is SlotState.RUNNING and not (is_ready(task) or task.reason) for task in tasks
     )
     return tuple(reason for reason, count in reasons.most_common(PROBLEMS_MAX) if count)
 

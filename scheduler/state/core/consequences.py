@@ -11,14 +11,16 @@ from typing import Final
 
 from dray.cluster.problem_groups import identify_problem
 from dray.model import ServiceKey
+from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.state.core.blockers import list_dependencies
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.outages import is_unavailable
 from dray.scheduler.state.core.recent_changes import ACTIONS_MAX
 from dray.scheduler.state.core.symptoms import ProblemKey, Symptom, suggest_for_service
-from dray.views import Problem
+from dray.views import Problem, RolloutState
 
 NOTICED_EARLIER_MAX_S: Final = 90.0  # requests fail before their node counts as down
+AFTERMATH_S: Final = 120.0  # for which the errors before a failover or a rollback still show
 REPLICA_KINDS: Final = frozenset({"crash-loop", "replicas"})
 
 
@@ -43,9 +45,17 @@ def link_consequences(state: ClusterState, failures: Sequence[Symptom]) -> list[
     return linked
 
 
-def _rank_consequence(symptom: Symptom) -> tuple[bool, bool]:
-    """Put stopped databases first, then other services, and then reduced protection."""
-    return not symptom.waits_for_data, not symptom.problem.service
+def select_consequences(
+    state: ClusterState, failures: Sequence[Symptom], warnings: Sequence[Symptom]
+) -> list[Symptom]:
+    """Return the warnings that one of the failures explains."""
+    finder = _CauseFinder(state, [*failures, *warnings])
+    return [warning for warning in warnings if not finder.find_root(warning).is_warning]
+
+
+def _rank_consequence(symptom: Symptom) -> tuple[bool, bool, bool]:
+    """Put stopped databases and lost writes first, then services, then reduced protection."""
+    return not symptom.waits_for_data, symptom.problem.kind != "volume", not symptom.problem.service
 
 
 def _add_recovery_advice(cause: Symptom, consequences: Sequence[Symptom]) -> Symptom:
@@ -62,6 +72,19 @@ def _add_recovery_advice(cause: Symptom, consequences: Sequence[Symptom]) -> Sym
 
 def _get_service(problem: Problem) -> ServiceKey:
     return ServiceKey(problem.project, problem.service)
+
+
+def _find_data_nodes(state: ClusterState) -> dict[str, list[str]]:
+    """Return by project the nodes that have its replicated data, or had it a moment ago."""
+    names: dict[str, list[str]] = {}
+    for pin in state.snapshot.volume_pins.values():
+        if pin.replication is None or pin.is_removed:
+            continue
+        nodes = names.setdefault(pin.project, [])
+        nodes.append(pinned_node_name(state.snapshot, pin))
+        if state.now_unix_s - pin.since_unix_s < AFTERMATH_S:
+            nodes += (loss.node_name for loss in pin.replication.lost_writes)
+    return names
 
 
 class _CauseFinder:
@@ -82,6 +105,7 @@ class _CauseFinder:
                 self._by_service.setdefault(key, symptom)
                 if symptom.waits_for_data:
                     self._waiting_by_project.setdefault(key.project, symptom)
+        self._data_nodes_by_project = _find_data_nodes(state) if self._by_node else {}
         self._cause_by_key = {item.key: self._find_direct_cause(item) for item in failures}
 
     def find_root(self, symptom: Symptom) -> Symptom:
@@ -114,3 +138,14 @@ class _CauseFinder:
             yield from map(self._by_service.get, list_dependencies(self._state.snapshot, key))
             # Many files declare no `depends_on` for their database.
             yield self._waiting_by_project.get(key.project)
+            yield from map(self._by_node.get, self._data_nodes_by_project.get(key.project, ()))
+        if symptom.problem.kind == "route" and symptom.may_follow_update:
+            yield self._find_failed_update(symptom.problem)
+
+    def _find_failed_update(self, problem: Problem) -> Symptom | None:
+        """Return the failed update of a service, unless its release has long been gone."""
+        if (rollout := self._state.snapshot.rollouts.get(_get_service(problem))) is None:
+            return None
+        is_recent = self._state.now_unix_s - rollout.started_unix_s < AFTERMATH_S
+        is_over = rollout.state is RolloutState.ROLLED_BACK and not is_recent
+        return None if is_over else self._by_key.get(("rollout", problem.subject))

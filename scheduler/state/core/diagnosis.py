@@ -13,7 +13,11 @@ from typing import Final
 
 from dray.model import JOB_KINDS, ServiceKey
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.consequences import REPLICA_KINDS, link_consequences
+from dray.scheduler.state.core.consequences import (
+    REPLICA_KINDS,
+    link_consequences,
+    select_consequences,
+)
 from dray.scheduler.state.core.outages import add_sites
 from dray.scheduler.state.core.recent_changes import add_recent_change
 from dray.scheduler.state.core.symptoms import ProblemKey, Symptom
@@ -67,6 +71,7 @@ def diagnose(
             by_key.setdefault(symptom.key, symptom)
     failures: list[Symptom] = []
     activities: list[Symptom] = []
+    errors: list[Symptom] = []  # warnings that another failure may explain
     for key, symptom in by_key.items():
         known = lasting.get(key)
         starts = (known.since_unix_s if known else 0.0, (since_by_key or {}).get(key, 0.0))
@@ -80,12 +85,17 @@ def diagnose(
             failures.append(replace(symptom, problem=problem))
         elif symptom.activity:
             activities.append(replace(symptom, problem=problem))
+        elif symptom.is_warning and symptom.may_follow_dependency:
+            errors.append(replace(symptom, problem=problem))
     down = {item.problem.subject for item in failures if item.problem.kind in _DOWN_KINDS}
     activities = [item for item in activities if item.problem.subject not in down]
     listed = down | {item.problem.subject for item in activities if item.problem.message}
     activities += _list_progress(state, lambda item: item.subject not in listed and is_wanted(item))
-    warnings = [item for item in by_key.values() if item.is_warning]
-    diagnosis = _summarize(state, _drop_effects(state, failures), activities)
+    failures = _drop_effects(state, failures)
+    errors = [item for item in errors if item.problem.subject not in down]
+    explained = {item.key: item for item in select_consequences(state, failures, errors)}
+    warnings = [item for item in by_key.values() if item.is_warning and item.key not in explained]
+    diagnosis = _summarize(state, [*failures, *explained.values()], activities)
     return replace(diagnosis, warnings=_complete_warnings(state, warnings, down))
 
 

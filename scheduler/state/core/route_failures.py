@@ -10,10 +10,12 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from dray.cluster.ingress import PROXY
 from dray.model import Health, IngressRoute, ServiceKey
+from dray.names import TaskId
 from dray.scheduler.state.core.blockers import list_dependencies
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import (
@@ -48,8 +50,11 @@ def list_route_symptoms(state: ClusterState, key: ServiceKey) -> Iterator[Sympto
     spec = state.snapshot.services[key].spec
     if state.leader_state is None or spec.is_stopped or PROXY not in state.snapshot.services:
         return
-    traffic = state.leader_state.traffic
     all_routes = list_routes(state.snapshot, key)
+    # The errors of a release that was rolled back or replaced say nothing about the present.
+    traffic = state.leader_state.traffic.select_routes(
+        ((key, route.url) for route in all_routes), partial(_is_live, state)
+    )
     for port in sorted({route.port for route in all_routes}):
         routes = [route for route in all_routes if route.port == port]
         counted = [route for route in routes if (key, route.url) in traffic.routes]
@@ -67,6 +72,11 @@ def list_route_symptoms(state: ClusterState, key: ServiceKey) -> Iterator[Sympto
             if failing:  # too few requests to open a problem, but they keep one open
                 yield _build_failure_symptom(state, key, route, stats)
             yield from _list_error_share_symptoms(state, key, counted, traffic)
+
+
+def _is_live(state: ClusterState, task_id: TaskId) -> bool:
+    assigned = state.task_index.find_task(task_id)
+    return assigned is not None and not assigned.task.stop
 
 
 def _with_down_sites(symptom: Symptom, routes: Sequence[IngressRoute]) -> Symptom:

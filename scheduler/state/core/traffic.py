@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import reduce
 from typing import Any, Final, TypeAlias
 
 from dray.model import DURATIONS_S, RequestCounts, RouteRequests, ServiceKey, ServiceRevision
@@ -22,6 +23,7 @@ TRACKED_ENTRIES_MAX: Final = 20_000  # pairs of route and task of one node; task
 REVISIONS_MAX: Final = 16  # per service; older ones no longer matter
 
 RouteKey: TypeAlias = tuple[ServiceKey, str]
+_StatsByTask: TypeAlias = "dict[TaskId, RequestStats]"
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,12 +73,29 @@ class TrafficRates:
         tasks: Request counts by the task that served them.
         window_s: The length of the window; 0: no data yet.
         periods: For each of `routes`, every `BUCKET_WIDTH_S` with requests, oldest first.
+        failed_by_task: For each of `periods`, the part from tasks that reported failures.
     """
 
     routes: Mapping[RouteKey, RequestStats] = field(default_factory=dict)
     tasks: Mapping[TaskId, int] = field(default_factory=dict)
     window_s: float = 0.0
     periods: Mapping[RouteKey, Sequence[RequestStats]] = field(default_factory=dict)
+    failed_by_task: Mapping[RouteKey, Sequence[_StatsByTask]] = field(default_factory=dict)
+
+    def select_routes(
+        self, keys: Iterable[RouteKey], is_live: Callable[[TaskId], bool]
+    ) -> TrafficRates:
+        """Return the requests of some routes, without the failures of tasks that are gone."""
+        periods: dict[RouteKey, list[RequestStats]] = {}
+        for key in self.periods.keys() & keys:
+            for period, failed in zip(self.periods[key], self.failed_by_task[key], strict=True):
+                rest = period
+                for task_id, stats in failed.items():
+                    rest = rest if is_live(task_id) else rest.plus(stats, -1)
+                if rest.requests:
+                    periods.setdefault(key, []).append(rest)
+        routes = {key: reduce(RequestStats.plus, items) for key, items in periods.items()}
+        return TrafficRates(routes, window_s=self.window_s, periods=periods)
 
     def per_second(self, count: int) -> float:
         """Convert a request count to requests per second."""
@@ -95,6 +114,7 @@ class _Bucket:
     started_s: float
     routes: dict[RouteKey, RequestStats] = field(default_factory=dict)
     tasks: Counter[TaskId] = field(default_factory=Counter)
+    failed_by_task: dict[RouteKey, _StatsByTask] = field(default_factory=dict)
 
 
 class TrafficAggregator:
@@ -172,14 +192,16 @@ class TrafficAggregator:
             self._buckets.popleft()
         routes: dict[RouteKey, RequestStats] = {}
         periods: dict[RouteKey, list[RequestStats]] = {}
+        failed: dict[RouteKey, list[_StatsByTask]] = {}
         tasks: Counter[TaskId] = Counter()
         for bucket in self._buckets:
             tasks.update(bucket.tasks)
             for key, tally in bucket.routes.items():
                 periods.setdefault(key, []).append(tally)
+                failed.setdefault(key, []).append(dict(bucket.failed_by_task.get(key, {})))
                 routes[key] = routes[key].plus(tally) if key in routes else tally
         passed_s = min(max(BUCKET_WIDTH_S, now_s - self._first_report_at_s), RATE_WINDOW_S)
-        self._cached_rates = TrafficRates(routes, tasks, passed_s, periods)
+        self._cached_rates = TrafficRates(routes, tasks, passed_s, periods, failed)
         self._rates_computed_at_s = now_s
         return self._cached_rates
 
@@ -197,6 +219,9 @@ class TrafficAggregator:
         bucket.routes[key] = bucket.routes.get(key, RequestStats()).plus(new)
         if counted.task_id is not None:
             bucket.tasks[counted.task_id] += new.requests
+            if new.failures:
+                failed = bucket.failed_by_task.setdefault(key, {})
+                failed[counted.task_id] = failed.get(counted.task_id, RequestStats()).plus(new)
 
     def _add_to_totals(self, service: ServiceKey, task_id: TaskId, new: RequestCounts) -> None:
         """Add to the totals, or hold the counts until the task's revision is known."""

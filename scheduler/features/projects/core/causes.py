@@ -20,7 +20,7 @@ from dray.scheduler.planning import reasons
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reason_text import describe, describe_all, describe_volume_loss
 from dray.scheduler.state.core.blockers import describe_dead_dependency
-from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.cluster import ClusterState, is_ready
 from dray.scheduler.state.core.symptoms import suggest, suggest_for_service
 from dray.scheduler.state.core.warnings import CLEAN_EXIT_LOOP_WARNING
 from dray.views import NextAction, SlotState, Task
@@ -172,7 +172,8 @@ def _blame_attempt(
     if failure is task.observed and not failure.next_attempt_unix_s:
         restart = suggest_for_service("restart", key, "start it again unchanged")
         return Cause("has failed and is not restarted", text, (*actions, restart), count)
-    return Cause("has failed and is restarted", text, actions, count)
+    effect = "has failed and runs again" if is_ready(task) else "has failed and is restarted"
+    return Cause(effect, text, actions, count)
 
 
 def _add_failing_dependency(state: ClusterState, key: ServiceKey, cause: Cause) -> Cause:
@@ -273,7 +274,10 @@ def _list_recovery_actions(loss: reasons.VolumeLost) -> Iterator[NextAction]:
     """Yield what loses least first. Giving up the data is never a line to paste or a button."""
     name, node = loss.volume.name, loss.volume.node
     failover, condition = f"dray volume failover {name}", ""
-    if loss.volume.may_return:
+    if loss.fails_over_after_s is not None:
+        yield NextAction(purpose=f"wait for the failover, or bring {node} back to lose no writes")
+        condition = "without waiting: "
+    elif loss.volume.may_return:
         condition = f"only if {node} is gone for good: "
         yield NextAction(purpose=f"bring {node} back; the service then continues with all its data")
     if loss.has_rejoined:

@@ -18,7 +18,7 @@ from dray.scheduler.features.projects.core.closed_ports import (
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.state.core.blockers import describe_stuck_runs
-from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.cluster import ClusterState, is_ready
 from dray.scheduler.state.core.confirmations import assess_ports, describe_unconfirmed_routes
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.scheduler.state.core.outages import list_sites
@@ -182,7 +182,9 @@ def _list_slot_symptoms(
     waiting = [task for task in tasks if task.slot in lacking and not task.is_stopping]
     is_serving = lacking != wanted
     failing = [task for task in waiting if _is_failing(state, task, is_serving=is_serving)]
-    summary = f"{len(wanted) - len(lacking)} of {len(wanted)} replicas run"
+    down = lacking - {task.slot for task in waiting if is_ready(task)}
+    summary = f"{len(wanted) - len(down)} of {len(wanted)} replicas run"
+    summary += "" if down else " again"
     for grace_s, affected in ((FAILURE_GRACE_S, failing), (START_GRACE_S, waiting)):
         if affected:
             yield build("replicas", grace_s, summary, affected)

@@ -68,7 +68,11 @@ def list_loss_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
         earlier = earlier_by_project.setdefault(pin.project, [])
         first = next((item.key for other, item in earlier if _is_same_failover(loss, other)), None)
         problem = _describe_loss(pin.project, volume_display_name(snapshot, pin), loss)
-        symptom = Symptom(f"lost writes {loss.generation}", 0.0, problem, shown_below=first)
+        topic, nodes = (
+            f"lost writes {loss.generation}",
+            () if loss.kept_volume else (loss.node_name,),
+        )
+        symptom = Symptom(topic, 0.0, problem, needed_nodes=nodes, shown_below=first)
         earlier.append((loss, symptom))
         yield symptom
 

@@ -128,6 +128,7 @@ def list_replication_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
             managers = (node.node_id for node in snapshot.nodes.values() if node.is_manager)
             node_ids = (pin.node_id, *pin.replication.holders, *witnesses, *managers)
             nodes = tuple(snapshot.nodes[node].name for node in node_ids if node in snapshot.nodes)
+            nodes += tuple(copy.node_name for copy in pin.stale_copies)  # it has failed over
             yield Symptom("replication", 0.0, problem, needed_nodes=nodes)
 
 

@@ -600,7 +600,24 @@ def _explain_lost_volume(
         has_backup=bool(status and status.backups.succeeded_unix_s),
         has_rejoined=namesake not in (None, pin.node_id)
         and namesake in nodes_with_stale_copy(snapshot, context.observed.nodes, pin),
+        fails_over_after_s=_find_failover_wait_s(context, service, pin),
     )
+
+
+def _find_failover_wait_s(
+    context: PlanningContext, service: ServiceKey, pin: VolumePin
+) -> float | None:
+    """Return the delay that users are told of; None: no automatic failover is in sight."""
+    state, node = pin.replication, context.node_observation(pin.node_id)
+    if state is None or state.problem or node is None or node.is_host_up:
+        return None
+    if not (state.holders and any(lease.is_acquired for lease in state.leases)):
+        return None
+    cluster = context.snapshot.cluster
+    own_s = context.snapshot.services[service].spec.dray.failover_delay_s
+    delay_s = cluster.choose_failover_delay_s(own_s, is_zone_cut_off=bool(node.cut_off_zone))
+    is_set = own_s is not None or cluster.failover_delay_s or cluster.has_explicit_failover_delay
+    return delay_s if is_set else max(delay_s, DEFAULT_FAILOVER_SILENCE_S)
 
 
 def _locate_absent_volume(context: PlanningContext, pin: VolumePin) -> reasons.AbsentVolume:

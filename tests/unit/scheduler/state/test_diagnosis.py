@@ -146,7 +146,7 @@ FAILURES = [
     ),
     (
         {"report": RESTARTED, "earlier_attempts": {task_id(1): (CRASHED,)}},
-        "shop/web has failed and is restarted",
+        "shop/web has failed and runs again",
         "dray logs shop/web",
     ),
     (
@@ -650,3 +650,18 @@ def test_status_reports_a_volume_that_started_empty_while_its_data_remains(
     for part in ("started empty", "stale copy on n2", "dray explain shop/web"):
         assert (part in text) == is_reported
     assert ("dray volume rm" in text) == (is_reported and kind is MountKind.VOLUME)
+
+
+def test_a_crash_after_a_completed_update_names_the_deployment_and_the_way_back():
+    """Its container serves again, so it counts as running."""
+    state = build_state(
+        replace(RESTARTED, short_runs_s=(12.0,)),
+        spec=PUBLISHED,
+        before=build_earlier(),
+        rollout=RolloutState.COMPLETED,
+        earlier_attempts={task_id(1): (CRASHED,)},
+    )
+    [problem] = run_diagnosis(state).problems
+    assert (problem.change.revision, problem.next_step) == (2, "dray revert shop/web")
+    assert problem.message.startswith("1 of 1 replicas run")
+    assert not problem.down_sites

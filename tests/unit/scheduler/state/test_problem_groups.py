@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -31,12 +32,14 @@ from dray.scheduler.server import FEATURES
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.interfaces import LeaderState
+from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.store.core.alert_records import ProblemLog
-from dray.scheduler.store.core.records import ProjectRecord, VolumePin
+from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import LostWrites, VolumeReplication
-from dray.views import EtcdStatus, GetStatusResponse, Verdict
+from dray.views import EtcdStatus, GetStatusResponse, Problem, RolloutState, Verdict
 from tests.support.builders import (
+    a_key,
     a_port,
     a_record,
     a_service,
@@ -230,3 +233,49 @@ def test_the_lost_writes_of_one_failover_are_one_problem_for_each_project():
     assert find_links() == {"shop/uploads": "volume shop/data"}
     del losses["shop", "data"]
     assert find_links() == {}
+
+
+def diagnose_with_errors(state):
+    """Return the diagnosis while some requests to shop/web fail."""
+    problem = Problem("route", "shop/web", "shop", "web")
+    errors = Symptom("errors", math.inf, problem, is_warning=True)
+    errors = replace(errors, may_follow_update=True, may_follow_dependency=True)
+    return diagnose(state, [*list_symptoms(FEATURES, state, ()), errors], ())
+
+
+@pytest.mark.parametrize(("ago_s", "warnings"), [(20, 0), (600, 1)])
+def test_a_dead_host_is_still_one_problem_after_its_failover(ago_s, warnings):
+    """The lost writes come first, with their times. Much later errors have another cause."""
+    state, loss = build_shop(condition=DOWN), LostWrites(1, "n2", NOW_S - 660, NOW_S - 650)
+    pin = replace(
+        VolumePin("shop", "data", node_id(1)),
+        since_unix_s=NOW_S - ago_s,
+        stale_copies=(VolumeCopy(node_id(2), "n2", 1),),
+        replication=VolumeReplication(is_pooled=True, problem="no manager", lost_writes=(loss,)),
+    )
+    tasks = {1: [a_task(1, a_slot(1)), a_task(2, a_slot(1, service="db"))], 2: []}
+    snapshot = replace(
+        state.snapshot,
+        assignments=a_snapshot(list(state.snapshot.services.values()), tasks).assignments,
+        volume_pins={VolumeKey("shop", "data"): pin},
+    )
+    memory = LeaderState(state.leader_state.observed)
+    diagnosis = diagnose_with_errors(ClusterState(snapshot, TaskIndex(snapshot), memory, NOW_S))
+    assert (list_causes(diagnosis), len(diagnosis.warnings)) == (["n2"], warnings)
+    assert len(diagnosis.problems) == 4 - warnings
+    assert "what was written between" in next(line for line in show(diagnosis) if "Effect" in line)
+
+
+def test_errors_stand_below_the_dead_host_or_the_paused_update_that_explains_them():
+    """Without a cause, they change no verdict."""
+    state = build_shop()
+    assert diagnose_with_errors(state).verdict is Verdict.HEALTHY
+    rollouts = {a_key(): RolloutVerdict(a_key(), RolloutState.PAUSED, 1, 2)}
+    paused = replace(state, snapshot=replace(state.snapshot, rollouts=rollouts))
+    for given, cause in (
+        (build_shop(condition=DOWN), "node-down n2"),
+        (paused, "rollout shop/web"),
+    ):
+        diagnosis = diagnose_with_errors(given)
+        assert [item.caused_by for item in diagnosis.problems if item.kind == "route"] == [cause]
+        assert not diagnosis.warnings

@@ -183,3 +183,12 @@ def test_the_shared_with_field_is_stripped_from_proxy_routes():
 def test_an_unavailable_page_that_is_too_large_or_a_file_name_is_refused(page, cause):
     """Its size counts in bytes."""
     assert cause in route_problem(replace(ROUTE, unavailable_page=page))[0]
+
+
+@pytest.mark.parametrize(("task", "count"), [(1, 1), (2, 0)], ids=["runs", "rolled back"])
+def test_only_the_errors_of_tasks_that_still_run_count(task, count):
+    """Only task 1 is assigned."""
+    site = Site((8081,))
+    site.counts = replace(site.counts, task_id=task_id(task))
+    site.run(30, requests=20, errors=20)
+    assert list(map(len, site.diagnose())) == [count, 0]
