@@ -1,7 +1,7 @@
 """Counts the bad releases that replace a good one, and the good ones that are rolled back.
 
 `python -m benchmarks.cluster.releases [--rounds N] [--only NAME…]` (as root, with `caddy` and
-`mmdebstrap`) runs twenty projects side by side on one node, and prints JSON. Ten get one bad
+`mmdebstrap`) runs 23 projects side by side on one node, and prints JSON. Thirteen get one bad
 release, and ten get a good one in each round. No web server has a health check or `deploy`.
 """
 
@@ -17,7 +17,14 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from benchmarks.cluster.releases.sites import DATABASE, Sites, build_service, run_sites
+from benchmarks.cluster.releases.sites import (
+    DATABASE,
+    PATIENCE_S,
+    REQUESTS_PER_S,
+    Sites,
+    build_service,
+    run_sites,
+)
 from benchmarks.support.provenance import about
 from tests.lab import Lab
 from tests.lab.wait import wait_for
@@ -37,12 +44,17 @@ class Scenario:
     common: Mapping[str, object] = field(default_factory=dict)
     has_visitors: bool = True
     replicas: int = 1
+    requests_per_s: float = REQUESTS_PER_S
+    patience_s: float = PATIENCE_S
 
 
 BAD: Final = {
     "late-crash": Scenario("gunicorn", {"LOAD_S": 25, "CRASH": 1}, has_visitors=False),
     "hangs-while-loading": Scenario("gunicorn", {"LOAD_S": 100_000}, has_visitors=False),
     "hangs-on-requests": Scenario("node", {"HANG": 1}),
+    "hangs-patient-clients": Scenario("node", {"HANG": 1}, patience_s=60),
+    "hangs-no-timeout": Scenario("node", {"HANG": 1}, patience_s=3_600),
+    "quiet-site-fails": Scenario("node", {"ERROR_PERCENT": 100}, requests_per_s=0.25),
     "wrong-password": Scenario(
         "gunicorn", {"PASSWORD": "wrong"}, {"PASSWORD": "secret", "QUERY": "select 1"}
     ),
@@ -80,8 +92,9 @@ def run_scenario(sites: Sites, rounds: int, name: str) -> list[dict[str, Any]]:
     status, messages = deploy_release(sites, name, 0)
     assert not status, messages
     wait_for(lambda: sites.fetch(name) == "release 0", f"{name} serves", deadline_s=120, poll_s=1)
-    results, is_bad = [], name in BAD
-    with sites.visit(name) if (BAD | GOOD)[name].has_visitors else contextlib.nullcontext():
+    results, is_bad, scenario = [], name in BAD, (BAD | GOOD)[name]
+    visitors = sites.visit(name, scenario.requests_per_s, scenario.patience_s)
+    with visitors if scenario.has_visitors else contextlib.nullcontext():
         time.sleep(_SETTLE_S)
         for release in range(1, 2 if is_bad else rounds + 1):
             started_s = time.monotonic()

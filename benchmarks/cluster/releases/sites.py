@@ -19,8 +19,9 @@ from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
 from tests.lab.images import Image, image_archive, program_files
 
-UP_TIMEOUT_S: Final = 150
+UP_TIMEOUT_S: Final = 180
 REQUESTS_PER_S: Final = 4.0
+PATIENCE_S: Final = 10.0
 _APPS: Final = Path(__file__).with_name("apps")
 _FILE_AND_COMMAND_BY_SERVER: Final = {
     "gunicorn": ("shop.py", "exec gunicorn --bind :8000 shop"),
@@ -87,17 +88,19 @@ class Sites:
         return host.exec(command, check=False).stdout
 
     @contextlib.contextmanager
-    def visit(self, project: str) -> Iterator[None]:
-        """Send a site requests during the block; a visitor gives up after 10 s."""
+    def visit(
+        self, project: str, per_s: float = REQUESTS_PER_S, patience_s: float = PATIENCE_S
+    ) -> Iterator[None]:
+        """Send a site requests during the block; a visitor gives up after `patience_s`."""
         host = self.cluster.lab.host(1)
         targets = {project: ([host.address], 80, f"{project}.test")}
-        command = [sys.executable, "-I", client.__file__, json.dumps([REQUESTS_PER_S, targets, 10])]
+        command = [sys.executable, "-I", client.__file__, json.dumps([per_s, targets, patience_s])]
         visitors = host.popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         try:
             visitors.stdout.readline()
             yield
         finally:
-            visitors.terminate()
+            visitors.kill()  # it would wait for its open requests
             visitors.communicate()
 
 
