@@ -151,6 +151,8 @@ class TaskPorts:
         used: Those of `listening` that had connections lately; measured only if there are several.
         stalled_after_s: How long after its start it stopped answering; 0: it answers, or it is not
             watched.
+        unanswered: Connections to its routed ports that have long waited for a first response;
+            0: none, or they are not counted.
     """
 
     listening: tuple[int, ...] = ()
@@ -159,6 +161,7 @@ class TaskPorts:
     startup_s: float = 0.0
     used: tuple[int, ...] = ()
     stalled_after_s: float = 0.0
+    unanswered: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,6 +176,7 @@ class ExpectedPorts:
         used: Those of `listening` that had connections lately, ascending.
         has_slow_successor: A new task is slow to start beside an old one, so nodes watch whether
             the old one still answers.
+        counts_unanswered: An update is under suspicion, so nodes report `TaskPorts.unanswered`.
     """
 
     listening: tuple[int, ...] = ()
@@ -181,6 +185,7 @@ class ExpectedPorts:
     published: tuple[int, ...] = ()
     used: tuple[int, ...] = ()
     has_slow_successor: bool = False
+    counts_unanswered: bool = False
 
     @property
     def standby_after_s(self) -> float:

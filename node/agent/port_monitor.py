@@ -159,6 +159,8 @@ class PortMonitor:
             await self._watch_connections(watch, entry, probe, ports, state.ports)
         elif ports:
             unaccepted = await _find_unaccepted_ports(watch, entry, probe, ports)
+        is_counting = entry.expected_ports is not None and entry.expected_ports.counts_unanswered
+        table = await probe.read_sockets(container.pid) if is_counting else None
         watch.forwarded -= listeners.public
         listeners = replace(listeners, public=listeners.public | watch.forwarded)
         now_s, state = self._clock.monotonic_s(), self._get_state(watch)
@@ -176,11 +178,12 @@ class PortMonitor:
             used=frozenset(watch.used_at_s_by_port),
             stalled_s=watch.stall.stalled_s if watch.stall else 0.0,
             is_restarted=state.attempt > 1,
+            unanswered=table.count_unanswered(entry.route_ports) if table else 0,
         )
         check = check_ports(state.ports, entry, seen)
         self._record(watch, check)
         interval_s = compute_poll_interval_s(check, seen.unchanged_s)
-        return min(interval_s, _STALL_POLL_INTERVAL_S) if watch.stall else interval_s
+        return min(interval_s, _STALL_POLL_INTERVAL_S) if watch.stall or table else interval_s
 
     async def _watch_connections(
         self,

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
 STALL_TIMEOUT_S: Final = 20.0
+_UNANSWERED_AFTER_S: Final = 10.0
 _PILE_UP_MIN: Final = 3  # fewer unanswered requests may be long polls or exports
 _WATCH_DELAY_MAX_S: Final = 15.0  # from the start of a successor until the watch begins
 
@@ -58,6 +59,14 @@ class SocketTable:
         """Return the cookies of the connections in a port's queue."""
         connections = self.connections.items()
         return {cookie for cookie, item in connections if item.is_queued and item.port == port}
+
+    def count_unanswered(self, ports: Collection[int]) -> int:
+        """Return how many clients of some ports have long waited for their first response."""
+        return sum(
+            item.is_unanswered and item.received_ago_s >= _UNANSWERED_AFTER_S
+            for item in self.connections.values()
+            if item.port in ports and not item.is_from_loopback
+        )
 
 
 def is_same_listener(port: int, before: SocketTable, now: SocketTable) -> bool:

@@ -699,12 +699,17 @@ class TaskPorts(_message.Message):
     STARTUP_S_FIELD_NUMBER: _builtins.int
     USED_FIELD_NUMBER: _builtins.int
     STALLED_AFTER_S_FIELD_NUMBER: _builtins.int
+    UNANSWERED_FIELD_NUMBER: _builtins.int
     is_server: _builtins.bool
     """Whether it listens on a port of its routes, its file or its image, and none is missing."""
     startup_s: _builtins.float
     """How long after its start it became a server, seconds."""
     stalled_after_s: _builtins.float
     """How long after its start it stopped answering, seconds; 0: it answers, or is not watched."""
+    unanswered: _builtins.int
+    """Connections to its routed ports that have long waited for a first response; 0: none, or they
+    are not counted.
+    """
     @_builtins.property
     def listening(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The ports that it opened while it started and still listens on, ascending; at most 64."""
@@ -726,10 +731,11 @@ class TaskPorts(_message.Message):
         startup_s: _builtins.float = ...,
         used: _abc.Iterable[_builtins.int] | None = ...,
         stalled_after_s: _builtins.float = ...,
+        unanswered: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_server", b"is_server", "listening", b"listening", "missing", b"missing", "stalled_after_s", b"stalled_after_s", "startup_s", b"startup_s", "used", b"used"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_server", b"is_server", "listening", b"listening", "missing", b"missing", "stalled_after_s", b"stalled_after_s", "startup_s", b"startup_s", "unanswered", b"unanswered", "used", b"used"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -747,12 +753,15 @@ class ExpectedPorts(_message.Message):
     PUBLISHED_FIELD_NUMBER: _builtins.int
     USED_FIELD_NUMBER: _builtins.int
     HAS_SLOW_SUCCESSOR_FIELD_NUMBER: _builtins.int
+    COUNTS_UNANSWERED_FIELD_NUMBER: _builtins.int
     startup_s: _builtins.float
     """How long the fastest of them needed to start, seconds."""
     allows_standby: _builtins.bool
     """Whether some replicas do not listen while another one does."""
     has_slow_successor: _builtins.bool
     """Whether a new task is slow to start beside an old one, which it may keep from answering."""
+    counts_unanswered: _builtins.bool
+    """Whether an update is under suspicion, so that nodes report `TaskPorts.unanswered`."""
     @_builtins.property
     def listening(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The ports that all its servers listened on, ascending; at most 64."""
@@ -774,10 +783,11 @@ class ExpectedPorts(_message.Message):
         published: _abc.Iterable[_builtins.int] | None = ...,
         used: _abc.Iterable[_builtins.int] | None = ...,
         has_slow_successor: _builtins.bool = ...,
+        counts_unanswered: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_standby", b"allows_standby", "has_slow_successor", b"has_slow_successor", "listening", b"listening", "published", b"published", "startup_s", b"startup_s", "used", b"used"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_standby", b"allows_standby", "counts_unanswered", b"counts_unanswered", "has_slow_successor", b"has_slow_successor", "listening", b"listening", "published", b"published", "startup_s", b"startup_s", "used", b"used"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

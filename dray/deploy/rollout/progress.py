@@ -44,6 +44,8 @@ class WaitOutcome(enum.Enum):
     """A service has kept crashing for as long as it is waited for."""
     BLOCKED = 7
     """A service cannot converge until a user frees its port, or fixes a route or dependency."""
+    CRASHED = 8
+    """A new release has crashed after its update had completed."""
 
 
 _OUTCOME_BY_ROLLOUT_STATE: Final = {
@@ -208,6 +210,7 @@ class RolloutTracker:
             WaitOutcome.ROLLED_BACK,
             WaitOutcome.FAILED,
             WaitOutcome.CRASH_LOOP,
+            WaitOutcome.CRASHED,
             WaitOutcome.BLOCKED,
         ):
             if outcome in outcomes and WaitOutcome.PENDING not in outcomes:
@@ -266,6 +269,8 @@ class RolloutTracker:
         if record.revision < revision:
             return WaitOutcome.PENDING
         is_own = rollout is not None and rollout.to_revision >= revision
+        if is_own and self._crash_tracker.has_crashed_after_update(name):
+            return WaitOutcome.CRASHED
         if service.is_converged or (is_own and self._awaits_promotion(service)):
             return WaitOutcome.CONVERGED
         if (

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from dray.model import JOB_KINDS
 from dray.views import ChangeKind, RolloutState, Service, ServiceChange, SlotState
+
+_ROLLBACK_STATES: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
 
 
 class _Release(enum.Enum):
@@ -25,17 +28,20 @@ def describe_releases(
     if all(change.kind is ChangeKind.CREATED for change in changes):  # there is no other release
         return []
     names: dict[_Release, list[str]] = {}
-    needs_revert = False
+    to_revert = []
     for change in changes:
         if change.kind not in (ChangeKind.UNCHANGED, ChangeKind.KEPT):
             service = services.get(change.service)
-            names.setdefault(_find_release(change, service), []).append(change.service)
-            needs_revert |= _get_rollout_state(change, service) is not RolloutState.ROLLED_BACK
+            release = _find_release(change, service)
+            names.setdefault(release, []).append(change.service)
+            is_undone = _get_rollout_state(change, service) in _ROLLBACK_STATES
+            if not is_undone and release is not _Release.JOB_DONE:  # no revert undoes a job's work
+                to_revert.append(change.service)
     lines = [
         f"{kind.value}: {', '.join(sorted(names[kind]))}" for kind in _Release if kind in names
     ]
-    if needs_revert:
-        lines.append(f"`dray revert -p {project}` returns them all to the previous release")
+    if listed := ", ".join(sorted(to_revert)):
+        lines.append(f"`dray revert -p {project}` returns {listed} to the previous release")
     return lines
 
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cluster.crash_loops import required_stable_uptime_s
-from dray.model import JOB_KINDS, Health
-from dray.views import Service, SlotState
+from dray.model import JOB_KINDS, FailureAction, Health
+from dray.views import RolloutState, Service, SlotState
 from dray.views.text import pluralize
 
 if TYPE_CHECKING:
@@ -90,12 +90,31 @@ class _RestartHistory:
         new_restarts: Restarts since the wait began.
         looping_since_s: Since when it has been in a crash loop, monotonic; None: it is in none.
         has_crash_looped_too_long: It crashed again after `CRASH_LOOP_TIMEOUT_S` in that loop.
+        was_updating: The wait has seen its update run.
+        restarts_at_completion: Those of the new tasks when that update completed.
+        has_crashed_after_update: A new task has restarted since then.
     """
 
     restarts: int
     new_restarts: int = 0
     looping_since_s: float | None = None
     has_crash_looped_too_long: bool = False
+    was_updating: bool = False
+    restarts_at_completion: int | None = None
+    has_crashed_after_update: bool = False
+
+    def follow_update(self, service: Service) -> None:
+        """Record the crashes that come too late for the update's own failure action."""
+        state = service.rollout.state if service.rollout else None
+        live = [count for count in service.slots if count.state is not SlotState.STOPPING]
+        has_only_new_tasks = sum(count.count for count in live) == service.desired
+        if state is RolloutState.RUNNING:
+            self.was_updating, self.restarts_at_completion = True, None
+        elif state is RolloutState.COMPLETED and self.was_updating and has_only_new_tasks:
+            restarts = sum(count.restarts for count in live)
+            if self.restarts_at_completion is None:
+                self.restarts_at_completion = restarts
+            self.has_crashed_after_update |= restarts > self.restarts_at_completion
 
 
 class CrashTracker:
@@ -111,6 +130,9 @@ class CrashTracker:
             return
         restarts = sum(count.restarts for count in service.slots)
         history = self._histories.setdefault(service.record.spec.name, _RestartHistory(restarts))
+        policy = service.record.spec.update
+        if policy.failure_action is not FailureAction.CONTINUE and not policy.failure_ratio_max:
+            history.follow_update(service)
         added = max(0, restarts - history.restarts)
         history.restarts, history.new_restarts = restarts, history.new_restarts + added
         is_looping = any(count.crash_looping for count in service.slots)
@@ -126,6 +148,10 @@ class CrashTracker:
     def has_crash_looped_too_long(self, name: str) -> bool:
         """Return whether a service has been in a crash loop for too long to wait any longer."""
         return name in self._histories and self._histories[name].has_crash_looped_too_long
+
+    def has_crashed_after_update(self, name: str) -> bool:
+        """Return whether a service's update has completed during the wait, and then crashed."""
+        return name in self._histories and self._histories[name].has_crashed_after_update
 
     def restart_warnings(self, name: str) -> tuple[str, ...]:
         """Return a warning for a service that crashed during the wait and has recovered."""

@@ -113,6 +113,7 @@ class PortObservation:
         used: Ports that had connections lately.
         stalled_s: For how long it has answered no request; 0: it answers, or is not watched.
         is_restarted: It is not its task's first container.
+        unanswered: As in `TaskPorts`.
     """
 
     listeners: Listeners
@@ -124,6 +125,7 @@ class PortObservation:
     used: frozenset[int] = frozenset()
     stalled_s: float = 0.0
     is_restarted: bool = False
+    unanswered: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -283,6 +285,7 @@ def _report_open_ports(before: PortCheck, ports: _PortSets, seen: PortObservatio
         listening=_limit_ports(listening),
         used=_limit_ports(listening & seen.used),
         stalled_after_s=stalled_after_s if seen.stalled_s else 0.0,
+        unanswered=seen.unanswered,
     )
 
 

@@ -27,7 +27,7 @@ from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import has_elapsed
-from dray.scheduler.planning.reconcile.release_review import has_slow_successor
+from dray.scheduler.planning.reconcile.release_review import has_slow_successor, is_under_suspicion
 from dray.scheduler.planning.reconcile.updates import UNFINISHED_ROLLOUT_STATES
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.store.core.revisions import find_last_equivalent
@@ -59,8 +59,12 @@ def update_ports_verdict(context: PlanningContext, key: ServiceKey) -> Iterator[
     if _has_port_check(context.snapshot.services[key].spec):
         verdict = _observe_ports(context, key, stored)
     if verdict is not None and not has_sidecar(context.snapshot, key):
-        is_slow = has_slow_successor(context, key)
-        verdict = replace(verdict, expected=replace(verdict.expected, has_slow_successor=is_slow))
+        expected = replace(
+            verdict.expected,
+            has_slow_successor=has_slow_successor(context, key),
+            counts_unanswered=is_under_suspicion(context, key),
+        )
+        verdict = replace(verdict, expected=expected)
         if verdict != stored:
             yield StoreVerdict(verdict, "ports observed")
     elif stored is not None:

@@ -114,6 +114,13 @@ def has_slow_successor(context: PlanningContext, key: ServiceKey) -> bool:
     )
 
 
+def is_under_suspicion(context: PlanningContext, key: ServiceKey) -> bool:
+    """Return whether an update waits because its requests may fail or hang."""
+    verdict = context.snapshot.rollouts.get(key)
+    comparison = verdict.comparison if verdict and _is_reviewed(context, verdict) else None
+    return comparison is not None and bool(comparison.suspected_unix_s)
+
+
 def _is_reviewed(context: PlanningContext, verdict: RolloutVerdict | None) -> bool:
     if verdict is None or verdict.state is not RolloutState.RUNNING or verdict.canary is not None:
         return False
@@ -140,14 +147,18 @@ def _count_requests(context: PlanningContext, verdict: RolloutVerdict) -> Revisi
         counts, lambda number: context.are_revisions_equivalent(key, number, target)
     )
     settled = (batch.settled_unix_s for batch in verdict.batches if batch.settled_unix_s)
-    is_old_serving = any(
-        context.is_task_serving(item) and not context.matches_revision(item, target)
-        for items in context.assigned_tasks.get(key, {}).values()
-        for item in items
-        if not item.task.stop
-    )
+    is_old_serving, old_unanswered, new_unanswered = False, 0, 0
+    slots = context.assigned_tasks.get(key, {}).values()
+    for item in (item for items in slots for item in items if not item.task.stop):
+        attempt = context.latest_attempt(item)
+        unanswered = attempt.ports.unanswered if attempt and attempt.ports else 0
+        if context.matches_revision(item, target):
+            new_unanswered += unanswered
+        else:
+            old_unanswered += unanswered
+            is_old_serving = is_old_serving or context.is_task_serving(item)
     served_s = context.now_unix_s - min(settled, default=context.now_unix_s)
-    return RevisionTraffic(old, new, served_s, is_old_serving)
+    return RevisionTraffic(old, new, served_s, is_old_serving, old_unanswered, new_unanswered)
 
 
 def _list_overlaps(

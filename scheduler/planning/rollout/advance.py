@@ -9,7 +9,8 @@ assignments each time, so a partly committed step is ordinary input to the next 
   starts as soon as any slot is done, without waiting for the slowest of the batch.
 - That a task without a health check serves proves little. So the first batch must outlive
   `monitor_s` before another one begins, and still serve then. If the file has no `monitor`, up to a
-  third of the slots are replaced meanwhile, and the last batch is watched only briefly.
+  third of the slots are replaced meanwhile, the first batch is watched until the end, and the last
+  one only briefly.
 - Slots that are broken and use up the disruption budget go first: the others wait for them.
   Broken members of a set begin together, since none may be healthy alone. A primary goes last.
 - A new task that fails within `monitor_s` after its batch settled counts as a failure. When more
@@ -374,7 +375,9 @@ def _advance_batches(
         batches.append(RolloutBatch(tuple(sorted(slots))))
     # The first batch is kept until its nodes have confirmed that it has survived.
     watch_s = math.inf if _awaits_proof(verdict, slots) else policy.monitor_s
-    verdict = replace(verdict, batches=_drop_old_batches(batches, now_unix_s, watch_s))
+    keeps_first = verdict.state is RolloutState.RUNNING and _has_short_watch(policy, slots)
+    kept = _drop_old_batches(batches, now_unix_s, watch_s, keeps_first=keeps_first)
+    verdict = replace(verdict, batches=kept)
     return RolloutStep(verdict, target, _slots_awaiting_update(slots, verdict), wake_at)
 
 
@@ -453,13 +456,15 @@ def _needs_proof(verdict: RolloutVerdict) -> bool:
 
 
 def _drop_old_batches(
-    batches: list[RolloutBatch], now_unix_s: float, monitor_s: float
+    batches: list[RolloutBatch], now_unix_s: float, monitor_s: float, *, keeps_first: bool
 ) -> tuple[RolloutBatch, ...]:
     """Return the last batch, and those that are still monitored."""
     recent = [
         batch
-        for batch in batches[:-1]
-        if not batch.settled_unix_s or now_unix_s < batch.settled_unix_s + monitor_s
+        for index, batch in enumerate(batches[:-1])
+        if (keeps_first and index == 0)
+        or not batch.settled_unix_s
+        or now_unix_s < batch.settled_unix_s + monitor_s
     ]
     return _merge_oldest_batches([*recent, *batches[-1:]])
 

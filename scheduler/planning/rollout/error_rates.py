@@ -22,6 +22,8 @@ _SAMPLE_MIN_S: Final = 6.0  # the counts arrive up to 3 s late
 _SAMPLE_REQUESTS_MIN: Final = 10
 _TOTAL_FAILURE_REQUESTS_MIN: Final = 5  # of each revision; by chance once in 1,000 at most
 _STEADY_TRAFFIC_MIN: Final = 3  # requests since the update began
+_UNANSWERED_MIN: Final = 3  # fewer may be long polls or exports
+_UNANSWERED_RATIO_MIN: Final = 4  # of the new revision's to the old one's
 _EXCESS_MIN: Final = 0.15  # of the error rate
 _CHANCE_STDDEVS: Final = 3.5
 
@@ -33,12 +35,16 @@ class RevisionTraffic:
     Attributes:
         served_s: For how long the new revision has served.
         is_old_serving: The old one can still get requests.
+        new_unanswered: Requests that have long waited for the new revision, by its nodes' sockets.
+            The proxies count a request only when it ends.
     """
 
     old: RequestCounts
     new: RequestCounts
     served_s: float = 0.0
     is_old_serving: bool = False
+    old_unanswered: int = 0
+    new_unanswered: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,13 +85,11 @@ def advance_comparison(
         return _judge_sample(state, traffic, old, new, now_unix_s)
     if _compute_rate(new) - _compute_rate(old) >= _EXCESS_MIN:
         return _begin_sample(replace(state, suspected_unix_s=now_unix_s), traffic, now_unix_s)
-    # A request that hangs is counted only when its client gives up.
     may_hang = has_visitors and not new.requests
-    is_long_silent = traffic.served_s >= SILENCE_TIMEOUT_S
-    if may_hang and is_long_silent and traffic.is_old_serving:
-        # The old revision's requests will show whether the visitors are still there.
+    if may_hang and traffic.served_s >= SILENCE_TIMEOUT_S:
+        # The sample will show whether the visitors are waiting or have left.
         return _begin_sample(replace(state, suspected_unix_s=now_unix_s), traffic, now_unix_s)
-    return ComparisonStep(state, is_pending=may_hang and not is_long_silent)
+    return ComparisonStep(state, is_pending=may_hang)
 
 
 def _judge_sample(
@@ -101,7 +105,8 @@ def _judge_sample(
     is_worse = is_complete and excess >= _EXCESS_MIN and _exceeds_chance(old, new)
     is_alike = is_complete and excess < _EXCESS_MIN / 3
     does_only_old_respond = traffic.is_old_serving and old.requests > 0 and not new.requests
-    has_no_errors = sampled_s >= SILENCE_TIMEOUT_S and not (new.errors or does_only_old_respond)
+    may_hang = does_only_old_respond or (traffic.new_unanswered > 0 and not new.requests)
+    has_no_errors = sampled_s >= SILENCE_TIMEOUT_S and not (new.errors or may_hang)
     is_after_warm_up = state.sampled_unix_s - state.suspected_unix_s >= WARM_UP_S - _SAMPLE_MIN_S
     has_only_failed = new.errors == new.requests and suspected_s >= WARM_UP_S
     has_timed_out = suspected_s >= COMPARISON_TIMEOUT_S
@@ -113,11 +118,21 @@ def _judge_sample(
         return ComparisonStep(
             state, True, f"{failure}{format_error_rate(old)} of the old revision's"
         )
+    is_old_proven = traffic.is_old_serving and old.requests >= _SAMPLE_REQUESTS_MIN
+    has_lasted = has_timed_out or (is_old_proven and sampled_s >= WARM_UP_S)
+    if has_only_failed and has_lasted and _does_only_new_hang(traffic, old):
+        failure = f"it answers no requests, and {traffic.new_unanswered} are waiting"
+        return ComparisonStep(state, True, failure)
     if is_worse:
         return _begin_sample(state, traffic, now_unix_s)
     if is_alike or has_no_errors or has_timed_out:
         return ComparisonStep(ErrorComparison(is_cleared=True))
     return ComparisonStep(state, is_pending=True)
+
+
+def _does_only_new_hang(traffic: RevisionTraffic, old: RequestCounts) -> bool:
+    unanswered_min = max(_UNANSWERED_MIN, _UNANSWERED_RATIO_MIN * traffic.old_unanswered)
+    return traffic.new_unanswered >= unanswered_min and _compute_rate(old) < _EXCESS_MIN
 
 
 def _begin_sample(

@@ -21,7 +21,7 @@ def test_a_mixed_project_is_listed_by_release_with_one_command_back():
         web=RolloutState.ROLLED_BACK, worker=RolloutState.COMPLETED, db=RolloutState.PAUSED
     )
     assert groups == ["new release: worker", "update unfinished: db", "previous release: web"]
-    assert "`dray revert -p shop`" in command
+    assert "`dray revert -p shop` returns db, worker to" in command
 
 
 def test_no_revert_is_offered_if_all_are_back_or_new():

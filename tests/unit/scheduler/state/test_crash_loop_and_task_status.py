@@ -62,7 +62,14 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.state.core.task_history import task_history
 from dray.scheduler.store.core.records import NodeVerdict
-from dray.views import ExplainServiceResponse, ObjectChange, RestartExplanation, Service
+from dray.views import (
+    ExplainServiceResponse,
+    ObjectChange,
+    RestartExplanation,
+    Rollout,
+    RolloutState,
+    Service,
+)
 from tests.support.builders import (
     CountingIds,
     a_key,
@@ -353,3 +360,23 @@ def test_a_task_of_a_rebooted_node_is_not_shown_as_running() -> None:
     assert "1 running" in format_slot_counts(worker.service().slots)
     worker.task = replace(worker.task, health=Health.STARTING, reason=REBOOTED_REASON)
     assert "1 starting" in format_slot_counts(worker.service().slots)
+
+
+@pytest.mark.parametrize(
+    ("first", "outcome"),
+    [(RolloutState.RUNNING, WaitOutcome.CRASHED), (RolloutState.COMPLETED, WaitOutcome.CONVERGED)],
+)
+def test_a_crash_after_an_update_fails_only_the_up_that_has_made_it(first, outcome):
+    """The command still waits for another service, and the container is back at once."""
+    worker, progress = Worker(), RolloutTracker({"web": 1})
+
+    def report(state):
+        service = replace(worker.service(), rollout=Rollout(state, 0, 1))
+        progress.apply_changes([ObjectChange(service=service)])
+
+    report(first)
+    report(RolloutState.COMPLETED)
+    assert progress.outcome() is WaitOutcome.CONVERGED
+    worker.crash(45)
+    report(RolloutState.COMPLETED)
+    assert progress.outcome() is outcome

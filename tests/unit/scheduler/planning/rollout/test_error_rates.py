@@ -55,13 +55,13 @@ def test_a_few_failed_requests_fail_no_release():
     assert not is_failed(0, 0.0, 1.0, per_s=1, visited_s=8)
 
 
-def compare_shared_traffic(count_old, count_new):
+def compare_shared_traffic(count_old, count_new, unanswered=(0, 0), *, is_old_serving=True):
     """Return the last step, given each revision's counts by the seconds since traffic is shared."""
     state, before = begin_comparison(RevisionTraffic(RequestCounts(), RequestCounts())), 5
     for second in range(1, 200):
         shared_s = int(second - (state.suspected_unix_s or second))
         old = RequestCounts(before + count_old(shared_s))
-        traffic = RevisionTraffic(old, count_new(shared_s), second, is_old_serving=True)
+        traffic = RevisionTraffic(old, count_new(shared_s), second, is_old_serving, *unanswered)
         step = advance_comparison(state, traffic, second)
         state = step.comparison
         if step.failure or not step.is_pending:
@@ -85,3 +85,26 @@ def test_a_release_that_hangs_is_held_until_its_clients_give_up():
 def test_silence_alone_fails_no_release(old_per_s):
     """The visitors may have left, or stick to the old task."""
     assert not compare_shared_traffic(lambda s: s * old_per_s, lambda _: RequestCounts()).failure
+
+
+@pytest.mark.parametrize(
+    ("old_per_s", "unanswered", "is_old_serving", "has_failed"),
+    [
+        pytest.param(1, (1, 40), True, True, id="new visitors keep coming"),
+        pytest.param(0, (0, 4), True, True, id="all clients are stuck"),
+        pytest.param(0, (0, 40), False, True, id="stop-first"),
+        pytest.param(0, (25, 40), True, False, id="a dependency hangs"),
+        pytest.param(0, (0, 2), True, False, id="two long polls"),
+    ],
+)
+def test_waiting_requests_fail_a_release_if_only_it_has_them(
+    old_per_s, unanswered, is_old_serving, has_failed
+):
+    """Their clients never give up, so the proxies count none of them."""
+    step = compare_shared_traffic(
+        lambda s: s * old_per_s,
+        lambda _: RequestCounts(),
+        unanswered,
+        is_old_serving=is_old_serving,
+    )
+    assert bool(step.failure) is has_failed

@@ -381,3 +381,12 @@ def test_an_old_task_that_crashes_beside_its_successor_ends_the_update():
     assert "order: stop-first" in service.rollout.message
     assert [task.service_revision for task in service.tasks()] == [1]
     assert service.server_counts[-1] == 1
+
+
+def test_a_crash_after_the_monitor_period_fails_an_update_that_still_runs():
+    """The first new task serves for 9 s, while the others are replaced."""
+    service = PlainService(listen_after(0), 3)
+    state = service.deploy(
+        lambda task, age_s: listen_after(3)(task, age_s) if age_s < 12 else None, 30
+    )
+    assert state is RolloutState.ROLLED_BACK
