@@ -151,8 +151,13 @@ def _list_update_symptoms(
         name, summary = _format_name(key), f"the {update} {outcome}"
         logs = suggest_for_service("logs", key, "read the output of the failed revision")
         logs = replace(logs, command=f"{logs.command} --revision {rollout.to_revision}")
+        keep = suggest(
+            f"dray revert {name} {rollout.from_revision}",
+            "only ends this report; the old release already runs",
+        )
+        actions = (logs, keep) if rollout.state is RolloutState.ROLLED_BACK else (logs,)
         problem = replace(
-            _describe("rollout", key, summary, rollout.message, "", logs, step="history"),
+            _describe("rollout", key, summary, rollout.message, "", *actions, step="history"),
             headline=f"the update of {name} {outcome}",
         )
         yield Symptom("rollout", 0.0, problem, may_follow_update=True)

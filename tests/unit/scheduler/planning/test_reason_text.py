@@ -45,6 +45,11 @@ def test_a_sentence_contains_every_name_and_count_of_its_reason(kind):
             f"; it is replicated to n2, n3. Options: {FAILOVER}",
         ),
         (
+            {"holders": ("n2",), "fails_over_after_s": 30.0},
+            "; it fails over to n2 automatically if the node stays down for 30 s. "
+            f"Options: {FAILOVER}",
+        ),
+        (
             {"has_backup": True},
             f". Options: dray volume restore shop/data --at latest, or {FAILOVER} to start empty",
         ),
