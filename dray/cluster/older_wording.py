@@ -1,4 +1,4 @@
-"""Reads facts from the messages of older schedulers, which send no field for them.
+"""Reads facts from the messages of older daemons, which send no field for them.
 
 Those releases do not change, so these texts must not follow the current wording.
 """
@@ -27,3 +27,26 @@ def is_queued(reason: str) -> bool:
 def refuses_to_suspend_schedules(message: str) -> bool:
     """Return whether an error is from a release that cannot stop a scheduled job."""
     return "only replicated services" in message
+
+
+def is_rebooted(reason: str) -> bool:
+    """Stand in for `AttemptReport.is_rebooted`."""
+    return reason == "the node has rebooted; waiting for the Docker Engine"
+
+
+def has_hook_failed(reason: str) -> bool:
+    """Stand in for `AttemptReport.has_hook_failed`."""
+    return reason.startswith("pre_stop ")
+
+
+def parse_unpublished(message: str) -> list[tuple[str, str]]:
+    """Stand in for `Fault.unpublished`: return each service with its reason."""
+    parts = (text.partition(" is not published here: ") for text in message.split("; "))
+    return [(service, reason) for service, found, reason in parts if found]
+
+
+def is_only_unpublished(message: str, refusals: Iterable[tuple[str, str]]) -> bool:
+    """Stand in for `Fault.is_only_unpublished`, given the node's services and their reasons."""
+    for service, reason in refusals:
+        message = message.replace(f"{service} is not published here: {reason}", "")
+    return not message.strip("; ")

@@ -87,11 +87,21 @@ Schedulers search for it, and warn the user who deploys the service.
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A node fault: its kind, its start time, and a message with the next step."""
+    """A node fault: its kind, its start time, and a message with the next step.
+
+    Attributes:
+        kind: What is wrong.
+        since_unix_s: Since when, by the node's clock.
+        message: For display.
+        unpublished: The services, as PROJECT/SERVICE, whose ports it keeps from being published.
+        is_only_unpublished: It is about nothing but those ports.
+    """
 
     kind: FaultKind
     since_unix_s: float
     message: str
+    unpublished: tuple[str, ...] = ()
+    is_only_unpublished: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -221,6 +221,8 @@ class AttemptReport:
         interruption: Why dray or a reboot ended its last container; empty: it ended by itself.
         awaits_successor: Its node has not begun an ordered stop, because the successor may be lost.
         ports: None: it does not run, or its ports are not measured.
+        is_rebooted: Its container ended in a reboot, which the engine has yet to confirm.
+        has_hook_failed: It was stopped although a `pre_stop` hook failed, as `reason` says.
     """
 
     task_id: TaskId
@@ -242,6 +244,8 @@ class AttemptReport:
     interruption: str = ""
     awaits_successor: bool = False
     ports: TaskPorts | None = None
+    is_rebooted: bool = False
+    has_hook_failed: bool = False
 
     @property
     def awaits_ports(self) -> bool:

@@ -15,7 +15,6 @@ from dray.clock import Clock, SystemClock
 from dray.cluster.port_reports import PortRefusal, ServicePorts, digest_ports
 from dray.errors import DrayError
 from dray.model import (
-    UNPUBLISHED,
     FactKey,
     FactView,
     MemberState,
@@ -294,13 +293,8 @@ class LoadBalancerTable:
         )
 
     def problems(self) -> tuple[str, ...]:
-        """Return a message for each current problem."""
+        """Return a message for each current problem other than a refused port."""
         problems = [self._udp_error] if self._udp_error else []
-        problems += [
-            f"{key.project}/{key.service}{UNPUBLISHED}{refusal.reason}"
-            for key, refusals in self._port_errors_by_service.items()
-            for refusal in refusals
-        ]
         problems += [
             (
                 f"{' and '.join(owners)} both publish {entry.key} on this node: only the first "

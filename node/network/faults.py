@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import Final
 
 from dray.clock import Clock
+from dray.cluster.port_reports import ServicePorts
 from dray.daemon.log import Logger
-from dray.model import Fault, FaultKind
+from dray.model import UNPUBLISHED, Fault, FaultKind
 
 FAULTS_MAX: Final = 32  # reported at once
 
@@ -32,6 +34,18 @@ class NetworkFaults:
                 FaultKind.NETWORK_BROKEN, since_s, message
             )
         self._faults_by_source[source] = current
+
+    def replace_refusals(self, services: Iterable[ServicePorts]) -> None:
+        """Replace the faults for the ports that cannot be published."""
+        service_by_message = {}
+        for ports in services:
+            name = f"{ports.service.project}/{ports.service.service}"
+            for refusal in ports.refusals:
+                service_by_message[f"{name}{UNPUBLISHED}{refusal.reason}"] = name
+        self.replace_faults("ports", service_by_message)
+        faults = self._faults_by_source["ports"]
+        for text, name in service_by_message.items():
+            faults[text] = replace(faults[text], unpublished=(name,), is_only_unpublished=True)
 
     def has_faults(self, source: str) -> bool:
         """Return whether a source has a fault."""

@@ -283,6 +283,7 @@ class TableWriter:
             raise
         self._faults.replace_faults("table", balancer.problems() + self._route_problems)
         self._faults.replace_faults("ipv6", ipv6_problems)
+        self._faults.replace_refusals(ports)
         self.port_reporter.record_write(ports)
 
     def _require_balancer(self) -> LoadBalancerTable:

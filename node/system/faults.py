@@ -59,7 +59,13 @@ class FaultRegistry:
             known = after.get(fault.kind, fault)
             text = fault.message if known is fault else f"{known.message}; {fault.message}"
             since_unix_s = min(known.since_unix_s, fault.since_unix_s)
-            after[fault.kind] = Fault(fault.kind, since_unix_s, text[:MESSAGE_CHARS_MAX])
+            after[fault.kind] = Fault(
+                fault.kind,
+                since_unix_s,
+                text[:MESSAGE_CHARS_MAX],
+                tuple(sorted({*known.unpublished, *fault.unpublished})),
+                known.is_only_unpublished and fault.is_only_unpublished,
+            )
         self._store_and_log_changes(component, self._faults_by_component.get(component, {}), after)
 
     def _store_and_log_changes(

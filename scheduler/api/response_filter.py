@@ -120,6 +120,7 @@ def _filter_message(message: Any, scope: TenantScope) -> None:
         _hide_image_names(message.images, scope)
     elif type_name == "Fault":
         message.message = _HIDDEN_FAULT_MESSAGE
+        message.ClearField("unpublished")
     for name in _OPERATOR_FIELDS_BY_TYPE.get(type_name, ()):
         message.ClearField(name)
     for field, value in message.ListFields():

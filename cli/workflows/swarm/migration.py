@@ -22,13 +22,14 @@ from dray.cli.workflows.swarm.core.plan import (
 )
 from dray.cli.workflows.swarm.output_directory import freeze_stack_files, load_stack
 from dray.client import Write
+from dray.cluster import older_wording
 from dray.compose import Loaded
 from dray.deploy.removed import wait_until_project_gone
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.waiting import select_awaited_revisions, wait_for_outcome
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound
 from dray.images import registry_of
-from dray.model import UNPUBLISHED, ProjectSpec, PublishMode
+from dray.model import ProjectSpec, PublishMode
 from dray.utils.polling import poll
 from dray.utils.timeouts import cleanup_timeout
 
@@ -280,7 +281,9 @@ class Migrator:
                 f"{node.record.name}: {fault.message}"
                 for node in nodes
                 for fault in node.faults
-                if fault.message.partition(UNPUBLISHED)[0] in names and UNPUBLISHED in fault.message
+                if names.intersection(
+                    fault.unpublished or dict(older_wording.parse_unpublished(fault.message))
+                )
             ]
             if not conflicts:
                 return

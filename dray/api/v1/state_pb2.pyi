@@ -603,6 +603,8 @@ class AttemptReport(_message.Message):
     SHORT_RUNS_S_FIELD_NUMBER: _builtins.int
     INTERRUPTION_FIELD_NUMBER: _builtins.int
     AWAITS_SUCCESSOR_FIELD_NUMBER: _builtins.int
+    IS_REBOOTED_FIELD_NUMBER: _builtins.int
+    HAS_HOOK_FAILED_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task. Refused when absent."""
@@ -644,6 +646,12 @@ class AttemptReport(_message.Message):
     """
     awaits_successor: _builtins.bool
     """Whether its node has not begun an ordered stop, because the successor may be lost."""
+    is_rebooted: _builtins.bool
+    """Whether its container ended in a reboot, which the engine has yet to confirm. False from older
+    nodes.
+    """
+    has_hook_failed: _builtins.bool
+    """Whether it was stopped although a pre_stop hook failed, as `reason` says. False from older nodes."""
     @_builtins.property
     def short_runs_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """How many seconds its last containers ran that ended early one after another, oldest first; at
@@ -675,11 +683,13 @@ class AttemptReport(_message.Message):
         short_runs_s: _abc.Iterable[_builtins.float] | None = ...,
         interruption: _builtins.str = ...,
         awaits_successor: _builtins.bool = ...,
+        is_rebooted: _builtins.bool = ...,
+        has_hook_failed: _builtins.bool = ...,
         ports: Global___TaskPorts | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code", "ports", b"ports"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "awaits_successor", b"awaits_successor", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "next_attempt_unix_s", b"next_attempt_unix_s", "ports", b"ports", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "awaits_successor", b"awaits_successor", "container_id", b"container_id", "exit_code", b"exit_code", "has_hook_failed", b"has_hook_failed", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "is_rebooted", b"is_rebooted", "next_attempt_unix_s", b"next_attempt_unix_s", "ports", b"ports", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
@@ -1516,22 +1526,34 @@ class Fault(_message.Message):
     KIND_FIELD_NUMBER: _builtins.int
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
+    UNPUBLISHED_FIELD_NUMBER: _builtins.int
+    IS_ONLY_UNPUBLISHED_FIELD_NUMBER: _builtins.int
     kind: Global___FaultKind.ValueType
     """What is wrong. Refused when absent."""
     since_unix_s: _builtins.float
     """Since when, by the node's wall clock, seconds."""
     message: _builtins.str
     """A sentence for people with the next step."""
+    is_only_unpublished: _builtins.bool
+    """Whether it is about nothing but those ports."""
+    @_builtins.property
+    def unpublished(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services, as PROJECT/SERVICE, whose ports it keeps from being published; at most 32. Empty
+        from older nodes.
+        """
+
     def __init__(
         self,
         *,
         kind: Global___FaultKind.ValueType = ...,
         since_unix_s: _builtins.float = ...,
         message: _builtins.str = ...,
+        unpublished: _abc.Iterable[_builtins.str] | None = ...,
+        is_only_unpublished: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "message", b"message", "since_unix_s", b"since_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_only_unpublished", b"is_only_unpublished", "kind", b"kind", "message", b"message", "since_unix_s", b"since_unix_s", "unpublished", b"unpublished"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -194,4 +194,6 @@ def build_attempt_report(state: TaskState) -> AttemptReport:
         restarts_total=state.restarts_total,
         short_runs_s=state.short_runs_s,
         interruption=state.interruption,
+        # Nothing else gives a stopped task a reason.
+        has_hook_failed=state.state is AttemptState.STOPPED and bool(state.reason),
     )

@@ -28,7 +28,7 @@ _ENGINE_HANGS_OVERRIDE: Final = ReportOverride(
     Health.UNHEALTHY, "its process has exited, and the Docker Engine does not respond"
 )
 # Not UNHEALTHY: the reboot of a node is no failure of an update.
-_REBOOTED_OVERRIDE: Final = ReportOverride(Health.STARTING, REBOOTED_REASON)
+_REBOOTED_OVERRIDE: Final = ReportOverride(Health.STARTING, REBOOTED_REASON, is_rebooted=True)
 
 
 class EngineOutageMonitor:

@@ -7,7 +7,6 @@ from collections.abc import Collection
 from typing import Final
 
 from dray.clock import Clock
-from dray.cluster.hooks import PRE_STOP_REASON_PREFIX
 from dray.errors import DrayError, NotFound
 from dray.model import ContainerSpec, Hook
 from dray.node.agent.core.stop_gate import Stop, StopCause
@@ -70,7 +69,7 @@ async def _run_pre_stop_hooks(
     for hook, result in zip(hooks, results, strict=False):
         if result:
             command = describe_hook(hook, hidden)[:HOOK_COMMAND_LENGTH_MAX]
-            return f"{PRE_STOP_REASON_PREFIX}`{command}` {result}"
+            return f"pre_stop `{command}` {result}"
     return ""
 
 

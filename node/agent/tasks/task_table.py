@@ -53,6 +53,7 @@ class ReportOverride:
 
     health: Health
     reason: str
+    is_rebooted: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -379,7 +380,12 @@ class TaskTable:
             reason = f"its endpoint could not be published: {self._publication_errors[task_id]}"
             correction = ReportOverride(Health.UNHEALTHY, reason)
         if correction is not None and state.state is AttemptState.RUNNING:
-            return replace(entry.report, health=correction.health, reason=correction.reason)
+            return replace(
+                entry.report,
+                health=correction.health,
+                reason=correction.reason,
+                is_rebooted=correction.is_rebooted,
+            )
         if held is None or state.is_finished or not state.is_wanted:
             return entry.report
         held_report = held.report

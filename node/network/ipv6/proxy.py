@@ -16,7 +16,6 @@ from typing import Final
 
 from dray.cluster.port_reports import PortRefusal
 from dray.errors import DrayError, Unavailable
-from dray.model import UNPUBLISHED
 from dray.node.dns.handover import kill_peer, short_socket_path
 from dray.node.network.core.ipam import derive_proxy_target, normalize_host_ip
 from dray.node.network.ipv6 import proxy_child
@@ -85,10 +84,9 @@ class PortProxyClient:
                 refusal = PortRefusal(str(claim), f"port {claim} cannot be bound: {reason}")
                 self.refusals[owners[claim]] = (*self.refusals.get(owners[claim], ()), refusal)
         self.problems = tuple(
-            f"{owners[claim]}{UNPUBLISHED}port {claim} cannot be bound: {reason}"
-            if claim.host_ip
-            else f"port {claim} of {owners[claim]} answers only on IPv4: {reason}"
+            f"port {claim} of {owners[claim]} answers only on IPv4: {reason}"
             for claim, reason in failed
+            if not claim.host_ip
         )
 
     def _configure(

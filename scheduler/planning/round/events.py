@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, assert_never
 
-from dray.cluster.hooks import PRE_STOP_EVENT_REASON, PRE_STOP_REASON_PREFIX
+from dray.cluster import older_wording
+from dray.cluster.hooks import PRE_STOP_EVENT_REASON
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
     EventKind,
@@ -182,7 +183,7 @@ def _list_hook_failures(round_plan: RoundPlan, step: AssignmentStep) -> Iterator
     slot = step.action.slot
     for task_id in (edit.task_id for edit in step.edits if isinstance(edit, RemoveTaskEdit)):
         report = round_plan.observed.attempts.get(task_id)
-        if report is not None and report.reason.startswith(PRE_STOP_REASON_PREFIX):
+        if report and (report.has_hook_failed or older_wording.has_hook_failed(report.reason)):
             subject = _slot_display_name(slot)
             message = f"{subject} was stopped although its hook {report.reason}"
             fields = (("service", slot.service), ("task_id", task_id))

@@ -14,8 +14,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.cluster import older_wording
 from dray.cluster.crash_loops import is_looping, required_stable_uptime_s, restart_count
-from dray.cluster.node_messages import REBOOTED_REASON, PullProgress
+from dray.cluster.node_messages import PullProgress
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -808,7 +809,7 @@ def _slot_number(slot: AssignedTask | SlotKey) -> int:
 def _slot_state_from_report(report: AttemptReport) -> SlotState:
     """Return the state of a slot by the newest attempt of its task."""
     match report.state:
-        case AttemptState.RUNNING if report.reason == REBOOTED_REASON:
+        case AttemptState.RUNNING if report.is_rebooted or older_wording.is_rebooted(report.reason):
             return SlotState.STARTING
         case AttemptState.RUNNING:
             is_unhealthy = report.health is Health.UNHEALTHY

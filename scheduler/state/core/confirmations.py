@@ -11,12 +11,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster import older_wording
 from dray.cluster.ingress import PROXY
 from dray.cluster.node_messages import LoadedRoutes
 from dray.cluster.port_reports import PortRefusal, digest_ports
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
-    UNPUBLISHED,
     NetworkMode,
     NodeCondition,
     PublishMode,
@@ -110,12 +110,11 @@ def assess_ports(
 
 def _list_refusals(node: NodeObservation, key: ServiceKey, wanted: bytes) -> Sequence[PortRefusal]:
     if node.service_ports is None:  # an older release, which reports only failures
-        prefix = f"{key.project}/{key.service}{UNPUBLISHED}"
-        messages = (text for fault in node.faults for text in fault.message.split("; "))
         return [
-            PortRefusal(_ALL_PORTS, text.removeprefix(prefix))
-            for text in messages
-            if text.startswith(prefix)
+            PortRefusal(_ALL_PORTS, reason)
+            for fault in node.faults
+            for service, reason in older_wording.parse_unpublished(fault.message)
+            if service == f"{key.project}/{key.service}"
         ]
     if (ports := node.service_ports.get(key)) is None:
         return (_UNCONFIRMED,) if wanted else ()

@@ -50,7 +50,12 @@ async def report_node_state(made):
     await made.assign({1: tasks})
     made.report(*map(running, tasks))
     faults = tuple(
-        Fault(FaultKind.NETWORK_BROKEN, 1.0, f"{own}/web is not published here: {other}/web has it")
+        Fault(
+            FaultKind.NETWORK_BROKEN,
+            1.0,
+            f"{own}/web is not published here: {other}/web has it",
+            (f"{own}/web",),
+        )
         for own, other in PAIRS
     )
     node = replace(made.observed.nodes[node_id(1)], faults=faults)

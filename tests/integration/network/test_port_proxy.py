@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from dray.model import UNPUBLISHED
 from dray.node.network.core.ipam import derive_proxy_target
 from dray.node.network.ipv6.proxy import PortProxyClient, stop_port_proxy
 from dray.node.network.ipv6.proxy_child import derive_source_address
@@ -85,11 +84,11 @@ def test_udp_proxying_continues_when_a_new_daemon_syncs_with_no_services(proxy, 
 
 
 def test_a_busy_port_is_reported_and_retried(proxy):
-    """The message names the service, so that `dray up` shows it."""
+    """The refusal names the service, so that `dray up` shows it."""
     with socket.create_server(("::1", 0), family=socket.AF_INET6) as other:
         owners = {PortClaim("tcp", "::1", other.getsockname()[1]): "shop/web"}
         proxy.sync(owners, keeps_others=False)
-        assert [text.partition(UNPUBLISHED)[0] for text in proxy.problems] == ["shop/web"]
+        assert list(proxy.refusals) == ["shop/web"]
     proxy.invalidate()
     proxy.sync(owners, keeps_others=False)
-    assert proxy.problems == ()
+    assert (proxy.refusals, proxy.problems) == ({}, ())

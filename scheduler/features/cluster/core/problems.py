@@ -7,8 +7,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster import older_wording
 from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
-from dray.model import UNPUBLISHED, Availability, Fault, FaultKind, NodeCondition
+from dray.model import Availability, Fault, FaultKind, NodeCondition
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
 from dray.scheduler.state.core.cluster import ClusterState
@@ -145,18 +146,19 @@ def _list_fault_symptoms(node: Node, observation: NodeObservation | None) -> Ite
 
 def _find_unpublished_services(fault: Fault, observation: NodeObservation | None) -> frozenset[str]:
     """Return the services whose refused ports a fault repeats; none if it says anything else."""
+    if fault.unpublished:
+        return frozenset(fault.unpublished if fault.is_only_unpublished else ())
     if fault.kind is not FaultKind.NETWORK_BROKEN or not (
         observation and observation.service_ports
     ):
         return frozenset()
-    rest, services = fault.message, set()
-    for key, ports in observation.service_ports.items():
-        for refusal in ports.refusals:
-            name = f"{key.project}/{key.service}"
-            if (text := f"{name}{UNPUBLISHED}{refusal.reason}") in rest:
-                rest = rest.replace(text, "")
-                services.add(name)
-    return frozenset(() if rest.strip("; ") else services)
+    refusals = [
+        (f"{key.project}/{key.service}", refusal.reason)
+        for key, ports in observation.service_ports.items()
+        for refusal in ports.refusals
+    ]
+    is_only_ports = older_wording.is_only_unpublished(fault.message, refusals)
+    return frozenset(service for service, _ in refusals if is_only_ports)
 
 
 def _describe_full_disk(name: str, message: str) -> Problem:

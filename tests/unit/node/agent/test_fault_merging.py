@@ -5,7 +5,9 @@ from __future__ import annotations
 import structlog
 
 from dray.clock import ManualClock
-from dray.model import Fault, FaultKind
+from dray.cluster.port_reports import PortRefusal, ServicePorts
+from dray.model import Fault, FaultKind, ServiceKey
+from dray.node.network.faults import NetworkFaults
 from dray.node.system.faults import MESSAGE_CHARS_MAX, FaultRegistry
 
 
@@ -20,3 +22,16 @@ def test_faults_of_one_kind_merge_their_messages() -> None:
     assert [len(fault.message) for fault in faults.list_faults()] == [MESSAGE_CHARS_MAX]
     faults.replace_faults("network", [])
     assert faults.list_faults() == ()
+
+
+def test_a_merged_fault_names_its_unpublished_services() -> None:
+    """It also says whether anything else is wrong."""
+    network = NetworkFaults(ManualClock(), structlog.get_logger())
+    faults = FaultRegistry(ManualClock(), structlog.get_logger())
+    refusals = (PortRefusal("80/tcp", "it is in use"),)
+    network.replace_refusals([ServicePorts(ServiceKey("shop", "web"), b"", refusals)])
+    for others in ((), ("no route",)):
+        network.replace_faults("mesh", others)
+        faults.replace_faults("network", network.list_faults())
+        [fault] = faults.list_faults()
+        assert (fault.unpublished, fault.is_only_unpublished) == (("shop/web",), not others)

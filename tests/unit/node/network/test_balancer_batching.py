@@ -135,7 +135,7 @@ def test_a_contested_port_passes_on_when_its_holder_withdraws_or_its_node_dies()
     first = leads_to()
     publish("new", 3)
     assert leads_to() == first
-    assert "published by shop/old" in balancer.problems()[0]
+    assert "published by shop/old" in str(balancer.list_service_ports({}))
     publish("old", 2, version=2, is_there=False)
     second = leads_to()
     assert second not in (first, "")
@@ -143,7 +143,7 @@ def test_a_contested_port_passes_on_when_its_holder_withdraws_or_its_node_dies()
     assert leads_to() == second
     put(3, MemberState.DEAD)
     assert leads_to() == first
-    assert "published by shop/old" in balancer.problems()[0]
+    assert "published by shop/old" in str(balancer.list_service_ports({}))
     balancer._port_claims.close()
 
 

@@ -66,6 +66,7 @@ def test_startup_keeps_previous_backends_except_dead_local_ones() -> None:
     balancer.write_changes()
     assert firewall.served() == sorted([LOCAL, REMOTE, UNHEARD])
     assert balancer.problems() == ()
+    assert not any(ports.refusals for ports in balancer.list_service_ports({}))
 
 
 def test_an_exited_local_container_is_removed_at_once() -> None:

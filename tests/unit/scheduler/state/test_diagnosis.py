@@ -665,3 +665,11 @@ def test_a_crash_after_a_completed_update_names_the_deployment_and_the_way_back(
     assert (problem.change.revision, problem.next_step) == (2, "dray revert shop/web")
     assert problem.message.startswith("1 of 1 replicas run")
     assert not problem.down_sites
+
+
+def test_the_codes_of_a_node_count_whatever_its_wording():
+    """Only older nodes are understood by their words."""
+    fault = Fault(FaultKind.NETWORK_BROKEN, 0.0, "reworded", ("shop/web",), True)
+    state = build_state(replace(RUNNING, is_rebooted=True), replace(READY, faults=(fault,)))
+    assert show_status(state)[1] == "node n1 cannot publish a port"
+    assert state.tasks_of(a_key())[0].state.name == "STARTING"
