@@ -59,7 +59,8 @@ async def test_what_a_reboot_does_after_its_containers_stop(has_leader, stop_err
     node.replicas.list_replicated.return_value = ["shop_data"]
     node.replicas.last_snapshots.wait.return_value = []
     node.agent.stop_all_containers.side_effect = stop_error
-    await shutdown._stop_containers(node, HostShutdownKind.RESTART)
+    await shutdown._stop_containers(node, HostShutdownKind.RESTART, node.withdraw)
     calls = [name for name, _, _ in node.mock_calls]
+    assert calls.index("withdraw") < calls.index("agent.stop_all_containers")
     later = calls[calls.index("agent.stop_all_containers") :]
     assert {name for name in later if "wait" in name or "fence" in name} == expected

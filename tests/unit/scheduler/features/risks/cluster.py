@@ -47,6 +47,7 @@ class Cluster:
         self.records, self.volumes, self.drained = [], [], []
         self.drains, self.usage, self.protection = {}, {}, None
         self.databases = {}
+        self.entry = None
         self.pins, self.attempts, self.conditions = {}, {}, {}
 
     def run(
@@ -78,7 +79,7 @@ class Cluster:
         nodes = [
             a_node(
                 n,
-                labels={"zone": zone},
+                labels={"zone": zone, "public-address": f"203.0.113.{n}"},
                 availability=Availability.DRAIN if n in self.drained else Availability.ACTIVE,
             )
             for n, zone in self.zones.items()
@@ -88,6 +89,7 @@ class Cluster:
             volume_pins=self.pins,
             projects={"shop": ProjectRecord(ProjectSpec("shop", volumes=tuple(self.volumes)))},
             drains=self.drains,
+            entry=self.entry,
             protection=self.protection,
             mod_revisions={drain_key(node_id(n)): turn for turn, n in enumerate(self.drained, 1)},
         )
