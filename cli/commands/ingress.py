@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dray.cli.base.arguments import add_actions, add_format_flag, add_wait_flags
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.workflows.ingress.dns_names import add_dns_action, run_dns_action
 from dray.errors import NotFound
 
 if TYPE_CHECKING:
@@ -85,6 +86,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format_flag(
         actions.add_parser("status", help="list host names, certificates and entry nodes")
     )
+    add_dns_action(actions)
     _add_renew_action(actions)
     health = actions.add_parser("health-port", help="give each node a URL for load balancers")
     health.add_argument(
@@ -283,6 +285,7 @@ def _disable_ingress(args: argparse.Namespace, context: Context) -> int:
 _HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], int]]] = {
     "enable": _enable_ingress,
     "status": _show_status,
+    "dns": run_dns_action,
     "renew": _renew_certificates,
     "health-port": _set_health_port,
     "root-cert": _print_ca,

@@ -8,6 +8,7 @@ from dray.client.client import Client
 class BlockingCalls(BlockingCore):
     """The calls whose arguments need no conversion."""
 
+    add_dns_names = wrap_call(Client.add_dns_names)
     apply_compose = wrap_call(Client.apply_compose)
     apply_project = wrap_call(Client.apply_project)
     back_up_cluster = wrap_stream(Client.back_up_cluster)
@@ -58,6 +59,7 @@ class BlockingCalls(BlockingCore):
     list_backups = wrap_call(Client.list_backups)
     list_compose_projects = wrap_call(Client.list_compose_projects)
     list_deploy_keys = wrap_call(Client.list_deploy_keys)
+    list_dns_names = wrap_call(Client.list_dns_names)
     list_events = wrap_call(Client.list_events)
     list_jobs = wrap_call(Client.list_jobs)
     list_members = wrap_call(Client.list_members)
@@ -85,6 +87,7 @@ class BlockingCalls(BlockingCore):
     remove_alert_target = wrap_call(Client.remove_alert_target)
     remove_backup_target = wrap_call(Client.remove_backup_target)
     remove_deploy_key = wrap_call(Client.remove_deploy_key)
+    remove_dns_names = wrap_call(Client.remove_dns_names)
     remove_node = wrap_call(Client.remove_node)
     remove_orphans = wrap_call(Client.remove_orphans)
     remove_project = wrap_call(Client.remove_project)

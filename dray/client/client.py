@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from dray import views
 from dray.api.v1 import cluster_pb2, node_pb2, spec_pb2, state_pb2, types_pb2
 from dray.client.alerts import AlertCalls
+from dray.client.dns import DnsCalls
 from dray.client.entry import EntryCalls
 from dray.client.large import ChunkedProjectCalls, split_into_apply_requests
 from dray.client.protection import ProtectionCalls
@@ -48,6 +49,7 @@ _COMPOSE_EXTRA_TIMEOUT_S: Final = 390.0  # to load files and pull images
 
 class Client(
     AlertCalls,
+    DnsCalls,
     TakeoverCalls,
     VolumeCalls,
     UpgradeCalls,

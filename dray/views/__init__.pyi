@@ -64,6 +64,12 @@ from .directories import LocateDirectoriesResponse as LocateDirectoriesResponse
 from .directories import MirrorState as MirrorState
 from .directories import SendDirectoryResponse as SendDirectoryResponse
 from .directories import UpdateDirectoryResponse as UpdateDirectoryResponse
+from .dns import AddDnsNamesResponse as AddDnsNamesResponse
+from .dns import DnsName as DnsName
+from .dns import DnsNamePlan as DnsNamePlan
+from .dns import DnsNameStatus as DnsNameStatus
+from .dns import ListDnsNamesResponse as ListDnsNamesResponse
+from .dns import RemoveDnsNamesResponse as RemoveDnsNamesResponse
 from .entry import EntryConfig as EntryConfig
 from .entry import EntryDecision as EntryDecision
 from .entry import EntryNode as EntryNode

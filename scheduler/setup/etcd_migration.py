@@ -29,7 +29,6 @@ from dray.scheduler.setup.bootstrap import (
     read_bootstrapped_cluster,
     write_bootstrap_records,
 )
-from dray.scheduler.store.core.alert_records import AlertTargetRecord
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import (
     CLUSTER_KEY,
@@ -43,19 +42,14 @@ from dray.scheduler.store.core.keys import (
     prefix_of,
 )
 from dray.scheduler.store.core.records import (
-    ContentRecord,
-    IngressKey,
     KeyringRecord,
     MoveRecord,
     SchedulerRecord,
     StagedRecord,
     StagedWrite,
-    SyncRecord,
     TokenRecord,
 )
-from dray.scheduler.store.core.sealing import NO_SEALER, Sealer, read_keys
-from dray.scheduler.store.core.volume_records import BackupTargetRecord
-from dray.scheduler.store.core.web_records import WebRecord
+from dray.scheduler.store.core.sealing import NO_SEALER, SealedRecord, Sealer, read_keys
 from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore
 from dray.scheduler.store.interface import (
     TXN_BYTES_MAX,
@@ -336,24 +330,9 @@ def _convert_value(item: Item, stores: MigrationStores, generation: int) -> byte
     parsed = parse_key(item.key)
     kind = None if parsed is None else parsed.kind
     try:
-        if kind is KeyKind.CONTENT:
-            content = stores.old_sealer.unseal(decode_as(item, ContentRecord))
-            return encode(stores.new_sealer.seal(content))
-        if kind is KeyKind.INGRESS_KEY:
-            key = stores.old_sealer.unseal(decode_as(item, IngressKey))
-            return encode(stores.new_sealer.seal(key))
-        if kind is KeyKind.SYNC:
-            sync = stores.old_sealer.unseal(decode_as(item, SyncRecord))
-            return encode(stores.new_sealer.seal(sync))
-        if kind is KeyKind.BACKUP_TARGET:
-            target = stores.old_sealer.unseal(decode_as(item, BackupTargetRecord))
-            return encode(stores.new_sealer.seal(target))
-        if kind is KeyKind.ALERT_TARGET:
-            alerts = stores.old_sealer.unseal(decode_as(item, AlertTargetRecord))
-            return encode(stores.new_sealer.seal(alerts))
-        if kind is KeyKind.WEB:
-            web = stores.old_sealer.unseal(decode_as(item, WebRecord))
-            return encode(stores.new_sealer.seal(web))
+        if kind is not None and kind.is_sealed:
+            record: SealedRecord = decode_as(item, kind.record_class)
+            return encode(stores.new_sealer.seal(stores.old_sealer.unseal(record)))
         if kind is KeyKind.ASSIGNMENT:
             assignment = decode_as(item, Assignment)
             return encode(dataclasses.replace(assignment, epoch=Epoch(generation, 0)))

@@ -98,6 +98,7 @@ def acme_server(
     http_port: int = 80,
     requires_eab: bool = False,
     programs: Path | None = None,
+    resolver: str = "",
 ) -> Iterator[AcmeServer]:
     """Run a server until the end of the block. It checks names at once, and never by chance.
 
@@ -108,6 +109,7 @@ def acme_server(
         http_port: The port that it asks there.
         requires_eab: New accounts need `EAB_KEY_ID` and `EAB_KEY`.
         programs: The directory of Pebble 2.10; None: the installed release.
+        resolver: The ADDRESS:PORT of a name server to ask instead of using `leads_to`.
     """
     server = AcmeServer(host, folder)
     _write_tls_files(server, host.address)
@@ -131,7 +133,7 @@ def acme_server(
         *("-http01", "", "-https01", "", "-tlsalpn01", ""),
     ]
     pebble = [
-        *(f"{prefix}pebble", "-config", str(folder / "pebble.json"), "-dnsserver", dns),
+        *(f"{prefix}pebble", "-config", str(folder / "pebble.json"), "-dnsserver", resolver or dns),
         "-strict",
     ]
     sure = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0", "PEBBLE_AUTHZREUSE": "0"}

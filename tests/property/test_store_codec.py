@@ -27,6 +27,7 @@ from dray.model import (
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_text
 from dray.scheduler.store.core import (
     alert_records,
+    dns_records,
     keys,
     records,
     usage_records,
@@ -74,6 +75,7 @@ RECORD_MODULES = [
     for module in (
         records,
         alert_records,
+        dns_records,
         volume_records,
         web_records,
         usage_records,
@@ -169,7 +171,14 @@ def test_record_classes_and_protobuf_messages_have_the_same_names() -> None:
     """Every class of `records` has a message and the other way round."""
     names = {
         name
-        for module in (records, alert_records, usage_records, volume_records, web_records)
+        for module in (
+            records,
+            alert_records,
+            dns_records,
+            usage_records,
+            volume_records,
+            web_records,
+        )
         for name, value in vars(module).items()
         if isinstance(value, type) and value.__module__ == module.__name__
     }

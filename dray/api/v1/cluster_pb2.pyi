@@ -12375,6 +12375,339 @@ class RevertProjectDataResponse(_message.Message):
 Global___RevertProjectDataResponse: _TypeAlias = RevertProjectDataResponse  # noqa: Y015
 
 @_typing.final
+class DnsName(_message.Message):
+    """python module: dray.views.dns
+    Defines the messages about the public DNS names that dray keeps.
+
+    A name that an admin hands over.
+    python: required=name
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    TTL_S_FIELD_NUMBER: _builtins.int
+    IS_CERTIFICATE_ONLY_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """A host name or a wildcard."""
+    ttl_s: _builtins.int
+    """The TTL of its address records; 0: it stays as it is."""
+    is_certificate_only: _builtins.bool
+    """Its addresses are left alone; only its wildcard certificate uses the zone."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        ttl_s: _builtins.int = ...,
+        is_certificate_only: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_certificate_only", b"is_certificate_only", "name", b"name", "ttl_s", b"ttl_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DnsName: _TypeAlias = DnsName  # noqa: Y015
+
+@_typing.final
+class DnsNamePlan(_message.Message):
+    """How a name's A and AAAA records change.
+    python: required=name
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    OLD_ADDRESSES_FIELD_NUMBER: _builtins.int
+    OLD_TTL_S_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    TTL_S_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The name."""
+    old_ttl_s: _builtins.int
+    """Their TTL."""
+    ttl_s: _builtins.int
+    """Their TTL."""
+    @_builtins.property
+    def old_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Its addresses now."""
+
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Its addresses afterwards."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        old_addresses: _abc.Iterable[_builtins.str] | None = ...,
+        old_ttl_s: _builtins.int = ...,
+        addresses: _abc.Iterable[_builtins.str] | None = ...,
+        ttl_s: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "name", b"name", "old_addresses", b"old_addresses", "old_ttl_s", b"old_ttl_s", "ttl_s", b"ttl_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DnsNamePlan: _TypeAlias = DnsNamePlan  # noqa: Y015
+
+@_typing.final
+class DnsNameStatus(_message.Message):
+    """What a provider last reported of a name.
+    python: required=name
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    PROVIDER_FIELD_NUMBER: _builtins.int
+    IS_CERTIFICATE_ONLY_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    TTL_S_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The name."""
+    zone: _builtins.str
+    """Its zone."""
+    provider: _builtins.str
+    """Who hosts the zone."""
+    is_certificate_only: _builtins.bool
+    """Its addresses are left alone."""
+    ttl_s: _builtins.int
+    """Their TTL."""
+    problem: _builtins.str
+    """Why its records may be wrong; empty: they are not."""
+    revision: _builtins.int
+    """That of the zone's settings in the last attempt; 0: there was none yet."""
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Its last confirmed addresses."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        zone: _builtins.str = ...,
+        provider: _builtins.str = ...,
+        is_certificate_only: _builtins.bool = ...,
+        addresses: _abc.Iterable[_builtins.str] | None = ...,
+        ttl_s: _builtins.int = ...,
+        problem: _builtins.str = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "is_certificate_only", b"is_certificate_only", "name", b"name", "problem", b"problem", "provider", b"provider", "revision", b"revision", "ttl_s", b"ttl_s", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DnsNameStatus: _TypeAlias = DnsNameStatus  # noqa: Y015
+
+@_typing.final
+class AddDnsNamesRequest(_message.Message):
+    """Hands names of one zone over. Empty settings stay as they are stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    PROVIDER_FIELD_NUMBER: _builtins.int
+    SERVER_FIELD_NUMBER: _builtins.int
+    CREDENTIALS_FIELD_NUMBER: _builtins.int
+    zone: _builtins.str
+    """Their zone; empty: the known one that contains them."""
+    provider: _builtins.str
+    """"cloudflare", "hetzner", "rfc2136" or "route53"."""
+    server: _builtins.str
+    """HOST[:PORT] for rfc2136; otherwise the URL of the provider's API."""
+    credentials: _builtins.str
+    """An API token, KEY_ID:SECRET for route53, or ALGORITHM:KEY_NAME:SECRET for rfc2136."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    @_builtins.property
+    def names(self) -> _containers.RepeatedCompositeFieldContainer[Global___DnsName]:
+        """The names."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        names: _abc.Iterable[Global___DnsName] | None = ...,
+        zone: _builtins.str = ...,
+        provider: _builtins.str = ...,
+        server: _builtins.str = ...,
+        credentials: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "header", b"header", "names", b"names", "provider", b"provider", "server", b"server", "write", b"write", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AddDnsNamesRequest: _TypeAlias = AddDnsNamesRequest  # noqa: Y015
+
+@_typing.final
+class AddDnsNamesResponse(_message.Message):
+    """The names are stored; `ListDnsNames` shows when their records have changed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PLANS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """That of the zone's settings."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def plans(self) -> _containers.RepeatedCompositeFieldContainer[Global___DnsNamePlan]:
+        """One for each name."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        plans: _abc.Iterable[Global___DnsNamePlan] | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "plans", b"plans", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AddDnsNamesResponse: _TypeAlias = AddDnsNamesResponse  # noqa: Y015
+
+@_typing.final
+class RemoveDnsNamesRequest(_message.Message):
+    """Takes names back; their records stay."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "names", b"names", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveDnsNamesRequest: _TypeAlias = RemoveDnsNamesRequest  # noqa: Y015
+
+@_typing.final
+class RemoveDnsNamesResponse(_message.Message):
+    """The names are no longer kept."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveDnsNamesResponse: _TypeAlias = RemoveDnsNamesResponse  # noqa: Y015
+
+@_typing.final
+class ListDnsNamesRequest(_message.Message):
+    """Lists the names that were handed over."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListDnsNamesRequest: _TypeAlias = ListDnsNamesRequest  # noqa: Y015
+
+@_typing.final
+class ListDnsNamesResponse(_message.Message):
+    """The names that were handed over."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def names(self) -> _containers.RepeatedCompositeFieldContainer[Global___DnsNameStatus]:
+        """By zone and name."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        names: _abc.Iterable[Global___DnsNameStatus] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "names", b"names"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListDnsNamesResponse: _TypeAlias = ListDnsNamesResponse  # noqa: Y015
+
+@_typing.final
 class NextAction(_message.Message):
     """python module: dray.views.problems
     Defines API responses about problems, and about the alerts that report them.

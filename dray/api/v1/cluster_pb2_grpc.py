@@ -700,6 +700,21 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressResponse.FromString,
                 _registered_method=True)
+        self.AddDnsNames = channel.unary_unary(
+                '/dray.api.v1.ClusterService/AddDnsNames',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.AddDnsNamesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.AddDnsNamesResponse.FromString,
+                _registered_method=True)
+        self.RemoveDnsNames = channel.unary_unary(
+                '/dray.api.v1.ClusterService/RemoveDnsNames',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDnsNamesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDnsNamesResponse.FromString,
+                _registered_method=True)
+        self.ListDnsNames = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListDnsNames',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListDnsNamesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListDnsNamesResponse.FromString,
+                _registered_method=True)
         self.RenewIngressCertificates = channel.unary_unary(
                 '/dray.api.v1.ClusterService/RenewIngressCertificates',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RenewIngressCertificatesRequest.SerializeToString,
@@ -1658,6 +1673,27 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AddDnsNames(self, request, context):
+        """Hands public DNS names over, so that they follow the entry nodes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveDnsNames(self, request, context):
+        """Takes public DNS names back.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListDnsNames(self, request, context):
+        """Lists the public DNS names that were handed over.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RenewIngressCertificates(self, request, context):
         """Makes the leader order certificates now, whatever their back-off or remaining validity.
         """
@@ -2339,6 +2375,21 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.GetIngress,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressResponse.SerializeToString,
+            ),
+            'AddDnsNames': grpc.unary_unary_rpc_method_handler(
+                    servicer.AddDnsNames,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.AddDnsNamesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.AddDnsNamesResponse.SerializeToString,
+            ),
+            'RemoveDnsNames': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveDnsNames,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDnsNamesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDnsNamesResponse.SerializeToString,
+            ),
+            'ListDnsNames': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListDnsNames,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListDnsNamesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListDnsNamesResponse.SerializeToString,
             ),
             'RenewIngressCertificates': grpc.unary_unary_rpc_method_handler(
                     servicer.RenewIngressCertificates,
@@ -5943,6 +5994,87 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/GetIngress',
             dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AddDnsNames(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/AddDnsNames',
+            dray_dot_api_dot_v1_dot_cluster__pb2.AddDnsNamesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.AddDnsNamesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveDnsNames(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RemoveDnsNames',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDnsNamesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDnsNamesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListDnsNames(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListDnsNames',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListDnsNamesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListDnsNamesResponse.FromString,
             options,
             channel_credentials,
             insecure,

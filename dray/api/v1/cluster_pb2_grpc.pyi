@@ -337,6 +337,12 @@ class ClusterServiceStub:
     """Forgets all keys of the secrets but the one that seals."""
     GetIngress: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetIngressRequest, _cluster_pb2.GetIngressResponse]
     """Says which host names lead to which services, and how their certificates are."""
+    AddDnsNames: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.AddDnsNamesRequest, _cluster_pb2.AddDnsNamesResponse]
+    """Hands public DNS names over, so that they follow the entry nodes."""
+    RemoveDnsNames: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveDnsNamesRequest, _cluster_pb2.RemoveDnsNamesResponse]
+    """Takes public DNS names back."""
+    ListDnsNames: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListDnsNamesRequest, _cluster_pb2.ListDnsNamesResponse]
+    """Lists the public DNS names that were handed over."""
     RenewIngressCertificates: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RenewIngressCertificatesRequest, _cluster_pb2.RenewIngressCertificatesResponse]
     """Makes the leader order certificates now, whatever their back-off or remaining validity."""
     UpdateEntry: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateEntryRequest, _cluster_pb2.UpdateEntryResponse]
@@ -635,6 +641,12 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Forgets all keys of the secrets but the one that seals."""
     GetIngress: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetIngressRequest, _cluster_pb2.GetIngressResponse]  # type: ignore[assignment]
     """Says which host names lead to which services, and how their certificates are."""
+    AddDnsNames: _aio.UnaryUnaryMultiCallable[_cluster_pb2.AddDnsNamesRequest, _cluster_pb2.AddDnsNamesResponse]  # type: ignore[assignment]
+    """Hands public DNS names over, so that they follow the entry nodes."""
+    RemoveDnsNames: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveDnsNamesRequest, _cluster_pb2.RemoveDnsNamesResponse]  # type: ignore[assignment]
+    """Takes public DNS names back."""
+    ListDnsNames: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListDnsNamesRequest, _cluster_pb2.ListDnsNamesResponse]  # type: ignore[assignment]
+    """Lists the public DNS names that were handed over."""
     RenewIngressCertificates: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RenewIngressCertificatesRequest, _cluster_pb2.RenewIngressCertificatesResponse]  # type: ignore[assignment]
     """Makes the leader order certificates now, whatever their back-off or remaining validity."""
     UpdateEntry: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateEntryRequest, _cluster_pb2.UpdateEntryResponse]  # type: ignore[assignment]
@@ -1728,6 +1740,30 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetIngressResponse, _abc.Awaitable[_cluster_pb2.GetIngressResponse]]:
         """Says which host names lead to which services, and how their certificates are."""
+
+    @_abc_1.abstractmethod
+    def AddDnsNames(
+        self,
+        request: _cluster_pb2.AddDnsNamesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.AddDnsNamesResponse, _abc.Awaitable[_cluster_pb2.AddDnsNamesResponse]]:
+        """Hands public DNS names over, so that they follow the entry nodes."""
+
+    @_abc_1.abstractmethod
+    def RemoveDnsNames(
+        self,
+        request: _cluster_pb2.RemoveDnsNamesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RemoveDnsNamesResponse, _abc.Awaitable[_cluster_pb2.RemoveDnsNamesResponse]]:
+        """Takes public DNS names back."""
+
+    @_abc_1.abstractmethod
+    def ListDnsNames(
+        self,
+        request: _cluster_pb2.ListDnsNamesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListDnsNamesResponse, _abc.Awaitable[_cluster_pb2.ListDnsNamesResponse]]:
+        """Lists the public DNS names that were handed over."""
 
     @_abc_1.abstractmethod
     def RenewIngressCertificates(

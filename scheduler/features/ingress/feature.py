@@ -16,6 +16,9 @@ from dray.scheduler.features.ingress.certificates import CertificateLoop, Issuer
 from dray.scheduler.features.ingress.config_push import proxy_nodes, push_proxy_configs
 from dray.scheduler.features.ingress.core.attempts import list_certificate_symptoms
 from dray.scheduler.features.ingress.core.renewal_requests import request_renewal
+from dray.scheduler.features.ingress.dns.core.tracking import list_dns_symptoms
+from dray.scheduler.features.ingress.dns.handlers import DnsHandlers
+from dray.scheduler.features.ingress.dns.keeper import DnsKeeper
 from dray.scheduler.features.ingress.dns_records import DnsRecords
 from dray.scheduler.features.ingress.entry.core.status import (
     list_entry_statuses,
@@ -97,12 +100,19 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
         daemon.term.fence,
         build_content_reader(environment.store, environment.sealer),
         proxies,
-        DnsRecords(daemon.settings.acme_dns, environment.log),
+        DnsRecords(
+            daemon.settings.acme_dns,
+            environment.mirror,
+            environment.sealer,
+            environment.clock,
+            environment.log,
+        ),
         environment.clock,
         environment.log,
         daemon.metrics.observe_certificates,
     )
     return {
+        "DNS records": partial(daemon.app.get(DnsKeeper).run, daemon.term.fence),
         "ingress certificates": lambda: CertificateLoop(dependencies).run(),
         "entry nodes": lambda: EntryLoop(daemon).run(),
         "ingress": lambda: push_proxy_configs(
@@ -126,12 +136,14 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
     return {
         "certificates": certificates,
         "entry nodes": partial(list_entry_symptoms, state),
+        "DNS records": partial(list_dns_symptoms, state.snapshot),
         **routes,
     }
 
 
 INGRESS: Final = Feature(
     handlers=(
+        DnsHandlers,
         IngressHandlers,
         EntryHandlers,
     ),

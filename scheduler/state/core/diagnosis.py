@@ -36,6 +36,7 @@ _HEADLINE_BY_KIND: Final = {
     "alerts": "{} fails",
     "certificate": "the certificate of {} is not issued or renewed",
     "database": "the database of {} is at risk",
+    "dns-records": "the DNS records of {} are not kept up to date",
     "memory": "node {} lacks memory",
     "replication": "volume {} is not fully replicated",
     "sync": "{} does not deploy",

@@ -15,13 +15,13 @@ NODES_PER_NAME_MAX: Final = 8  # keeps a DNS response within one UDP packet
 
 def is_entry_configured(snapshot: Snapshot) -> bool:
     """Return whether any stored setting needs the decision."""
-    return snapshot.entry not in (None, EntrySettings())
+    return bool(list_managed_names(snapshot)) or snapshot.entry not in (None, EntrySettings())
 
 
 def list_managed_names(snapshot: Snapshot) -> set[str]:
     """Return the host names whose A and AAAA records follow the decision."""
-    del snapshot
-    return set()
+    names = (item for zone in snapshot.dns_zones.values() for item in zone.names)
+    return {item.name for item in names if not item.is_certificate_only}
 
 
 def list_named_projects(snapshot: Snapshot) -> set[str]:

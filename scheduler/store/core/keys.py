@@ -27,6 +27,7 @@ from dray.model import (
 from dray.names import NodeId, RequestId, SchedulerId
 from dray.scheduler.store.core import records
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
+from dray.scheduler.store.core.dns_records import DnsZoneRecord, DnsZoneStatus
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
 from dray.scheduler.store.core.volume_records import (
@@ -101,6 +102,8 @@ class KeyKind(enum.Enum):
     BACKUP_STATUS = "status/backups", 2, BackupStatus, "backup_statuses", VolumeKey
     PROTECTION = "protection", 0, ProtectionRecord, "protection"
     ALERT_TARGET = "alert-targets", 1, AlertTargetRecord, "alert_targets"
+    DNS_ZONE = "dns-zones", 1, DnsZoneRecord, "dns_zones"
+    DNS_STATUS = "status/dns-zones", 1, DnsZoneStatus, "dns_statuses"
     SILENCE = "silences", 1, Silence, "silences"
     PROBLEMS = "status/problems", 0, ProblemLog, "problem_log"
     SERVICE = "services", 2, ServiceRecord, "services", ServiceKey
@@ -217,6 +220,16 @@ def backup_target_key(name: str) -> str:
 def backup_status_key(project: str, volume: str) -> str:
     """Return the key of a volume's `BackupStatus`."""
     return _build_key(KeyKind.BACKUP_STATUS, (project, volume))
+
+
+def dns_zone_key(zone: str) -> str:
+    """Return the key of a `DnsZoneRecord`."""
+    return _build_key(KeyKind.DNS_ZONE, (zone,))
+
+
+def dns_status_key(zone: str) -> str:
+    """Return the key of a `DnsZoneStatus`."""
+    return _build_key(KeyKind.DNS_STATUS, (zone,))
 
 
 def alert_target_key(name: str) -> str:

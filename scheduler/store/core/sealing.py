@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from dray.errors import FailedPrecondition
 from dray.model import ContentKind
 from dray.scheduler.store.core.alert_records import AlertTargetRecord
+from dray.scheduler.store.core.dns_records import DnsZoneRecord
 from dray.scheduler.store.core.records import ContentRecord, IngressKey, SyncRecord
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.scheduler.store.core.web_records import WebRecord
@@ -34,7 +35,13 @@ _HISTORY_PREFIX: Final = b"history of "
 _SAME_KEY_HINT: Final = "all schedulers need the same --secrets-key"
 
 SealedRecord: TypeAlias = (
-    ContentRecord | IngressKey | SyncRecord | BackupTargetRecord | AlertTargetRecord | WebRecord
+    ContentRecord
+    | IngressKey
+    | SyncRecord
+    | BackupTargetRecord
+    | AlertTargetRecord
+    | WebRecord
+    | DnsZoneRecord
 )
 _Sealed = TypeVar("_Sealed", bound=SealedRecord)
 
@@ -191,6 +198,9 @@ def _describe_secret(record: SealedRecord) -> tuple[str, str, bytes]:
         case AlertTargetRecord():
             name = f"alert target {record.target.name}"
             return "url", name, name.encode()
+        case DnsZoneRecord():
+            name = f"DNS zone {record.zone}"
+            return "credentials", name, f"{name} {record.provider} {record.server}".encode()
         case WebRecord():
             bound_to = f"web client {record.provider.issuer}".encode()
             return "client_secret", "the dashboard's client secret", bound_to

@@ -29,6 +29,7 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
+from dray.scheduler.store.core.dns_records import DnsZoneRecord, DnsZoneStatus
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
     CronVerdict,
@@ -131,6 +132,8 @@ class Snapshot:
         backup_targets: The places for backups, by name.
         backup_statuses: The results of the backup policies of volumes.
         protection: The defaults for backups, replicas and failover; None: there are none.
+        dns_zones: The public DNS names that were handed over, by zone.
+        dns_statuses: What their providers last reported, by zone.
         alert_targets: The URLs that are notified of problems, by name.
         silences: The silences, also expired ones, by the last part of their key.
         takeovers: The latest takeover from `docker compose`, by project.
@@ -185,6 +188,8 @@ class Snapshot:
     syncs: Mapping[str, SyncRecord] = field(default_factory=dict)
     backup_targets: Mapping[str, BackupTargetRecord] = field(default_factory=dict)
     backup_statuses: Mapping[VolumeKey, BackupStatus] = field(default_factory=dict)
+    dns_zones: Mapping[str, DnsZoneRecord] = field(default_factory=dict)
+    dns_statuses: Mapping[str, DnsZoneStatus] = field(default_factory=dict)
     alert_targets: Mapping[str, AlertTargetRecord] = field(default_factory=dict)
     silences: Mapping[str, Silence] = field(default_factory=dict)
     problem_log: ProblemLog | None = None

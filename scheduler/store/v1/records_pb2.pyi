@@ -2583,6 +2583,74 @@ class BackupStatus(_message.Message):
 Global___BackupStatus: _TypeAlias = BackupStatus  # noqa: Y015
 
 @_typing.final
+class DnsZoneRecord(_message.Message):
+    """A DNS zone, and those of its names that an admin has handed over."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ZONE_FIELD_NUMBER: _builtins.int
+    PROVIDER_FIELD_NUMBER: _builtins.int
+    SERVER_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    CREDENTIALS_FIELD_NUMBER: _builtins.int
+    SEALED_BY_FIELD_NUMBER: _builtins.int
+    zone: _builtins.str
+    """The zone."""
+    provider: _builtins.str
+    """Who hosts it."""
+    server: _builtins.str
+    """The name server or the API's URL; empty: the provider's usual one."""
+    credentials: _builtins.bytes
+    """Encrypted unless `sealed_by` is 0."""
+    sealed_by: _builtins.int
+    """Number of the key that encrypted them."""
+    @_builtins.property
+    def names(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_pb2.DnsName]:
+        """The names."""
+
+    def __init__(
+        self,
+        *,
+        zone: _builtins.str = ...,
+        provider: _builtins.str = ...,
+        server: _builtins.str = ...,
+        names: _abc.Iterable[_cluster_pb2.DnsName] | None = ...,
+        credentials: _builtins.bytes = ...,
+        sealed_by: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "names", b"names", "provider", b"provider", "sealed_by", b"sealed_by", "server", b"server", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DnsZoneRecord: _TypeAlias = DnsZoneRecord  # noqa: Y015
+
+@_typing.final
+class DnsZoneStatus(_message.Message):
+    """What the provider last reported of a zone's names."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def names(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_pb2.DnsNameStatus]:
+        """The names."""
+
+    def __init__(
+        self,
+        *,
+        names: _abc.Iterable[_cluster_pb2.DnsNameStatus] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DnsZoneStatus: _TypeAlias = DnsZoneStatus  # noqa: Y015
+
+@_typing.final
 class AlertTargetRecord(_message.Message):
     """An alert target with its URL."""
 

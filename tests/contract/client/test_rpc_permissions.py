@@ -52,6 +52,8 @@ TABLE = {
     "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade CheckDrain "
     "GetReboot": READERS,
     "GetProtection": READERS,
+    "ListDnsNames": READERS,
+    "AddDnsNames RemoveDnsNames": "admin",
     "UpdateProtection": "admin",
     "ApplyProject ApplyLargeProject RemoveProject GetConfig ScaleServices RevertService": (
         f"{WRITERS} admin-task deployer-task"

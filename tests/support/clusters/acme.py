@@ -125,7 +125,7 @@ class AcmeCluster:
             Compare(LEADER_KEY, CompareField.MOD_REVISION, StoreRevision(0)),
             read_secret,
             lambda: ("127.0.0.1",),
-            DnsRecords(self.dns_command, log),
+            DnsRecords(self.dns_command, scheduler.mirror, scheduler.sealer, self.clock, log),
             self.clock,
             log,
             self.metrics.observe_certificates,

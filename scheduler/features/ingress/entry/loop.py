@@ -14,6 +14,7 @@ from dray.errors import DrayError
 from dray.model import NodeCondition
 from dray.scheduler.application.feature import LeadingDaemon
 from dray.scheduler.commands.event_commit import commit_with_events
+from dray.scheduler.features.ingress.dns.keeper import DnsKeeper
 from dray.scheduler.features.ingress.entry.command import HolderCommand
 from dray.scheduler.features.ingress.entry.core.candidates import assess_nodes
 from dray.scheduler.features.ingress.entry.core.decision import EntryPlanner
@@ -103,6 +104,10 @@ class EntryLoop:
             return "its health URL still reports success"
         if node.floating and node.floating.held_addresses and decision.nodes:
             return "it still has a floating address"
+        # Nodes behind one router share a public address, which stays in the records.
+        own = set(leaving.addresses).difference(*(other.addresses for other in decision.nodes))
+        if self._daemon.app.get(DnsKeeper).may_lead_to(own):
+            return "DNS records or caches may still lead to it; see `dray ingress dns ls`"
         return ""
 
     async def _store(self, snapshot: Snapshot, decision: EntryDecision | None) -> bool:

@@ -57,7 +57,7 @@ def _around(
         Compare(LEADER_KEY, CompareField.MOD_REVISION, 0),  # type: ignore[arg-type]
         read,
         tuple,
-        DnsRecords("", get_logger("ingress")),
+        DnsRecords("", mirror, sealer, clock, get_logger("ingress")),
         clock,
         get_logger("ingress"),
     )

@@ -1,0 +1,1 @@
+"""Decides which DNS records change, and when."""

@@ -1,0 +1,89 @@
+"""Handles the RPCs that hand DNS names over to dray, list them and take them back."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from dray.scheduler.features.ingress.entry.core.decision import preview_decision
+
+from dray.api.v1 import cluster_pb2
+from dray.convert import from_proto
+from dray.errors import FailedPrecondition, InvalidRequest
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.application.feature import Handlers
+from dray.scheduler.application.rpc import Routing, Rpc
+from dray.scheduler.features.ingress.dns.core import zones
+from dray.scheduler.features.ingress.dns.core.jobs import build_job
+from dray.scheduler.features.ingress.dns.core.tracking import list_statuses
+from dray.scheduler.features.ingress.dns.runner import JOB_TIMEOUT_S, run_jobs
+from dray.scheduler.state.core.entry import select_addresses
+from dray.scheduler.state.environment import HandlerResult
+from dray.scheduler.store.core.dns_records import DnsZoneRecord
+from dray.views import DnsName, DnsNamePlan, ListDnsNamesResponse
+
+_FORWARD_TIMEOUT_S: Final = 2 * JOB_TIMEOUT_S
+_ADDRESS_HINT: Final = "give the nodes the label public-address; see `dray node update --help`"
+
+
+class DnsHandlers(Handlers):
+    """The RPCs of public DNS names."""
+
+    @Rpc("AddDnsNames", Right.ADMINISTER, Routing.LEADER, forward_timeout_s=_FORWARD_TIMEOUT_S)
+    async def add_names(self, request: cluster_pb2.AddDnsNamesRequest) -> HandlerResult:
+        """Plan the names' records and store the names; the leader's keeper then changes them."""
+        if len(request.names) > zones.NAMES_MAX:
+            raise InvalidRequest(f"dray keeps at most {zones.NAMES_MAX} DNS names")
+        sealer = self._environment.sealer
+        names = tuple(
+            replace(from_proto(item, DnsName), name=zones.normalize_name(item.name))
+            for item in request.names
+        )
+        given = DnsZoneRecord(
+            request.zone, request.provider, request.server, names, request.credentials.encode()
+        )
+        zone = zones.merge_zone(self._environment.mirror.snapshot, given, sealer)
+        plans = await self._plan(zone, names)
+        return await self._writer.commit_or_dry_run(
+            request,
+            lambda snapshot, call: zones.draft_addition(
+                snapshot, zones.merge_zone(snapshot, given, sealer), plans, call
+            ),
+        )
+
+    @Rpc("RemoveDnsNames", Right.ADMINISTER)
+    async def remove_names(self, request: cluster_pb2.RemoveDnsNamesRequest) -> HandlerResult:
+        """Stop keeping names; their records stay as they are."""
+        return await self._writer.commit_or_dry_run(
+            request, lambda snapshot, call: zones.draft_removal(snapshot, request.names, call)
+        )
+
+    @Rpc("ListDnsNames", Right.INSPECT, Routing.PREFER_LEADER)
+    async def list_names(self, _: cluster_pb2.ListDnsNamesRequest) -> HandlerResult:
+        """Return what the providers last reported."""
+        state = self._states.current()
+        return HandlerResult(
+            ListDnsNamesResponse(names=tuple(list_statuses(state.snapshot))), state
+        )
+
+    async def _plan(self, zone: DnsZoneRecord, names: Sequence[DnsName]) -> list[DnsNamePlan]:
+        state = self._states.current()
+        snapshot = replace(state.snapshot, dns_zones={**state.snapshot.dns_zones, zone.zone: zone})
+        decision = preview_decision(replace(state, snapshot=snapshot))
+        snapshot = replace(snapshot, entry_decision=decision)
+        jobs = []
+        for item in names:
+            if (job := build_job(item, select_addresses(snapshot, item.name))) is None:
+                raise FailedPrecondition("no node can receive visitors", hint="see `dray status`")
+            jobs.append(replace(job, is_dry_run=True))
+        plans = []
+        outcomes = await run_jobs(zone, self._environment.sealer, jobs)
+        for item, job, outcome in zip(names, jobs, outcomes, strict=True):
+            if outcome.error:
+                raise FailedPrecondition(f"{job.name} at {zone.provider}: {outcome.error}")
+            if outcome.problem:
+                raise FailedPrecondition(f"{job.name}: {outcome.problem}", hint=_ADDRESS_HINT)
+            old, new = tuple(outcome.old_addresses), tuple(outcome.addresses)
+            plans.append(DnsNamePlan(item.name, old, outcome.old_ttl_s, new, outcome.ttl_s))
+        return plans

@@ -1,0 +1,1 @@
+"""Calls the DNS providers. Only the worker process imports these modules."""
