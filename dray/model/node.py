@@ -160,6 +160,9 @@ class NodeInfo:
         inspects_layers: It responds to a `LayerQuery`; older releases do not.
         is_shutting_down: Its host shuts down, and it asks for its replicated volumes to be handed
             over.
+        lacks_return_path: Its kernel cannot keep the address of a client that another node
+            forwards.
+        has_public_ipv6: It has a public IPv6 address.
     """
 
     node_id: NodeId
@@ -182,6 +185,8 @@ class NodeInfo:
     sends_directly: bool = False
     inspects_layers: bool = False
     is_shutting_down: bool = False
+    lacks_return_path: bool = False
+    has_public_ipv6: bool = False
 
     @property
     def knows_placeholders(self) -> bool:

@@ -35,6 +35,7 @@ from dray.node.gossip.io.service import GossipConfig, GossipService
 from dray.node.network.core.ipam import gateway_address_of
 from dray.node.network.core.table.ruleset import BRIDGE_NAME
 from dray.node.network.docker_network import DockerNetworkClient
+from dray.node.network.ipv6.proxy import has_public_ipv6
 from dray.node.network.network import OverlayNetwork
 from dray.node.resources.monitor import report_engine_changes
 from dray.node.session import early_renewal
@@ -105,6 +106,7 @@ class Node:
         self._prober = Prober()
         self._os_ids: tuple[str, ...] = ()
         self._missing_capabilities: tuple[str, ...] = ()
+        self._lacks_return_path = self._has_public_ipv6 = False
         self.transport = Transport(settings.advertise, clock, settings.transfer_rate)
         self.gossip = self._make_gossip()
         self.network = OverlayNetwork(
@@ -220,6 +222,8 @@ class Node:
             sends_directly=True,
             inspects_layers=True,
             missing_capabilities=self._missing_capabilities,
+            lacks_return_path=self._lacks_return_path,
+            has_public_ipv6=self._has_public_ipv6,
         )
 
     async def fetch(self, project: str, ref: ContentRef) -> Content:
@@ -253,6 +257,8 @@ class Node:
         await self.host_monitor.take_first_readings()
         self._os_ids = await asyncio.to_thread(read_os_ids)
         self._missing_capabilities = await asyncio.to_thread(self._probe_capabilities)
+        self._lacks_return_path = not await self.network.supports_return_path()
+        self._has_public_ipv6 = await asyncio.to_thread(has_public_ipv6)
         await self._apply_config(self.config)
         for feature in features:
             if feature.start is not None:
@@ -310,6 +316,7 @@ class Node:
         """Report what has changed since the stream's Hello, such as after an installation."""
         while True:
             await sleep_in_step(self.clock, CAPABILITY_POLL_INTERVAL_S)
+            self._has_public_ipv6 = await asyncio.to_thread(has_public_ipv6)  # for the next Hello
             missing = await asyncio.to_thread(self._probe_capabilities)
             if missing != self._missing_capabilities:
                 self._missing_capabilities = missing

@@ -37,6 +37,7 @@ from dray.node.network.core.table.load_balancing import (
     build_host_port_entries,
     build_network_membership_entries,
     ingress_mode_ports,
+    list_port_backends,
     service_match_entries,
 )
 from dray.node.network.core.table.moved_members import MovedMembers
@@ -235,6 +236,19 @@ class LoadBalancerTable:
     def list_ipv6_tasks(self) -> list[TaskFirewallInfo]:
         """Return this node's tasks that have an IPv6 address."""
         return [task.firewall_info for task in self._tasks.values() if task.firewall_info.address6]
+
+    def list_ipv6_backends(
+        self, claims: Iterable[PortClaim]
+    ) -> dict[PortClaim, list[tuple[str, int]]]:
+        """Return the IPv6 backends of the ports whose containers all have IPv6, on this node."""
+        addresses6 = {task.address: task.address6 for task in self.list_ipv6_tasks()}
+        found = {}
+        for claim in claims if addresses6 else ():
+            published = NodePort(claim.protocol, claim.host_ip, claim.port_number, 0)
+            backends = list_port_backends(self._table, published)
+            if backends and all(address in addresses6 for address, _ in backends):
+                found[claim] = [(addresses6[address], port) for address, port in backends]
+        return found
 
     def list_set_members(self, names: Iterable[str]) -> dict[str, set[str]]:
         """Return the addresses in some sets of the table, by name."""

@@ -7,7 +7,10 @@ import pytest
 from dray.machine.tools import run_tool
 from dray.node.network.linux import firewall, nft
 from dray.utils.programs import start_program
-from tests.integration.network.client_addresses import check_client_addresses
+from tests.integration.network.client_addresses import (
+    check_client_addresses,
+    check_ipv6_client_addresses,
+)
 from tests.integration.network.large_service import check_scaling
 from tests.lab import releases
 
@@ -32,6 +35,7 @@ def test_a_large_service_is_balanced_evenly_with_each_releases_nftables():
 
 
 @pytest.mark.timeout(600)
-def test_client_addresses_are_kept_with_each_releases_nftables():
+def test_client_addresses_are_kept_with_each_releases_nftables(tmp_path):
     """The same could happen to the map of conntrack zones."""
     check_client_addresses()
+    check_ipv6_client_addresses(tmp_path)

@@ -1652,6 +1652,8 @@ class NodeInfo(_message.Message):
     SENDS_DIRECTLY_FIELD_NUMBER: _builtins.int
     INSPECTS_LAYERS_FIELD_NUMBER: _builtins.int
     IS_SHUTTING_DOWN_FIELD_NUMBER: _builtins.int
+    LACKS_RETURN_PATH_FIELD_NUMBER: _builtins.int
+    HAS_PUBLIC_IPV6_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
     """Permanent id, made at the node's first start."""
     name: _builtins.str
@@ -1684,6 +1686,10 @@ class NodeInfo(_message.Message):
     """It responds to a `LayerQuery`; older releases do not."""
     is_shutting_down: _builtins.bool
     """Its host shuts down, and it asks for its replicated volumes to be handed over."""
+    lacks_return_path: _builtins.bool
+    """Its kernel cannot keep the address of a client that another node forwards."""
+    has_public_ipv6: _builtins.bool
+    """It has a public IPv6 address."""
     @_builtins.property
     def platform(self) -> Global___Platform:
         """Its platform."""
@@ -1735,10 +1741,12 @@ class NodeInfo(_message.Message):
         sends_directly: _builtins.bool = ...,
         inspects_layers: _builtins.bool = ...,
         is_shutting_down: _builtins.bool = ...,
+        lacks_return_path: _builtins.bool = ...,
+        has_public_ipv6: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "platform", b"platform"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "authority_id", b"authority_id", "awaits_last_snapshots", b"awaits_last_snapshots", "boot_id", b"boot_id", "capacity", b"capacity", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "gossip_port", b"gossip_port", "inspects_layers", b"inspects_layers", "is_shutting_down", b"is_shutting_down", "labels", b"labels", "life", b"life", "missing_capabilities", b"missing_capabilities", "name", b"name", "node_id", b"node_id", "os_ids", b"os_ids", "platform", b"platform", "sends_directly", b"sends_directly", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "authority_id", b"authority_id", "awaits_last_snapshots", b"awaits_last_snapshots", "boot_id", b"boot_id", "capacity", b"capacity", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "gossip_port", b"gossip_port", "has_public_ipv6", b"has_public_ipv6", "inspects_layers", b"inspects_layers", "is_shutting_down", b"is_shutting_down", "labels", b"labels", "lacks_return_path", b"lacks_return_path", "life", b"life", "missing_capabilities", b"missing_capabilities", "name", b"name", "node_id", b"node_id", "os_ids", b"os_ids", "platform", b"platform", "sends_directly", b"sends_directly", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

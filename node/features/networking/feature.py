@@ -87,8 +87,6 @@ class _Configurator:
         node = self._node
         if self._has_return_path is None:
             self._has_return_path = await node.network.supports_return_path()
-            if not self._has_return_path:
-                node.log.warning("this kernel cannot keep client addresses through other nodes")
         self._public_keys = await node.network.encryption.ensure_keys(config.cluster.encryption)
         self._config = config
         if config.keyring:

@@ -36,6 +36,7 @@ SEARCHED_ADDRESSES_MAX: Final = 2**16  # addresses; the rest of a larger IPv6 su
 _IpNetwork: TypeAlias = "ipaddress.IPv4Network | ipaddress.IPv6Network"
 
 PROXY_TARGET_RANGE: Final = "127.254.0.0/16"
+PROXY_OUTSIDER_RANGE: Final = "127.64.0.0/10"  # the IPv6 proxy's sources for public clients
 
 
 @dataclass(frozen=True, slots=True)

@@ -53,11 +53,13 @@ class NodeIpv6:
     ) -> tuple[str, ...]:
         """Follow a write of the IPv4 table; return a message for each problem."""
         is_on = bool(config.range6_cidr)
-        self._proxy.sync(
-            self._port_claims.list_owners() if is_on else {},
-            keeps_others=is_on and balancer.is_handing_over,
-        )
         self.router.sync(config, balancer, nft)
+        owners = self._port_claims.list_owners() if is_on else {}
+        self._proxy.sync(
+            owners,
+            keeps_others=is_on and balancer.is_handing_over,
+            backends={} if self.router.problems else balancer.list_ipv6_backends(owners),
+        )
         return (*self._proxy.problems, *self.router.problems)
 
 

@@ -34,6 +34,13 @@ def has_host_ipv6() -> bool:
     return False
 
 
+def has_public_ipv6() -> bool:
+    """Return whether the host has an address in 2000::/3, which outside clients may connect to."""
+    with contextlib.suppress(OSError):  # IPv6 is disabled here
+        return any(line[0] in "23" for line in Path("/proc/net/if_inet6").read_text().splitlines())
+    return False
+
+
 class PortProxyClient:
     """Keeps the proxy's listeners in step with the node's published ports."""
 
@@ -46,7 +53,7 @@ class PortProxyClient:
         """
         self._filter_ports = filter_ports
         self._path = run_dir / SOCKET_NAME
-        self._sent: tuple[Mapping[PortClaim, str], bool] | None = None
+        self._sent: object = None
         self.problems: tuple[str, ...] = ()
         self.refusals: dict[str, tuple[PortRefusal, ...]] = {}  # of IPv6 addresses, by service
 
@@ -54,16 +61,23 @@ class PortProxyClient:
         """Make the next `sync` restart a proxy that has exited, and retry the ports that failed."""
         self._sent = None
 
-    def sync(self, owners: Mapping[PortClaim, str], *, keeps_others: bool) -> None:
+    def sync(
+        self,
+        owners: Mapping[PortClaim, str],
+        *,
+        keeps_others: bool,
+        backends: Mapping[PortClaim, list[tuple[str, int]]] | None = None,
+    ) -> None:
         """Listen on the IPv6 side of some ports. Failures are in `problems` afterwards.
 
         Args:
             owners: The claimed ports, each with the name of its service.
             keeps_others: Leave other listeners open, because not all services are known yet.
+            backends: The IPv6 addresses and ports that can be reached with a client's address.
         """
-        if self._sent == (owners, keeps_others):
+        if self._sent == (owners, keeps_others, backends):
             return
-        self._sent, self.refusals = (owners, keeps_others), {}
+        self._sent, self.refusals = (owners, keeps_others, backends), {}
         has_ipv6 = has_host_ipv6()
         claims = {  # sorted, so that an explicit "::" wins over an empty address
             (claim.protocol, normalize_host_ip(claim.host_ip or "::"), claim.port_number): claim
@@ -71,10 +85,17 @@ class PortProxyClient:
             if has_ipv6 and (not claim.host_ip or ":" in claim.host_ip)
         }
         listeners = [(*key, derive_proxy_target(claim.host_ip)) for key, claim in claims.items()]
+        direct = [
+            (*key, backends[claim])
+            for key, claim in claims.items()
+            if backends and claim in backends
+        ]
         try:
             if self._filter_ports is not None:
                 self._filter_ports(claims, keeps_others=keeps_others)
-            failures = self._configure(listeners, keeps_others=keeps_others)
+            failures = self._configure(
+                {"listeners": listeners, "keep": keeps_others, "backends": direct}
+            )
         except DrayError as error:
             self.problems = (f"published ports do not answer on IPv6: {error}",)
             return
@@ -89,15 +110,13 @@ class PortProxyClient:
             if not claim.host_ip
         )
 
-    def _configure(
-        self, listeners: list[tuple[str, str, int, str]], *, keeps_others: bool
-    ) -> list[tuple[str, str, int, str]]:
-        request = json.dumps({"listeners": listeners, "keep": keeps_others}).encode() + b"\n"
+    def _configure(self, settings: Mapping[str, object]) -> list[tuple[str, str, int, str]]:
+        request = json.dumps(settings).encode() + b"\n"
         try:
             # No proxy runs, or an idle one has just exited.
             with contextlib.suppress(FileNotFoundError, ConnectionError):
                 return self._send(request)
-            if not listeners:
+            if not settings["listeners"]:
                 return []
             self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             command = (sys.executable, "-I", "-S", proxy_child.__file__, os.fspath(self._path))

@@ -44,7 +44,10 @@ from dray.scheduler.commands.core.rules.secret_history import choose_secret_valu
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
 from dray.scheduler.features.images.lost_builds import commit_revert
-from dray.scheduler.features.projects.core.client_addresses import list_client_address_warnings
+from dray.scheduler.features.projects.core.client_addresses import (
+    list_client_address_warnings,
+    list_ipv6_client_notes,
+)
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
 from dray.scheduler.features.projects.core.teardown import tear_down_project
 from dray.scheduler.features.risks.feature import RiskHandlers
@@ -143,6 +146,8 @@ class ProjectWriteHandlers(Handlers):
             )
             if leader := result.state.leader_state:
                 notes += tuple(list_client_address_warnings(spec, leader.observed.nodes))
+                if snapshot.cluster.range6_cidr:
+                    notes += tuple(list_ipv6_client_notes(spec, deployed, leader.observed.nodes))
             if request.write.dry_run and request.write.with_risks:
                 notes += tuple(
                     await self._app.get(RiskHandlers).preview_risks(

@@ -5,8 +5,12 @@ from __future__ import annotations
 import socket
 from contextlib import ExitStack
 from dataclasses import replace
+from ipaddress import ip_address, ip_network
 
 from dray.machine.tools import run_tool
+from dray.node.network.core.ipv6_plan import list_container_commands
+from dray.node.network.ipv6.node_ipv6 import NodeIpv6
+from dray.node.network.ipv6.proxy import stop_port_proxy
 from tests.integration.network.namespaces import (
     CLIENT,
     PORT,
@@ -16,6 +20,8 @@ from tests.integration.network.namespaces import (
     assert_works,
 )
 from tests.lab import wait_for
+
+RANGE6, CLIENT6 = "fd00:1::/96", "2001:db8::ff"
 
 
 def check_client_addresses():
@@ -71,3 +77,48 @@ def _check_path_mtu(container, client, server, mtu):
         lambda: f"mtu {mtu}" in container.call(run_tool, "ip", "route", "get", ROUTER),
         "the container learns the path's MTU",
     )
+
+
+def check_ipv6_client_addresses(directory):
+    """Connect over IPv6 to a program that listens on IPv4, and then also on IPv6."""
+    with ExitStack() as stack:
+        network = Network(stack, "ab")
+        outsider, home = network.router, network.nodes[1]
+        container = network.start(home, range6=RANGE6)
+        container.ip(*list_container_commands("eth0", container.address6))
+        outsider.ip(f"address add {CLIENT6}/64 dev nodes nodad")
+        for node in network.nodes:
+            node.ip(f"address add 2001:db8::{node.name}/64 dev eth0 nodad")
+            stack.callback(stop_port_proxy, directory / node.name)
+            ipv6 = NodeIpv6(directory / node.name, node.claims)
+            config = replace(node.config, range6_cidr=RANGE6)
+            assert not node.call(ipv6.sync, config, node.balancer, node.firewall.nft_client)
+        servers = (container.listener, container.bind(PORT, socket.SOCK_DGRAM))
+        (stand_in,) = {
+            _find_source(outsider, f"2001:db8::{node.name}", server)
+            for server in servers
+            for node in network.nodes
+        }
+        assert ip_address(stand_in) in ip_network("240.0.0.0/10")
+        assert _find_source(home, "::1", container.listener) == home.gateway
+        for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+            server = container.bind(PORT, kind, socket.AF_INET6)
+            assert _find_source(outsider, "2001:db8::b", server) == CLIENT6
+
+
+def _find_source(namespace, address, server):
+    """Exchange data with a server through a node, and return the address that the server sees."""
+    client = namespace.bind(kind=server.type, family=socket.AF_INET6)
+    if server.type == socket.SOCK_STREAM:
+        server.listen()
+        client.connect((address, PUBLISHED))
+        accepted, sender = server.accept()
+        with accepted:
+            assert_works(client, accepted)
+    else:
+        for payload in (b"small", b"fragmented" * 500):
+            client.sendto(payload, (address, PUBLISHED))
+            received, sender = server.recvfrom(9_000)
+            server.sendto(received, sender)
+            assert client.recv(9_000) == payload
+    return sender[0]

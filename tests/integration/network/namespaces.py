@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from dray.clock import SystemClock
+from dray.cluster.ipv6 import map_to_ipv6
 from dray.machine.tools import run_tool
 from dray.model import PortProtocol, PublishedPort, ServiceKey
 from dray.node.gossip.core.facts.packing import encode_service_facts
@@ -63,9 +64,11 @@ class Namespace:
             f"route add default via {gateway}",
         )
 
-    def bind(self, port=0, kind=socket.SOCK_STREAM):
+    def bind(self, port=0, kind=socket.SOCK_STREAM, family=socket.AF_INET):
         """Return a bound socket."""
-        bound = self.stack.enter_context(self.call(socket.socket, type=kind))
+        bound = self.stack.enter_context(self.call(socket.socket, family, kind))
+        if family == socket.AF_INET6:
+            bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         bound.settimeout(TIMEOUT_S)
         if port:
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -98,9 +101,9 @@ class Node(Namespace):
         observed = replace(kernel.read_network_state(), is_engine_reachable=False)
         kernel.apply_steps(plan_network_repairs(self.config, observed).steps)
         self.firewall = self.stack.enter_context(contextlib.closing(Firewall()))
-        claims = self.stack.enter_context(contextlib.closing(PortClaims()))
+        self.claims = self.stack.enter_context(contextlib.closing(PortClaims()))
         self.balancer = LoadBalancerTable(
-            self.config, self.firewall, claims, SystemClock(), has_return_path=has_return_path
+            self.config, self.firewall, self.claims, SystemClock(), has_return_path=has_return_path
         )
 
 
@@ -134,16 +137,19 @@ class Network:
         self.nodes = [Node(self.router, *own, peers) for own in zip(names, peers, strict=True)]
         self._task_count = 0
 
-    def start(self, node, service=WEB, slot=1):
+    def start(self, node, service=WEB, slot=1, range6=""):
         """Return a container that listens, and is a node's only one of its service."""
         self._task_count += 1
         address = f"{node.gateway}{self._task_count}"
         container = Namespace(node.stack, address)
         container.plug_into(node, "dray0", node.gateway, mtu=1450)
+        container.address6 = range6 and map_to_ipv6(range6, address)
         container.listener = container.bind(PORT)
         container.listener.listen()
         endpoint = an_endpoint(slot, address, service=service, task=self._task_count)
-        info = TaskFirewallInfo(address, derive_mac_address(address), endpoint.networks, True)
+        info = TaskFirewallInfo(
+            address, derive_mac_address(address), endpoint.networks, True, container.address6
+        )
         node.balancer.set_task(endpoint.task_id, AttachedTask(service, info))
         settings = replace(facts(), published=_PORTS) if service == WEB else facts("")
         value = encode_service_facts(replace(settings, endpoints=(endpoint,)))

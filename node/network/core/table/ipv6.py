@@ -70,6 +70,7 @@ def render_table6(
             )
         ),
         *_forward_chains(range6, subnet6, f"{{ {names} }}" if names else ""),
+        *_proxy_reply_chains(range6, subnet6, map_to_ipv6(range6, layout.gateway)),
         *_chain(
             "raw",
             "type filter hook prerouting priority -300; policy accept;",
@@ -134,6 +135,30 @@ def _forward_chains(range6: str, subnet6: str, uplinks: str) -> list[str]:
             f'iifname "{TUNNEL_NAME}" drop',
             f'oifname "{TUNNEL_NAME}" drop',
             f"iifname {uplinks} oifname {uplinks} drop" if uplinks else "",
+        ),
+    ]
+
+
+def _proxy_reply_chains(range6: str, subnet6: str, gateway6: str) -> list[str]:
+    """Return the chains that deliver replies to the proxy, which connects with a client's address.
+
+    As in `return_path.py`, that address is replaced just for the routing decision. Only this host
+    can open such a connection, since `raw` drops outside packets for the range.
+    """
+    reply = (
+        f'iifname "{BRIDGE_NAME}" ct direction reply '
+        f"ct original ip6 daddr {subnet6} ct original ip6 saddr != {range6}"
+    )
+    return [
+        *_chain(
+            "proxy_replace",
+            "type filter hook prerouting priority -80; policy accept;",
+            f"{reply} ip6 daddr set {gateway6}",
+        ),
+        *_chain(
+            "proxy_restore",
+            "type filter hook input priority -300; policy accept;",
+            f"{reply} ip6 daddr set ct original ip6 saddr",
         ),
     ]
 

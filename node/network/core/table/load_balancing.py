@@ -54,6 +54,7 @@ from dray.node.network.core.table.state import (
     LIST_SHAPES,
     NftEntries,
     NftEntry,
+    NftTableState,
     list_name,
     network_set_name,
 )
@@ -340,6 +341,23 @@ def ingress_mode_ports(facts: ServiceFacts, *, has_ipv6: bool = False) -> tuple[
         if has_ipv6 or ":" not in port.host_ip
         if (protocol := NFT_PROTOCOL_NAMES.get(port.protocol)) is not None
     )
+
+
+def list_port_backends(table: NftTableState, port: NodePort) -> list[tuple[str, int]]:
+    """Return a port's addresses and target ports by place, for connections that bypass the table.
+
+    There are none if it has a list, or if the table must see the connections to wake or hold them.
+    """
+    family, key = _to_frontend(port)[:2]
+    backends: list[tuple[str, int]] = []
+    while value := table.get_value(NftEntry(backend_map_name(family, len(backends)), key)):
+        address, _, target_port = value.partition(" . ")
+        if any(
+            table.get_value(NftEntry(name, address)) is not None for name in ("watched", "held")
+        ):
+            return []
+        backends.append((address, int(target_port)))
+    return backends
 
 
 def _to_frontend(port: NodePort) -> Frontend:

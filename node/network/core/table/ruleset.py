@@ -32,7 +32,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.cluster.ports import TUNNEL_PORT
-from dray.node.network.core.ipam import PROXY_TARGET_RANGE, gateway_address_of
+from dray.node.network.core.ipam import PROXY_OUTSIDER_RANGE, PROXY_TARGET_RANGE, gateway_address_of
 from dray.node.network.core.table.return_path import (
     ENTRY_CHAIN,
     RETURNING_PEERS_SET,
@@ -72,6 +72,12 @@ AFFINITY_HASH_SEED: Final = 0x64726179
 _RESET_LOST_RULE: Final = (
     f'oifname "{TUNNEL_NAME}" ct state new tcp flags & syn == 0 '
     "ip daddr != @known ip daddr != @gateways goto deny"
+)
+
+# A public IPv6 client must not look like the node, which programs trust. So it gets an address of
+# the reserved range 240.0.0.0/10, which is neither private nor that of an IPv4 client.
+_STAND_IN_RULE: Final = (
+    f"ip saddr {PROXY_OUTSIDER_RANGE} snat to ip saddr & 0.63.255.255 | 240.0.0.0"
 )
 
 # By family: type of the key, the packet's key, type of the value, a match that must come first.
@@ -341,6 +347,8 @@ def _nat_chains(layout: AddressLayout) -> list[str]:
         "ip daddr @held drop",
         # A container that reaches itself through a VIP would drop packets from its own address.
         f"ip saddr . ip daddr @selves ct status dnat snat to {layout.gateway}",
+        f'oifname "{BRIDGE_NAME}" {_STAND_IN_RULE}',
+        f'oifname "{TUNNEL_NAME}" rt ip nexthop @{RETURNING_PEERS_SET} {_STAND_IN_RULE}',
         # Replies must come back through this node, which has the translation. A peer with a return
         # path sees to that. Mapping the address to itself keeps later tables from masquerading it.
         f'oifname "{TUNNEL_NAME}" ip saddr != {layout.range_cidr} fib saddr type != local '

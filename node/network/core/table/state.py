@@ -176,6 +176,10 @@ class NftTableState:
             if len(set(wanted.values())) > 1
         }
 
+    def get_value(self, entry: NftEntry) -> str | None:
+        """Return the value that an entry should have; None: it should not exist."""
+        return self._effective_values.get(entry)
+
     def list_set_members(self, names: Iterable[str]) -> dict[str, set[str]]:
         """Return the keys that some sets should have, by name."""
         members: dict[str, set[str]] = {name: set() for name in names}

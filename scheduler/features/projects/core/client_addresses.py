@@ -8,14 +8,16 @@ from typing import Final
 from dray.model import ProjectSpec, PublishMode
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import NodeObservation
+from dray.views.text import join_truncated
 
 RETURN_PATH_WIRE_MINOR: Final = 18  # the first whose nodes keep a forwarded client's address
+_NAMES_SHOWN_MAX: Final = 5
 
 
 def list_client_address_warnings(
     project: ProjectSpec, nodes: Mapping[NodeId, NodeObservation]
 ) -> list[str]:
-    """Return a warning if a port is published on all nodes, and one of them is too old."""
+    """Return warnings if a port is published on all nodes, and one of them hides addresses."""
     is_published = any(
         port.mode is PublishMode.INGRESS and not port.host_ip.startswith("127.")
         for service in project.services
@@ -23,11 +25,48 @@ def list_client_address_warnings(
     )
     if not is_published or len(nodes) < 2:
         return []
-    infos = (node.info for node in nodes.values() if node.info is not None)
-    older = [info.name for info in infos if 0 < info.wire_minor < RETURN_PATH_WIRE_MINOR]
-    if not older:
+    infos = [node.info for node in nodes.values() if node.info is not None]
+    effect = "so containers may see a private address instead of a client's"
+    warnings = []
+    if older := [info.name for info in infos if 0 < info.wire_minor < RETURN_PATH_WIRE_MINOR]:
+        warnings.append(
+            f"node {min(older)} runs an older release, {effect}: run `dray cluster upgrade`"
+        )
+    if lacking := sorted(info.name for info in infos if info.lacks_return_path):
+        warnings.append(
+            f"the kernel of {join_truncated(lacking, _NAMES_SHOWN_MAX)} lacks conntrack zones, "
+            f"{effect}: boot one with CONFIG_NF_CONNTRACK_ZONES, or publish with `mode: host`"
+        )
+    return warnings
+
+
+def list_ipv6_client_notes(
+    project: ProjectSpec, deployed: ProjectSpec | None, nodes: Mapping[NodeId, NodeObservation]
+) -> list[str]:
+    """Return a note for the services that newly publish a port which hides IPv6 clients."""
+    if not any(node.info and node.info.has_public_ipv6 for node in nodes.values()):
+        return []
+    names = _list_hiding_services(project) - (
+        _list_hiding_services(deployed) if deployed else set()
+    )
+    if not names:
         return []
     return [
-        f"node {min(older)} runs an older release, so containers may see a private address "
-        "instead of a client's: run `dray cluster upgrade`"
+        f"note: {join_truncated(sorted(names), _NAMES_SHOWN_MAX)} may see IPv6 clients as "
+        "addresses in 240.0.0.0/10; for the real ones, use a route, or `enable_ipv6` and a port "
+        "with `mode: host`"
     ]
+
+
+def _list_hiding_services(project: ProjectSpec) -> set[str]:
+    ipv6_networks = {network.key for network in project.networks if network.enable_ipv6}
+    names = set()
+    for service in project.services:
+        # Without networks it has the host's, where it listens itself.
+        networks = {attachment.network for attachment in service.task.networks}
+        for port in service.ports if networks else ():
+            is_open = not port.host_ip or (":" in port.host_ip and port.host_ip != "::1")
+            is_kept = port.mode is PublishMode.HOST and bool(networks & ipv6_networks)
+            if is_open and not is_kept:
+                names.add(service.name)
+    return names

@@ -1,4 +1,4 @@
-"""`dray up` warns when an older node hides the addresses of clients."""
+"""`dray up` warns when containers cannot see the addresses of clients."""
 
 from __future__ import annotations
 
@@ -6,10 +6,26 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import NodeCondition, ProjectSpec, PublishedPort, PublishMode
-from dray.scheduler.features.projects.core.client_addresses import list_client_address_warnings
+from dray.model import (
+    NetworkAttachment,
+    NetworkSpec,
+    NodeCondition,
+    ProjectSpec,
+    PublishedPort,
+    PublishMode,
+)
+from dray.scheduler.features.projects.core.client_addresses import (
+    list_client_address_warnings,
+    list_ipv6_client_notes,
+)
 from dray.scheduler.planning.reconcile import NodeObservation
 from tests.support.builders import a_service, an_info
+
+
+def observe(**changes):
+    """Return two nodes, of which the second is changed."""
+    infos = (an_info(1), replace(an_info(2), **changes))
+    return {info.node_id: NodeObservation(NodeCondition.READY, 0.0, info=info) for info in infos}
 
 
 @pytest.mark.parametrize(
@@ -23,7 +39,35 @@ from tests.support.builders import a_service, an_info
 )
 def test_only_a_port_that_an_older_node_forwards_gets_a_warning(port, wire_minor, count):
     """It names that node."""
-    infos = (an_info(1), replace(an_info(2), wire_minor=wire_minor))
-    nodes = {info.node_id: NodeObservation(NodeCondition.READY, 0.0, info=info) for info in infos}
+    nodes = observe(wire_minor=wire_minor)
     project = ProjectSpec("shop", services=(replace(a_service(), ports=(port,)),))
     assert ["n2" in text for text in list_client_address_warnings(project, nodes)] == [True] * count
+
+
+def test_a_kernel_without_a_return_path_gets_a_warning():
+    """It names that node."""
+    project = ProjectSpec("shop", (replace(a_service(), ports=(PublishedPort(80, 8080),)),))
+    (warning,) = list_client_address_warnings(project, observe(lacks_return_path=True))
+    assert "n2" in warning
+
+
+@pytest.mark.parametrize(
+    ("port", "has_ipv6", "count"),
+    [
+        (PublishedPort(80, 8080), True, 1),
+        (PublishedPort(80, 8080, mode=PublishMode.HOST), False, 1),
+        (PublishedPort(80, 8080, mode=PublishMode.HOST), True, 0),
+        (PublishedPort(80, 8080, host_ip="192.0.2.1"), False, 0),
+    ],
+)
+def test_a_new_port_that_hides_ipv6_clients_gets_a_note(port, has_ipv6, count):
+    """Only if such clients can reach a node."""
+    task = replace(a_service().task, networks=(NetworkAttachment("default"),))
+    network = NetworkSpec("default", "shop_default", enable_ipv6=has_ipv6)
+    project = ProjectSpec(
+        "shop", (replace(a_service(), task=task, ports=(port,)),), networks=(network,)
+    )
+    nodes = observe(has_public_ipv6=True)
+    assert len(list_ipv6_client_notes(project, None, nodes)) == count
+    assert not list_ipv6_client_notes(project, project, nodes)
+    assert not list_ipv6_client_notes(project, None, observe())
