@@ -24,7 +24,7 @@ from dray.scheduler.store.core.dns_records import DnsZoneRecord
 from dray.views import DnsName, DnsNamePlan, ListDnsNamesResponse
 
 _FORWARD_TIMEOUT_S: Final = 2 * JOB_TIMEOUT_S
-_ADDRESS_HINT: Final = "give the nodes the label public-address; see `dray node update --help`"
+_ADDRESS_HINT: Final = "run `dray node label NODE public-address=ADDRESS` for each node"
 
 
 class DnsHandlers(Handlers):
