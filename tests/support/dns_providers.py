@@ -115,7 +115,7 @@ class MockProvider:
                 self._replace(_qualify(name), kind, (), 0)
             case _:
                 return None
-        return {"action": {"id": 1, "status": "running"}, "rrset": {"zone": 1}}
+        return {"action": {"id": 1, "status": "running"}, "rrset": {"id": "new/A", "zone": 1}}
 
     def _serve_route53(self, route, query, body):
         match route:

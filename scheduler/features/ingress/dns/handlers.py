@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.scheduler.features.ingress.entry.core.decision import preview_decision
-
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import FailedPrecondition, InvalidRequest
@@ -18,6 +16,7 @@ from dray.scheduler.features.ingress.dns.core import zones
 from dray.scheduler.features.ingress.dns.core.jobs import build_job
 from dray.scheduler.features.ingress.dns.core.tracking import list_statuses
 from dray.scheduler.features.ingress.dns.runner import JOB_TIMEOUT_S, run_jobs
+from dray.scheduler.features.ingress.entry.core.decision import preview_decision
 from dray.scheduler.state.core.entry import select_addresses
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.dns_records import DnsZoneRecord

@@ -93,6 +93,10 @@ class EntryLoop:
         self, decision: EntryDecision, observed: ObservedState, leaving: EntryNode
     ) -> str:
         """Return what still sends clients to a withdrawn node; empty: nothing does."""
+        # Nodes behind one router share a public address, which stays in the records.
+        own = set(leaving.addresses).difference(*(other.addresses for other in decision.nodes))
+        if self._daemon.app.get(DnsKeeper).may_lead_to(own):
+            return "DNS records or caches may still lead to it; see `dray ingress dns ls`"
         node = observed.nodes.get(leaving.node_id)
         if self._command and leaving.node_id in self._command.possible_holders:
             return "the command on_entry_change has not moved the address yet"
@@ -104,10 +108,6 @@ class EntryLoop:
             return "its health URL still reports success"
         if node.floating and node.floating.held_addresses and decision.nodes:
             return "it still has a floating address"
-        # Nodes behind one router share a public address, which stays in the records.
-        own = set(leaving.addresses).difference(*(other.addresses for other in decision.nodes))
-        if self._daemon.app.get(DnsKeeper).may_lead_to(own):
-            return "DNS records or caches may still lead to it; see `dray ingress dns ls`"
         return ""
 
     async def _store(self, snapshot: Snapshot, decision: EntryDecision | None) -> bool:
