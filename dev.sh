@@ -6,7 +6,7 @@ set -euo pipefail
 readonly PYTHONS=(/usr/bin/python3 python3 python3.11 python3.12 python3.13 python3.14)
 readonly BASE=(ca-certificates venv)
 readonly HOSTS=(docker etcd etcdctl ip nft iptables conntrack busybox docker-registry ps nsenter
-  mmdebstrap debian-keyring wg wireguard-go)
+  mmdebstrap debian-keyring wg wireguard-go keepalived)
 readonly MACHINES=(qemu-system-x86_64 tcc mke2fs ssh ip curl caddy dpkg-scanpackages busybox mmdebstrap debian-keyring
   git slirp4netns pipx tmux)
 readonly COMPILERS=(tcc musl gcc) # to resolve names as on Alpine, and to shift the soak test's clocks

@@ -45,7 +45,7 @@ Priority: optional
 Installed-Size: {size_kib}
 Depends: libc6 (>= {glibc}), {tools}
 Recommends: docker.io | docker-ce, wireguard-tools, git, openssh-client, ca-certificates, rclone, \
-btrfs-progs
+btrfs-progs, keepalived
 Suggests: etcd-server, wireguard-go
 Description: {summary}
  {description}
@@ -62,7 +62,7 @@ Summary: {summary}
 License: Apache-2.0
 AutoReqProv: no
 Requires: glibc >= {glibc}, coreutils, iproute, iptables, kmod, nftables
-Recommends: wireguard-tools, git, openssh-clients, ca-certificates, btrfs-progs
+Recommends: wireguard-tools, git, openssh-clients, ca-certificates, btrfs-progs, keepalived
 
 %description
 {description}

@@ -25,6 +25,7 @@ class Use(enum.Enum):
     ENCRYPTION = "encryption"
     USERSPACE_ENCRYPTION = "encryption on a kernel without WireGuard"
     IPV6 = "IPv6"
+    FLOATING_ADDRESSES = "floating addresses"
     REPLICATION = "replicated volumes"
     BACKUPS = "backups"
     SFTP_TARGETS = "SFTP backup targets"
@@ -175,6 +176,8 @@ _ROWS: Final = (
     ),
     Capability("ip6tables", (Use.IPV6,), "iptables", {"fedora": "iptables-nft"}),
     Capability("ip6tables-restore", (Use.IPV6,), "iptables", {"fedora": "iptables-nft"}),
+    Capability("keepalived", (Use.FLOATING_ADDRESSES,), "keepalived"),
+    Capability("rm", (Use.BASE,), "coreutils"),
     Capability("btrfs", _REPLICATION, "btrfs-progs", _BTRFS_PACKAGES, _NO_BTRFS),
     Capability("mkfs.btrfs", _REPLICATION, "btrfs-progs", _BTRFS_PACKAGES, _NO_BTRFS),
     Capability(

@@ -244,10 +244,15 @@ def is_bridge_without_zone() -> bool:
 
 def _is_in_zone(name: str) -> bool | None:
     """Return whether an interface is in a zone; None: firewalld does not run."""
+    rules = read_firewalld_rules()
+    return None if rules is None else f'"{name}"' in rules
+
+
+def read_firewalld_rules() -> str | None:
+    """Return firewalld's nftables table; None: it does not run."""
     if shutil.which("firewall-cmd", path=TOOL_SEARCH_PATH) is None:
         return None
     try:  # this takes a tenth of the time of a question to firewalld
-        rules = run_tool("nft", "-s", "-t", "list", "table", "inet", "firewalld")
+        return run_tool("nft", "-s", "-t", "list", "table", "inet", "firewalld")
     except CommandFailed:  # it does not run
         return None
-    return f'"{name}"' in rules

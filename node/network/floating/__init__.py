@@ -1,0 +1,1 @@
+"""Floating addresses: keepalived keeps each on one of the nodes that serve."""
