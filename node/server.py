@@ -27,6 +27,7 @@ from dray.node.daemon.node import Node
 from dray.node.daemon.shutdown import shut_down
 from dray.node.features.containers.feature import declare_containers
 from dray.node.features.directories.feature import declare_directories
+from dray.node.features.floating.feature import declare_floating
 from dray.node.features.identity.feature import declare_identity, make_clone_detector
 from dray.node.features.images.feature import declare_images
 from dray.node.features.ingress.entry import EntryState
@@ -123,6 +124,7 @@ async def _run_features(node: Node) -> None:
         declare_networking(node),
         declare_ingress(node, requests),
         entry.declare(),
+        declare_floating(node, entry.is_serving),
         declare_monitoring(node, requests.route_counts),
         declare_memory(node),
         declare_containers(),

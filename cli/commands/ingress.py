@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 EXAMPLES = {
     "dray ingress enable --email ops@example.com": "serve HTTPS with Let's Encrypt",
     "dray ingress status": "check which host names have a certificate",
+    "dray ingress address add 192.0.2.10": "keep this address on a node that serves",
     "dray ingress renew": "retry failed certificate orders now",
     "dray ingress renew shop.example.com": "replace a valid certificate",
     "dray ingress root-cert > ca.pem": "save the CA of internal host names",
@@ -87,6 +88,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         actions.add_parser("status", help="list host names, certificates and entry nodes")
     )
     add_dns_action(actions)
+    _add_address_action(actions)
     _add_renew_action(actions)
     health = actions.add_parser("health-port", help="give each node a URL for load balancers")
     health.add_argument(
@@ -120,6 +122,16 @@ def _add_proxy_flags(enable: argparse.ArgumentParser) -> None:
         metavar="NAME",
         help="pass on these request headers, which Caddy drops for an underscore or a dot in the "
         "name; stays set until `none`",
+    )
+
+
+def _add_address_action(actions: Any) -> None:
+    address = actions.add_parser(
+        "address", help="add or remove a floating address, which moves to a node that serves"
+    )
+    address.add_argument("change", choices=("add", "rm"), help="add it, or remove it")
+    address.add_argument(
+        "floating_address", metavar="ADDRESS", help="an unused IP address of the nodes' network"
     )
 
 
@@ -217,17 +229,26 @@ async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
 def _show_status(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.base.settings import OutputFormat
     from dray.cli.views.entry_nodes import EntryNodesView
-    from dray.cli.views.ingress import IngressView
+    from dray.cli.views.ingress import IngressView, describe_floating_address
 
     reply = context.call(lambda client: client.get_ingress())
     context.print_result(IngressView(reply, context.unix_s()))
     if reply.entry_nodes and context.settings.output_format in (None, OutputFormat.TABLE):
         print(file=context.out)
         context.print_result(EntryNodesView(reply.entry_nodes, reply.health_port))
+    for status in reply.floating_addresses if context.is_table else ():
+        print(describe_floating_address(status), file=context.out)
     has_own_proxy = bool(reply.entry_nodes) and not reply.routes
     if not (reply.is_enabled or has_own_proxy):
         context.warn("ingress is not enabled: run `dray ingress enable`")
     return ExitCode.CONVERGED
+
+
+def _change_address(args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.workflows.ingress.floating_addresses import add_address, remove_address
+
+    change = add_address if args.change == "add" else remove_address
+    return context.call(lambda client: change(client, context, args.floating_address))
 
 
 def _renew_certificates(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -286,6 +307,7 @@ _HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], 
     "enable": _enable_ingress,
     "status": _show_status,
     "dns": run_dns_action,
+    "address": _change_address,
     "renew": _renew_certificates,
     "health-port": _set_health_port,
     "root-cert": _print_ca,

@@ -9,7 +9,13 @@ from dray.cli.views.certificates import certificate_to_json, describe_certificat
 from dray.cli.views.entry_nodes import EntryNodesView
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_number, format_timestamp
-from dray.views import CertificateStatus, GetIngressResponse, RouteStatus, RouteTraffic
+from dray.views import (
+    CertificateStatus,
+    FloatingStatus,
+    GetIngressResponse,
+    RouteStatus,
+    RouteTraffic,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +85,25 @@ class IngressView:
                 for status in self.reply.routes
             ],
             "certificates": list(map(certificate_to_json, self.reply.certificates)),
+            "floating_addresses": [
+                {
+                    "address": status.address,
+                    "holders": list(status.holders),
+                    "standbys": list(status.standbys),
+                    "problems": list(status.problems),
+                }
+                for status in self.reply.floating_addresses
+            ],
         }
+
+
+def describe_floating_address(status: FloatingStatus) -> str:
+    """Return a line with an address's nodes, and one for each of its problems."""
+    holders = " and ".join(status.holders) or "no connected node"
+    count = len(status.standbys)
+    others = f"{count} other nodes" if count > 1 else "".join(status.standbys) or "no other node"
+    summary = f"floating address {status.address} is on {holders}; {others} can take it over"
+    return "\n  ".join((summary, *status.problems))
 
 
 def format_latency(seconds: float) -> str:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from dray import views
 from dray.api.v1 import cluster_pb2, entry_pb2
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import to_proto
+
+_ADDRESS_CHECK_S: Final = 60.0
 
 
 class EntryCalls(UnaryCalls):
@@ -27,4 +30,6 @@ class EntryCalls(UnaryCalls):
             added_addresses=[to_proto(item, entry_pb2.FloatingAddress) for item in added_addresses],
             removed_addresses=removed_addresses,
         )
-        return await self._call_write(request, write, views.UpdateEntryResponse)
+        return await self._call_write(
+            request, write, views.UpdateEntryResponse, extra_s=_ADDRESS_CHECK_S
+        )

@@ -40,7 +40,7 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId, TaskId
 from dray.views.directories import DirectoryCommand, HostPathReport
-from dray.views.entry import EntryConfig, EntryReport, FloatingReport
+from dray.views.entry import EntryConfig, EntryReport, FloatingAddress, FloatingReport
 from dray.views.images import ImageFetch, ImageIdentity, ImageLookup, ImageQuery
 from dray.views.nodes import Orphan
 from dray.views.storage import DataQuery, SecondServer, StorageQuery, StorageRemoval
@@ -840,6 +840,8 @@ class OpenRelay:
         reboot_host: Reboot the host; FAILED_PRECONDITION: it cannot.
         compose: Report, stop or start the containers of `docker compose`.
         inspect_layer: Look for databases in a task's container, outside its mounts.
+        check_address: Check a new floating address; NOT_FOUND: it is on another network;
+            ALREADY_EXISTS: in use.
     """
 
     relay_id: bytes = b""
@@ -874,6 +876,7 @@ class OpenRelay:
     reboot_host: RebootOrder | None = None
     compose: ComposeCommand | None = None
     inspect_layer: LayerQuery | None = None
+    check_address: FloatingAddress | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,7 +78,9 @@ from .entry import EntryReport as EntryReport
 from .entry import EntrySettings as EntrySettings
 from .entry import FloatingAddress as FloatingAddress
 from .entry import FloatingConfig as FloatingConfig
+from .entry import FloatingProblem as FloatingProblem
 from .entry import FloatingReport as FloatingReport
+from .entry import FloatingStatus as FloatingStatus
 from .entry import ProjectEntry as ProjectEntry
 from .explanations import ExplainServiceResponse as ExplainServiceResponse
 from .explanations import RestartExplanation as RestartExplanation

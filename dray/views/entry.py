@@ -16,7 +16,9 @@ __all__ = [
     "EntrySettings",
     "FloatingAddress",
     "FloatingConfig",
+    "FloatingProblem",
     "FloatingReport",
+    "FloatingStatus",
     "ProjectEntry",
 ]
 
@@ -122,9 +124,13 @@ class FloatingConfig:
 
     Attributes:
         addresses: The addresses.
+        is_withdrawn: It is no entry node, so it has an address only while no entry node can.
+        is_preferred: It is the first choice when an address has to move.
     """
 
     addresses: tuple[FloatingAddress, ...] = ()
+    is_withdrawn: bool = False
+    is_preferred: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,11 +168,45 @@ class EntryReport:
 
 
 @dataclass(frozen=True, slots=True)
+class FloatingProblem:
+    """Why a floating address does not work on a node.
+
+    Attributes:
+        address: The address.
+        message: The reason.
+    """
+
+    address: str = ""
+    message: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class FloatingReport:
     """The floating addresses on a node. Sent on each new stream, and when it changes.
 
     Attributes:
         held_addresses: Those that it has now.
+        standby_addresses: Those that it could take over.
+        problems: What fails, at most one for each address.
     """
 
     held_addresses: tuple[str, ...] = ()
+    standby_addresses: tuple[str, ...] = ()
+    problems: tuple[FloatingProblem, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class FloatingStatus:
+    """A floating address, as the connected nodes report it.
+
+    Attributes:
+        address: The address.
+        holders: The names of the nodes that have it; normally one.
+        standbys: The names of the nodes that could take it over.
+        problems: What fails, each with its node's name.
+    """
+
+    address: str
+    holders: tuple[str, ...] = ()
+    standbys: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()

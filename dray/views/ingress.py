@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dray.model import IngressRoute, ServiceKey
-from dray.views.entry import EntryNodeStatus, EntrySettings
+from dray.views.entry import EntryNodeStatus, EntrySettings, FloatingStatus
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
@@ -98,6 +98,7 @@ class GetIngressResponse:
         certificates: The certificates that the routes need, by host name.
         entry_nodes: All nodes, by name; empty unless something sends visitors to the entry nodes.
         health_port: The TCP port of the nodes' health URL; 0: there is none.
+        floating_addresses: The floating addresses; only the leader knows their nodes.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -107,6 +108,7 @@ class GetIngressResponse:
     certificates: tuple[CertificateStatus, ...] = ()
     entry_nodes: tuple[EntryNodeStatus, ...] = ()
     health_port: int = 0
+    floating_addresses: tuple[FloatingStatus, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.shutdown import stop_without_agent
 from dray.node.dns.handover import kill_previous_server
+from dray.node.features.floating.feature import remove_floating_addresses
 from dray.node.features.volumes.backups.health_check import remove_leftover_containers
 from dray.node.fence import stop_fence
 from dray.node.network.docker_network import DockerNetworkClient
@@ -156,6 +157,7 @@ async def clean_up(
         remains = CleanupResult()
         if installation.cluster_id:
             cluster_id = ClusterId(installation.cluster_id)
+            await asyncio.to_thread(remove_floating_addresses, installation.run_dir, cluster_id)
             count = await stop_and_remove_containers(
                 runtime, cluster_id, DataDirectory(installation.data_dir)
             )

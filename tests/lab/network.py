@@ -166,7 +166,8 @@ class Switch:
         """Create the bridge with the switch's address."""
         commands = [
             "link set lo up",
-            "link add br0 type bridge forward_delay 0",
+            # Without an address of its own it takes a port's, and changes it when that host dies.
+            f"link add br0 address {hardware_address(self.number, 0)} type bridge forward_delay 0",
             f"addr add {switch_address(self.number)}/24 dev br0",
             "link set br0 up",
         ]

@@ -50,18 +50,22 @@ class Node(Namespace):
         self.stack.callback(self.call, self.keeper.remove)
 
     def restart_daemon(self):
+        """Forget all that is in memory."""
         self.keeper = AddressKeeper(self.directory, CLUSTER, self.lan.floating)
         self.state, self.has_daemon = AddressState(), True
 
     def update(self, later_s=0):
+        """Take a step of the daemon, if it runs."""
         if self.has_daemon:
             self.state = self.call(self.keeper.update, self.candidacy, time.monotonic() + later_s)
         return self.state
 
     def change(self, **changes):
+        """Change the node's candidacy."""
         self.candidacy = replace(self.candidacy, **changes)
 
     def describe_network(self):
+        """Return its addresses, routes and rules."""
         commands = ("ip -br address", "ip -6 route show table all", "nft -s list ruleset")
         return [self.call(run_tool, *command.split()) for command in commands]
 
@@ -80,11 +84,14 @@ class Lan(Namespace):
         self.nodes = [Node(self, index) for index in (1, 2, 3)]
 
     def list_holders(self):
+        """Update all nodes, and return those whose kernel has the address."""
         for node in self.nodes:
             assert not node.update().problem
         return [node for node in self.nodes if node.call(is_local_address, self.floating)]
 
     def wait_for_holders(self, *nodes):
+        """Wait until exactly these nodes have the address."""
+
         def is_reached():
             has_reported = all(node.state.is_held for node in nodes)
             return self.list_holders() == list(nodes) and has_reported
@@ -92,6 +99,7 @@ class Lan(Namespace):
         wait_for(is_reached, "the address has moved", deadline_s=TIMEOUT_S, poll_s=0.2)
 
     def expect_no_move(self, holder):
+        """Check that a node stays the only holder for longer than an election."""
         end_s = time.monotonic() + ELECTION_S
 
         def has_lasted():
@@ -119,11 +127,13 @@ class Lan(Namespace):
 
 @pytest.fixture
 def lan(request, tmp_path):
+    """Give three nodes on one switch."""
     with contextlib.ExitStack() as stack:
         yield Lan(stack, tmp_path, getattr(request, "param", IPV4))
 
 
 def exchange(client, server):
+    """Send several packets in each direction."""
     for sender, receiver in ((client, server), (server, client)):
         sender.sendall(b"x" * 20_000)
         with receiver.makefile("rb") as stream:
@@ -132,8 +142,10 @@ def exchange(client, server):
 
 @both_versions
 def test_withdrawals_keep_open_connections_and_the_last_node_keeps_the_address(lan):
+    """The third node sees two holders step down in a row."""
     first, second, third = lan.start()
     for old, new in ((first, second), (second, third)):
+        lan.expect_no_move(old)
         connection = lan.visit(old)
         old.change(standing=Standing.WITHDRAWN)
         lan.wait_for_holders(new)
@@ -145,6 +157,7 @@ def test_withdrawals_keep_open_connections_and_the_last_node_keeps_the_address(l
 
 @both_versions
 def test_a_partition_resets_connections_and_ends_with_the_holder_on_the_leaders_side(lan):
+    """Both directions are tried, because VRRP breaks a tie by address."""
     first, second, _ = lan.start()
     for lost, kept in ((first, second), (second, first)):
         client, _ = lan.visit(lost)
@@ -161,6 +174,7 @@ def test_a_partition_resets_connections_and_ends_with_the_holder_on_the_leaders_
 
 
 def test_a_restart_of_the_daemon_moves_nothing_but_its_long_absence_does(lan, monkeypatch):
+    """The address does not move back either."""
     first, second, _ = lan.start()
     pids = first.keeper.keepalived.list_pids()
     first.has_daemon = False
@@ -177,6 +191,7 @@ def test_a_restart_of_the_daemon_moves_nothing_but_its_long_absence_does(lan, mo
 
 @both_versions
 def test_a_killed_keepalived_leaves_no_address_and_is_restarted(lan):
+    """Both processes die without cleaning up."""
     first, second, _ = lan.start()
     first.has_daemon, pids = False, first.keeper.keepalived.list_pids()
     for number in (signal.SIGSTOP, signal.SIGKILL):
@@ -190,10 +205,12 @@ def test_a_killed_keepalived_leaves_no_address_and_is_restarted(lan):
 
 @both_versions
 def test_the_address_is_no_source_and_its_removal_leaves_nothing(lan):
+    """A daemon removes what its predecessor has set up."""
     before = [node.describe_network() for node in lan.nodes]
     first, _, _ = lan.start()
     route = first.call(run_tool, "ip", "route", "get", lan.floating.replace("100", "101"))
     assert lan.floating not in route
+    assert "dray_floating" in first.call(run_tool, "nft", "list", "ruleset")
     for node in lan.nodes:
         node.restart_daemon()
         node.call(node.keeper.remove)
@@ -202,6 +219,7 @@ def test_the_address_is_no_source_and_its_removal_leaves_nothing(lan):
 
 @both_versions
 def test_an_address_that_a_machine_has_is_neither_taken_nor_removed(lan):
+    """The node takes part once the address is free."""
     owner, other, _ = lan.nodes
     owner.ip(f"address add {lan.floating} dev eth0")
     assert "in use by the machine 0" in other.update().problem
@@ -213,10 +231,12 @@ def test_an_address_that_a_machine_has_is_neither_taken_nor_removed(lan):
 
 @pytest.mark.parametrize("lan", ["198.51.100.1", "2001:db8:1::1"], indirect=True)
 def test_a_node_of_another_network_takes_no_part(lan):
+    """A route through a gateway is not enough."""
     assert lan.nodes[0].update() == AddressState()
     assert not lan.nodes[0].directory.exists()
 
 
 def test_a_missing_keepalived_is_reported(lan, monkeypatch):
+    """The problem has the command that installs it."""
     monkeypatch.setattr(keepalived, "TOOL_SEARCH_PATH", str(lan.directory))
     assert "apt install keepalived" in lan.nodes[0].update().problem

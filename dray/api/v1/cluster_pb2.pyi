@@ -10588,6 +10588,7 @@ class GetIngressResponse(_message.Message):
     CERTIFICATES_FIELD_NUMBER: _builtins.int
     ENTRY_NODES_FIELD_NUMBER: _builtins.int
     HEALTH_PORT_FIELD_NUMBER: _builtins.int
+    FLOATING_ADDRESSES_FIELD_NUMBER: _builtins.int
     is_enabled: _builtins.bool
     """There are proxies: `dray ingress enable` was run."""
     authority: _builtins.bytes
@@ -10610,6 +10611,10 @@ class GetIngressResponse(_message.Message):
     def entry_nodes(self) -> _containers.RepeatedCompositeFieldContainer[_entry_pb2.EntryNodeStatus]:
         """All nodes, by name; empty unless something sends visitors to the entry nodes."""
 
+    @_builtins.property
+    def floating_addresses(self) -> _containers.RepeatedCompositeFieldContainer[_entry_pb2.FloatingStatus]:
+        """The floating addresses; only the leader knows their nodes."""
+
     def __init__(
         self,
         *,
@@ -10620,10 +10625,11 @@ class GetIngressResponse(_message.Message):
         certificates: _abc.Iterable[Global___CertificateStatus] | None = ...,
         entry_nodes: _abc.Iterable[_entry_pb2.EntryNodeStatus] | None = ...,
         health_port: _builtins.int = ...,
+        floating_addresses: _abc.Iterable[_entry_pb2.FloatingStatus] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["authority", b"authority", "certificates", b"certificates", "entry_nodes", b"entry_nodes", "header", b"header", "health_port", b"health_port", "is_enabled", b"is_enabled", "routes", b"routes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authority", b"authority", "certificates", b"certificates", "entry_nodes", b"entry_nodes", "floating_addresses", b"floating_addresses", "header", b"header", "health_port", b"health_port", "is_enabled", b"is_enabled", "routes", b"routes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -310,6 +310,12 @@ class FloatingConfig(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ADDRESSES_FIELD_NUMBER: _builtins.int
+    IS_WITHDRAWN_FIELD_NUMBER: _builtins.int
+    IS_PREFERRED_FIELD_NUMBER: _builtins.int
+    is_withdrawn: _builtins.bool
+    """It is no entry node, so it has an address only while no entry node can."""
+    is_preferred: _builtins.bool
+    """It is the first choice when an address has to move."""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[Global___FloatingAddress]:
         """The addresses."""
@@ -318,10 +324,12 @@ class FloatingConfig(_message.Message):
         self,
         *,
         addresses: _abc.Iterable[Global___FloatingAddress] | None = ...,
+        is_withdrawn: _builtins.bool = ...,
+        is_preferred: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "is_preferred", b"is_preferred", "is_withdrawn", b"is_withdrawn"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -334,19 +342,99 @@ class FloatingReport(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     HELD_ADDRESSES_FIELD_NUMBER: _builtins.int
+    STANDBY_ADDRESSES_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def held_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Those that it has now."""
+
+    @_builtins.property
+    def standby_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those that it could take over."""
+
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___FloatingProblem]:
+        """What fails, at most one for each address."""
 
     def __init__(
         self,
         *,
         held_addresses: _abc.Iterable[_builtins.str] | None = ...,
+        standby_addresses: _abc.Iterable[_builtins.str] | None = ...,
+        problems: _abc.Iterable[Global___FloatingProblem] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["held_addresses", b"held_addresses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["held_addresses", b"held_addresses", "problems", b"problems", "standby_addresses", b"standby_addresses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___FloatingReport: _TypeAlias = FloatingReport  # noqa: Y015
+
+@_typing.final
+class FloatingProblem(_message.Message):
+    """Why a floating address does not work on a node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    """The address."""
+    message: _builtins.str
+    """The reason."""
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        message: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "message", b"message"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FloatingProblem: _TypeAlias = FloatingProblem  # noqa: Y015
+
+@_typing.final
+class FloatingStatus(_message.Message):
+    """A floating address, as the connected nodes report it.
+    python: required=address
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    HOLDERS_FIELD_NUMBER: _builtins.int
+    STANDBYS_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    """The address."""
+    @_builtins.property
+    def holders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the nodes that have it; normally one."""
+
+    @_builtins.property
+    def standbys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the nodes that could take it over."""
+
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What fails, each with its node's name."""
+
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        holders: _abc.Iterable[_builtins.str] | None = ...,
+        standbys: _abc.Iterable[_builtins.str] | None = ...,
+        problems: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "holders", b"holders", "problems", b"problems", "standbys", b"standbys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FloatingStatus: _TypeAlias = FloatingStatus  # noqa: Y015

@@ -2648,6 +2648,7 @@ class OpenRelay(_message.Message):
     REBOOT_HOST_FIELD_NUMBER: _builtins.int
     COMPOSE_FIELD_NUMBER: _builtins.int
     INSPECT_LAYER_FIELD_NUMBER: _builtins.int
+    CHECK_ADDRESS_FIELD_NUMBER: _builtins.int
     TRANSFER_FIELD_NUMBER: _builtins.int
     relay_id: _builtins.bytes
     """Random, 16 bytes; names the relay and is the proof that it was asked for. Used once."""
@@ -2786,6 +2787,12 @@ class OpenRelay(_message.Message):
         """
 
     @_builtins.property
+    def check_address(self) -> _entry_pb2.FloatingAddress:
+        """Check a new floating address; NOT_FOUND: it is on another network; ALREADY_EXISTS: in use.
+        python: last
+        """
+
+    @_builtins.property
     def transfer(self) -> _replication_pb2.TransferGrant:
         """The relay's `archive` pieces are for or from another node. Absent: they are the leader's."""
 
@@ -2823,13 +2830,14 @@ class OpenRelay(_message.Message):
         reboot_host: Global___RebootOrder | None = ...,
         compose: _takeover_pb2.ComposeCommand | None = ...,
         inspect_layer: Global___LayerQuery | None = ...,
+        check_address: _entry_pb2.FloatingAddress | None = ...,
         transfer: _replication_pb2.TransferGrant | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "inspect_layer", b"inspect_layer", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_address", b"check_address", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "inspect_layer", b"inspect_layer", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "inspect_layer", b"inspect_layer", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_address", b"check_address", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "inspect_layer", b"inspect_layer", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports", "daemon_logs", "task_image", "store_bundle", "send_bundle", "tunnel_connection", "inspect_data", "directory", "reboot_host", "compose", "inspect_layer"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports", "daemon_logs", "task_image", "store_bundle", "send_bundle", "tunnel_connection", "inspect_data", "directory", "reboot_host", "compose", "inspect_layer", "check_address"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 

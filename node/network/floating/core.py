@@ -114,7 +114,7 @@ def derive_router(cluster_id: str, address: str) -> VirtualRouter:
     return VirtualRouter(str(parsed), number % 251 + 1, group, table_name)
 
 
-def choose_interface(routes: Iterable[Mapping[str, Any]]) -> str | None:
+def choose_interface(address: str, routes: Iterable[Mapping[str, Any]]) -> str | None:
     """Return the interface on an address's network, from `ip -j route show match ADDRESS`."""
     direct = [
         route
@@ -124,7 +124,11 @@ def choose_interface(routes: Iterable[Mapping[str, Any]]) -> str | None:
         and not route["dev"].startswith(_CONTAINER_INTERFACE_PREFIXES)
     ]
     best = max(direct, key=lambda route: int(route["dst"].partition("/")[2]), default=None)
-    return None if best is None else str(best["dev"])
+    if best is None:
+        return None
+    network = ipaddress.ip_network(best["dst"])
+    is_host_address = address not in (str(network[0]), str(network[-1]))
+    return str(best["dev"]) if is_host_address else None
 
 
 def render_config(router: VirtualRouter, interface: str, directory: str, rm_path: str) -> str:
@@ -197,8 +201,12 @@ def render_handover_table(router: VirtualRouter, interface: str) -> str:
     them. A holder that has lost power is not remembered, so its clients get their reset at once.
     """
     ip = router.family
-    advert = f"{ip} daddr {router.group} meta l4proto {VRRP_PROTOCOL} @th,8,8 {router.router_id}"
-    priority = "@th,16,8"
+    # With offsets from the transport header, nftables 1.0.6 aborts whenever it lists the ruleset.
+    header_bits = 320 if router.version == 6 else 160
+    router_id, priority = f"@nh,{header_bits + 8},8", f"@nh,{header_bits + 16},8"
+    advert = (
+        f"{ip} daddr {router.group} meta l4proto {VRRP_PROTOCOL} {router_id} {router.router_id}"
+    )
     arriving = f'iifname "{interface}" {ip} daddr {router.address}'
     unknown = "tcp flags & syn == 0 ct state new,invalid fib daddr type local"
     lines = (

@@ -26,7 +26,7 @@ _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 def find_interface(router: VirtualRouter) -> str | None:
     """Return the interface on the address's network; None if the host has none."""
     routes = run_tool("ip", "-j", f"-{router.version}", "route", "show", "match", router.cidr)
-    return choose_interface(json.loads(routes or "[]"))
+    return choose_interface(router.address, json.loads(routes or "[]"))
 
 
 def remove_address(router: VirtualRouter) -> None:

@@ -61,13 +61,16 @@ class AddressKeeper:
         self._handover_end_s = -math.inf  # a new daemon ends what the previous one has left
         self._state = AddressState()
 
-    def update(self, candidacy: Candidacy, now_s: float) -> AddressState:
-        """Bring the host up to date; call it about twice a second."""
+    def update(self, candidacy: Candidacy | None, now_s: float) -> AddressState:
+        """Bring the host up to date, about twice a second; without a candidacy, start nothing."""
         before = self._state
         problem = before.problem
         try:
             has_crashed = (before.is_held or before.is_standby) and not self.keepalived.is_running()
-            if has_crashed or now_s >= self._next_check_s:
+            if candidacy is None:
+                if not self.keepalived.is_running():
+                    self._give_up_address()
+            elif has_crashed or now_s >= self._next_check_s:
                 self._next_check_s, problem = now_s + CHECK_INTERVAL_S, ""
                 self._repair(candidacy)
         except (DrayError, OSError) as error:
@@ -75,8 +78,9 @@ class AddressKeeper:
         is_running = self.keepalived.is_running()
         is_held = is_running and is_local_address(self._router.address)
         try:
-            if is_running:
+            if is_running and candidacy:
                 self._write_priority(candidacy, is_holder=is_held)
+            if is_running:
                 self._follow_handover(now_s, is_held=is_held)
         except (DrayError, OSError) as error:
             problem = str(error)

@@ -20,12 +20,17 @@ from dray.scheduler.features.ingress.dns.core.tracking import list_dns_symptoms
 from dray.scheduler.features.ingress.dns.handlers import DnsHandlers
 from dray.scheduler.features.ingress.dns.keeper import DnsKeeper
 from dray.scheduler.features.ingress.dns_records import DnsRecords
+from dray.scheduler.features.ingress.entry.core.floating import (
+    list_floating_statuses,
+    list_floating_symptoms,
+)
 from dray.scheduler.features.ingress.entry.core.status import (
     list_entry_statuses,
     list_entry_symptoms,
 )
 from dray.scheduler.features.ingress.entry.handlers import EntryHandlers
 from dray.scheduler.features.ingress.entry.loop import EntryLoop
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.inputs.task_index import TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import acme_settings, route_statuses
@@ -40,7 +45,12 @@ from dray.views import EtcdStatus, GetIngressResponse, RouteStatus, RouteTraffic
 class IngressHandlers(Handlers):
     """The RPCs of routes and their certificates."""
 
-    @Rpc("GetIngress", Right.READ, Routing.PREFER_LEADER, operator_fields=("entry_nodes",))
+    @Rpc(
+        "GetIngress",
+        Right.READ,
+        Routing.PREFER_LEADER,
+        operator_fields=("entry_nodes", "floating_addresses"),
+    )
     async def get_ingress(self, _: cluster_pb2.GetIngressRequest) -> HandlerResult:
         """Return the routes, and the status of their certificates."""
         state = self._states.current()
@@ -53,6 +63,7 @@ class IngressHandlers(Handlers):
             health_port=snapshot.entry.health_port if snapshot.entry else 0,
             authority=authority.public if authority else b"",
             certificates=certificate_statuses(snapshot, state.now_unix_s),
+            floating_addresses=list_floating_statuses(snapshot, _get_observed(state)),
         )
         return HandlerResult(reply, state)
 
@@ -78,6 +89,10 @@ class IngressHandlers(Handlers):
             return replace(status, traffic=RouteTraffic())
         per_s = (rates.per_second(tally.requests), rates.per_second(tally.errors))
         return replace(status, traffic=RouteTraffic(*per_s, tally.percentile_s(95)))
+
+
+def _get_observed(state: ClusterState) -> ObservedState:
+    return state.leader_state.observed if state.leader_state else ObservedState()
 
 
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
@@ -135,6 +150,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
     certificates = partial(list_certificate_symptoms, state.snapshot, state.now_unix_s)
     return {
         "certificates": certificates,
+        "floating addresses": partial(list_floating_symptoms, state.snapshot, _get_observed(state)),
         "entry nodes": partial(list_entry_symptoms, state),
         "DNS records": partial(list_dns_symptoms, state.snapshot),
         **routes,

@@ -33,6 +33,7 @@ _KIND_ORDER: Final = (
 )
 _DOWN_KINDS: Final = frozenset({"crash-loop", "replicas", "port"})
 _HEADLINE_BY_KIND: Final = {
+    "address": "floating address {} is at risk",
     "alerts": "{} fails",
     "certificate": "the certificate of {} is not issued or renewed",
     "database": "the database of {} is at risk",

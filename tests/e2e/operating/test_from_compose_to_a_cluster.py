@@ -96,17 +96,18 @@ FILES: Final = {
     "app/app.py": APP,
     "app/Dockerfile": 'FROM dray-test/shop-app:1\nCOPY app.py /\nCMD ["python3", "/app.py"]\n',
 }
-# Prints the number and the time of each acknowledged order; after a failure it tries the next host.
+# Prints the number and the time of each acknowledged order. The site's name is a file with
+# one address, and no other is ever tried.
 CLIENT: Final = """
-import itertools, sys, time, urllib.request
+import itertools, pathlib, sys, time, urllib.request
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-hosts = sys.argv[1:]
+name = pathlib.Path(sys.argv[1])
 for number in itertools.count():
     try:
-        opener.open(f"http://{hosts[0]}:8080/{number}", b"", timeout=1).read()
+        opener.open(f"http://{name.read_text()}:8080/{number}", b"", timeout=1).read()
         print(number, time.time(), flush=True)
     except Exception:
-        hosts = hosts[1:] + hosts[:1]
+        pass
     time.sleep(0.05)
 """
 
@@ -149,11 +150,10 @@ class Customers:
 
 
 @contextmanager
-def ordering(host: Host, servers: list[Host], path: Path) -> Iterator[Customers]:
+def ordering(host: Host, name: Path, path: Path) -> Iterator[Customers]:
     """Place orders from a host until the block ends."""
-    addresses = [server.address for server in servers]
     with path.open("wb") as log:
-        client = host.popen([sys.executable, "-I", "-c", CLIENT, *addresses], stdout=log)
+        client = host.popen([sys.executable, "-I", "-c", CLIENT, str(name)], stdout=log)
     try:
         yield Customers(host, path)
     finally:
@@ -183,7 +183,9 @@ def test_a_compose_server_becomes_a_cluster_that_survives_it(lab_factory, tmp_pa
     shop = ComposeProject(server, "shop", FILES)
     shop.compose("up", "-d")
     access = {"XDG_CONFIG_HOME": str(tmp_path / "config")}
-    with machines(lab) as made, ordering(third, [server, second], tmp_path / "log") as customers:
+    name, floating_address = tmp_path / "shop.example.com", f"{server.address}0"
+    name.write_text(server.address)
+    with machines(lab) as made, ordering(third, name, tmp_path / "log") as customers:
         customers.wait_until_served(0.0)
         flags = ("--advertise", server.address, "--no-encryption")
         _, token = TOKEN.findall(made.dray(server, "init", *flags, **access))
@@ -199,6 +201,10 @@ def test_a_compose_server_becomes_a_cluster_that_survives_it(lab_factory, tmp_pa
         assert set(shop.list_states().values()) == {("exited", "no")}
         assert not customers.list_lost(server)
 
+        assert server.name in made.dray(
+            third, "ingress", "address", "add", floating_address, **access
+        )
+        name.write_text(floating_address)
         for host in (second, third):
             made.join(host, token, is_manager=True)
         protection = ("--copies", "2", "--volume-loss", f"{LOSS_MAX_S}s", "--yes")

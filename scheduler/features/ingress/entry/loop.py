@@ -18,7 +18,10 @@ from dray.scheduler.features.ingress.dns.keeper import DnsKeeper
 from dray.scheduler.features.ingress.entry.command import HolderCommand
 from dray.scheduler.features.ingress.entry.core.candidates import assess_nodes
 from dray.scheduler.features.ingress.entry.core.decision import EntryPlanner
-from dray.scheduler.features.ingress.entry.core.floating import build_floating_configs
+from dray.scheduler.features.ingress.entry.core.floating import (
+    awaits_handover,
+    build_floating_configs,
+)
 from dray.scheduler.features.ingress.entry.core.status import list_entry_events
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.round.withdrawals import list_visited_nodes
@@ -106,7 +109,7 @@ class EntryLoop:
             return "it has not reported to the leader"
         if node.entry and node.entry.is_passing:
             return "its health URL still reports success"
-        if node.floating and node.floating.held_addresses and decision.nodes:
+        if awaits_handover(leaving.node_id, observed, [item.node_id for item in decision.nodes]):
             return "it still has a floating address"
         return ""
 

@@ -1,0 +1,1 @@
+"""Measures whether a site stays reachable under one name."""
