@@ -171,7 +171,7 @@ def _use_volumes(cluster: Cluster) -> None:
     cluster.dray("volume", "verify", "bank/data")
     replicated_volume_projects.wait_for_replica(cluster, "ledger")
     replicated_volume_projects.deploy_ledger(cluster, 2)
-    replicated_volume_projects.wait_for_replica(cluster, "bank", is_armed=True)
+    replicated_volume_projects.wait_for_replica(cluster, "bank")
     replicated_volume_projects.interrupt_revert(cluster, {})
 
 

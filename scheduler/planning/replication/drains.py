@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dray.model import Availability
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.member_sets import list_peer_nodes
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_tasks, list_groups
@@ -57,12 +56,6 @@ def list_drain_targets(snapshot: Snapshot, group: VolumeGroup) -> list[NodeId]:
     """Return the holders that a group may move to: a member stays rather than join its peers."""
     peers = [node for key in group.services for node in list_peer_nodes(snapshot, key)]
     return [node for node in group.holders if peers.count(node) <= peers.count(group.node_id)]
-
-
-def is_only_peer_drained(snapshot: Snapshot, node_id: NodeId) -> bool:
-    """Return whether a node is one of two, and the other one is drained and so may go down."""
-    peers = (record for peer_id, record in snapshot.nodes.items() if peer_id != node_id)
-    return len(snapshot.nodes) == 2 and all(p.availability is Availability.DRAIN for p in peers)
 
 
 def explain_immovable(group: VolumeGroup) -> str:

@@ -33,6 +33,7 @@ from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import NodeVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import StoredVolume
+from dray.scheduler.store.core.volume_records import VolumeReplication
 from tests.contract.reconcile.world import World
 from tests.support.builders import a_key, a_record, a_service, node_id
 
@@ -223,6 +224,23 @@ def test_a_down_node_is_awaited_for_the_volume_loss_grace() -> None:
     assert all(isinstance(change.verdict, NodeVerdict) for change in early.verdicts)
     assert early.wake_at_unix_s == world.now_unix_s + VOLUME_LOSS_GRACE_S
     assert reconcile(world.snapshot(), observed, early.wake_at_unix_s, world.ids).actions
+
+
+@pytest.mark.parametrize(("nodes", "starts_empty"), [(2, False), (3, True)])
+def test_with_two_nodes_a_volume_does_not_start_empty_beside_its_replica(nodes, starts_empty):
+    """No failover is tried there, so the replica has not had its chance."""
+    world = running(service(), nodes=nodes)
+    (home,) = nodes_of(world)
+    snapshot, observed = world.snapshot(), world.observed()
+    state = VolumeReplication(is_pooled=True, holders=(node_id(home % nodes + 1),))
+    pins = {DATA: replace(snapshot.volume_pins[DATA], replication=state)}
+    down = replace(
+        observed.nodes[node_id(home)], condition=DOWN, condition_since_unix_s=world.now_unix_s
+    )
+    observed = replace(observed, nodes={**observed.nodes, node_id(home): down})
+    later_s = world.now_unix_s + 2 * VOLUME_LOSS_GRACE_S
+    plan = reconcile(replace(snapshot, volume_pins=pins), observed, later_s, world.ids)
+    assert bool(plan.actions) == starts_empty
 
 
 def test_a_stopped_service_keeps_its_volume_through_a_node_outage() -> None:

@@ -60,7 +60,7 @@ def test_replicas_backups_and_a_stuck_revert_survive_the_upgrade(
             cluster.start_node(second)
             cluster.wait_ready(2)
             _check_replication(cluster, "upgraded")
-            replicated_volume_projects.wait_for_replica(cluster, "bank", is_armed=True)
+            replicated_volume_projects.wait_for_replica(cluster, "bank")
             assert "unchanged" in replicated_volume_projects.deploy_bank(cluster)
             cluster.dray("exec", "bank/db", "sh", "-c", "echo new >/data/word")
             _check_backups(cluster, old_backup)

@@ -25,7 +25,7 @@ from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_da
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import list_down_members
-from dray.scheduler.planning.replication.drains import is_only_peer_drained, list_movable_volumes
+from dray.scheduler.planning.replication.drains import list_movable_volumes
 from dray.scheduler.planning.replication.trial_placement import list_sidecars, list_slots
 from dray.scheduler.planning.round.withdrawals import describe_withdrawal
 from dray.scheduler.store.core.keys import drain_key, format_drained_slot
@@ -51,7 +51,6 @@ def check_drain(base: Baseline) -> Steps[CheckDrainResponse]:
         *_list_withdrawals(base, nodes),
         *_list_unfinished_moves(base, nodes, movable),
         *_list_unproven_moves(base, nodes),
-        *_list_obsolete_leases(base, nodes),
         *_list_absent_managers(base, nodes, earlier),
         *_list_absent_peers(base, loss.stopped, nodes, earlier),
         *(risk.effect for risk in risks if risk.severity == UNKNOWN),
@@ -106,15 +105,6 @@ def _list_unfinished_moves(
         busy.update(f"volume {name}" for name in list_movable_volumes(base.snapshot, node_id))
     if busy:
         yield f"{join_truncated(sorted(busy), NAMES_SHOWN_MAX)} must still move or finish"
-
-
-def _list_obsolete_leases(base: Baseline, nodes: Set[NodeId]) -> Iterator[str]:
-    """Yield the volumes that have yet to give up a lease which only a drained node renews."""
-    for group in base.volume_groups:
-        keeps_running = group.node_id not in nodes and base.is_ready(group.node_id)
-        has_lease = any(volume.state.leases for volume in group.volumes)
-        if keeps_running and has_lease and is_only_peer_drained(base.snapshot, group.node_id):
-            yield f"volume {group.display_name} must still give up its write lease"
 
 
 def _list_unproven_moves(base: Baseline, nodes: Set[NodeId]) -> Iterator[str]:

@@ -14,6 +14,7 @@ from dray.scheduler.features.risks.core import fixes
 from dray.scheduler.features.risks.core.losses import Baseline, Loss
 from dray.scheduler.features.volumes.core.inventory.findings import ANONYMOUS_DATABASE_FIX
 from dray.scheduler.features.volumes.core.inventory.layer_findings import suggest_volume
+from dray.scheduler.features.volumes.core.leases import lacks_third_node
 from dray.scheduler.features.volumes.core.promotion import format_seconds
 from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
@@ -174,6 +175,8 @@ def _explain_down(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str, 
         if obstacle := loss.obstacles.get(_get_key(pins[0])):
             cause += f"; it would not fail over: {obstacle}"
             fix = "remove that obstacle, until `dray volume ls` shows `failover`"
+            if lacks_third_node(base.snapshot, pins[0].node_id):
+                fix = "dray node add HOST; until then, fail over with dray volume failover"
         elif not record.spec.dray.volume_loss_max_s:
             fix = fixes.suggest_replication(base, pins, record.spec)
         if loss.no_leader:

@@ -21,6 +21,7 @@ from dray.scheduler.features.volumes.core.leases import (
     count_needed_managers,
     find_lease_duration_s,
     is_armed,
+    lacks_third_node,
     measure_stopped_s,
 )
 from dray.scheduler.features.volumes.core.promotion import (
@@ -319,7 +320,15 @@ def explain_no_failover(
 
 
 def explain_lost_quorum(view: ReplicationView, node_id: NodeId) -> str:
-    """Return why there would be no leader after the loss of a node; empty: there would be one."""
+    """Return why the other nodes could not decide on a node's failover; empty: they could."""
+    if reason := _explain_no_leader(view, node_id):
+        return reason
+    if lacks_third_node(view.snapshot, node_id):
+        return "two nodes cannot tell a lost node from a broken link; add a third one"
+    return ""
+
+
+def _explain_no_leader(view: ReplicationView, node_id: NodeId) -> str:
     managers = [key for key, record in view.snapshot.nodes.items() if record.is_manager]
     if node_id not in managers:
         return ""

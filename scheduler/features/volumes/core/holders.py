@@ -14,6 +14,7 @@ from typing import Final
 
 from dray.model import ServiceKey
 from dray.names import NodeId
+from dray.scheduler.features.volumes.core.leases import is_essential_manager
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
 from dray.scheduler.planning.reconcile.data.member_sets import (
@@ -127,6 +128,7 @@ def _list_candidates(
             view.zone_of(node) in zones,
             node in full,
             sum(not may_be_eligible(spec, view.snapshot.nodes[node]) for spec in companions),
+            is_essential_manager(view.snapshot, node),  # nothing could fail over from there
             load_by_node.get(node, 0),
             view.name_of(node),
         ),

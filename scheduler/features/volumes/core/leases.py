@@ -31,7 +31,7 @@ from dray.cluster.replication import (
 from dray.model import NodeCondition
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.delays import find_expiry_silence_s
-from dray.scheduler.planning.replication.drains import explain_immovable, is_only_peer_drained
+from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -96,12 +96,27 @@ def _could_fail_over(
     """
     if not group.loss_max_s or explain_immovable(group):
         return False
-    managers = [node_id for node_id, record in view.snapshot.nodes.items() if record.is_manager]
-    if group.node_id in managers and len(managers) - 1 < count_needed_managers(view.snapshot):
+    if is_essential_manager(view.snapshot, group.node_id):
         return False
-    if is_only_peer_drained(view.snapshot, group.node_id):
+    if lacks_third_node(view.snapshot, group.node_id):
         return False
     return not all(view.explain_ineligible(group, node_id) for node_id in holders)
+
+
+def lacks_third_node(snapshot: Snapshot, node_id: NodeId) -> bool:
+    """Return whether a node has at most one peer.
+
+    It cannot tell the loss of that peer from a broken link, so a lease would stop it in both cases.
+    """
+    return len(snapshot.nodes) - (node_id in snapshot.nodes) < 2
+
+
+def is_essential_manager(snapshot: Snapshot, node_id: NodeId) -> bool:
+    """Return whether there can be no leader without a node, even if all others are up."""
+    if (record := snapshot.nodes.get(node_id)) is None or not record.is_manager:
+        return False
+    manager_count = sum(node.is_manager for node in snapshot.nodes.values())
+    return manager_count - 1 < count_needed_managers(snapshot)
 
 
 def count_needed_managers(snapshot: Snapshot) -> int:

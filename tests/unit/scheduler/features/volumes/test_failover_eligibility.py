@@ -42,6 +42,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     lose,
     problem_of,
     protected,
+    remove,
     service,
     take_over,
     with_managers,
@@ -256,6 +257,10 @@ def test_anonymous_volumes_of_other_slots_do_not_block_failover(slot) -> None:
         (lose(protected(), N2), "does not respond"),
         (lose(protected(), N3), "its witness n3 does not respond"),
         (with_managers(protected(), N1), "n1 is the only manager"),
+        (
+            with_managers(remove(remove(protected(), N3), N4), N2),
+            "two nodes cannot tell a lost node from a broken link; add a third one",
+        ),
         (with_managers(protected(), N1, N2), "no quorum without n1; add a third"),
         (lose(with_managers(protected(), N1, N2, N4), N4), "no quorum without n1; n4 does not"),
         (protected(service(sources=("data", "cache"))), "also need shop/cache"),

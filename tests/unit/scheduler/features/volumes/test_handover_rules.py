@@ -103,7 +103,7 @@ def test_a_task_follows_a_moving_volume_unless_it_would_leave_files_behind():
         (with_managers(protected(), N1, N2, N3), True),
         (with_managers(protected(), N2, N3), True),
         (DRAINED_HOLDER, True),
-        (remove(remove(DRAINED_HOLDER, N3), N4), False),
+        (with_managers(remove(remove(protected(), N3), N4), N2), False),
     ],
     ids=[
         "two managers",
@@ -111,7 +111,7 @@ def test_a_task_follows_a_moving_volume_unless_it_would_leave_files_behind():
         "three managers",
         "on a worker",
         "drained holder",
-        "drained peer",
+        "the worker of two nodes",
     ],
 )
 def test_only_a_volume_that_could_fail_over_has_a_lease(view, has_lease):

@@ -76,6 +76,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_container,
     with_copies,
     with_extensions,
+    with_managers,
     with_node,
     with_record,
     with_state,
@@ -276,6 +277,14 @@ def choose(view, holders, synced="", failing=""):
     synced, failing = ([node_id(int(digit)) for digit in text] for text in (synced, failing))
     chosen = choose_holders(view, group_of(view), synced=synced, failing=failing, load_by_node={})
     return "".join(view.name_of(node)[1] for node in chosen)
+
+
+def test_a_new_replica_avoids_the_only_manager():
+    """After one failover or handover to it, the volume could make no other."""
+    view = cluster(service(), zones="aaa")
+    assert choose(with_managers(view, N1), "") == "2"
+    assert choose(with_managers(view, N2), "") == "3"
+    assert choose(with_managers(view, N2), "2", synced="2") == "2"
 
 
 WIDE = cluster(service(placement=IN_ZONE_A), zones="aaaaaaab")
