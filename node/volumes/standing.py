@@ -1,7 +1,8 @@
 """Keeps replicas up to date under standing grants, without the leader.
 
 Under a continuous grant the source sends changes as they come. Under any grant it sends when the
-leader's round is overdue, and before a snapshot of a database that may refer to its files.
+leader's round is overdue, and before a snapshot of a database that may refer to its files. If
+those cannot be sent, the database's round fails too; only the leader makes exceptions.
 
 Neither node can know whether the source still has the current copy, so a round is harmless even if
 it does not. The rules:
@@ -53,7 +54,6 @@ from dray.utils.backoff import Backoff
 
 TAKEOVER_INTERVALS: Final = 1.5  # after the leader's last snapshot; the rest of two is for sending
 REPORTED_REPLICAS_MAX: Final = 4  # of one volume
-FILES_WAIT_S: Final = 10.0  # a large upload must not keep a database from being replicated
 FAILURES_UNTIL_LOGGED: Final = 2  # a single round fails whenever a grant changes
 STEP_TIMEOUT_S: Final = 600.0  # the holder may have much to flush
 _MESSAGE_BYTES_MAX: Final = 1_048_576
@@ -130,6 +130,7 @@ class _Sender:
         due_at_s: When it next looks for changes.
         requests: Counts how often a database has asked for its changes to be sent.
         served_request: The last of these that needs no further wait.
+        confirmed_request: The last of these whose changes the holder has stored.
         flushed_id: The snapshot that the volumes still equalled after a flush.
         failures: Failed rounds in a row.
         logged_error: The last of their errors that was logged.
@@ -139,6 +140,7 @@ class _Sender:
     due_at_s: float = 0.0
     requests: ChangeSignal = field(default_factory=ChangeSignal)
     served_request: int = 0
+    confirmed_request: int = 0
     flushed_id: str = ""
     failures: int = 0
     logged_error: str = ""
@@ -249,12 +251,6 @@ class StandingRounds:
         is_working = grant.is_continuous and not self._senders[grant].failures
         return replace(report, sends_changes=is_working)
 
-    async def send_files_before(self, command: ReplicaCommand) -> None:
-        """Delay a leader's SEND until its holder has the files that the snapshot may refer to."""
-        grant = self._find_grant(command) if command.action is ReplicaAction.SEND else None
-        if grant is not None and command.volumes[0].spec.name == grant.volumes[0].spec.name:
-            await self._send_files(grant)
-
     def _find_grant(self, command: ReplicaCommand) -> StandingGrant | None:
         """Return the grant under which this node sends to the holder of a command's snapshot."""
         names = {volume.spec.name for volume in command.volumes}
@@ -302,7 +298,7 @@ class StandingRounds:
         )
         is_backing_off = sender.failures > 0 and now_s < sender.due_at_s
         if is_backing_off or not self._continues_leader_round(grant):
-            self._serve(sender, request)  # files that cannot be sent do not hold up a database
+            self._serve(sender, request)
             return poll_s
         keys = _list_keys(grant)
         overdue_at_s = max(self._find_takeover_time(grant), sender.began_s + grant.interval_s)
@@ -315,14 +311,17 @@ class StandingRounds:
             times_s = (at_s - now_s for at_s in (overdue_at_s, sender.due_at_s) if at_s > now_s)
             return min(poll_s, *times_s)
         sender.due_at_s = now_s + poll_s
+        # Only the leader learns whether the holder has stored the snapshot of a leader's round.
+        needs_proof = is_requested and _MARK not in self._leader_rounds[keys[0]].snapshot_id
         try:
             async with asyncio.timeout(None) as self._interruptions[grant]:
-                if is_overdue or await self._has_unsent_changes(grant, sender):
+                if is_overdue or needs_proof or await self._has_unsent_changes(grant, sender):
                     sender.began_s = now_s
                     sender.due_at_s = now_s + await self._send_round(grant)
                     sender.failures, sender.logged_error = 0, ""
                     if is_requested:  # the database's next round is likely to ask again
                         sender.due_at_s += CHANGE_POLL_INTERVAL_S / 2
+            sender.confirmed_request = request
             if is_overdue:
                 self._log.debug("replicated without the leader", node=grant.transfer.target_name)
         except TimeoutError:
@@ -362,19 +361,30 @@ class StandingRounds:
         self._request_served.notify()
 
     async def _send_files(self, grant: StandingGrant) -> None:
-        """Wait until the holder has all that was written to a grant's file volumes until now."""
-        requests = []
+        """Wait until the holder has all that was written to a grant's file volumes until now.
+
+        Raises:
+            Unavailable: It may lack some of that.
+        """
+        requests: dict[str, tuple[_Sender, int]] = {}
         for other, sender in self._senders.items():
             is_same_holder = other.snapshot_prefix == grant.snapshot_prefix
             if is_same_holder and other.volumes[0].spec.name in grant.file_volumes:
                 sender.requests.notify()
-                requests.append((sender, sender.requests.version))
+                requests |= dict.fromkeys(_list_names(other), (sender, sender.requests.version))
 
         async def wait_until_served() -> None:
-            while any(sender.served_request < request for sender, request in requests):
+            while any(sender.served_request < request for sender, request in requests.values()):
                 await self._request_served.wait(self._request_served.version)
 
-        await wait_at_most(wait_until_served(), FILES_WAIT_S)
+        await wait_at_most(wait_until_served(), STEP_TIMEOUT_S)
+        stored = {
+            name
+            for name, (sender, request) in requests.items()
+            if sender.confirmed_request >= request
+        }
+        if missing := set(grant.file_volumes) - stored:
+            raise Unavailable(f"it may refer to files in {min(missing)} that have not been sent")
 
     def _find_takeover_time(self, grant: StandingGrant) -> float:
         """Return when the leader's next round is overdue."""

@@ -313,7 +313,6 @@ class _ReplicaRelay:
                 self._node.replicas.last_snapshots.observe(command),
                 self._standing.observe(command),
             ):
-                await self._standing.send_files_before(command)
                 report = await self._node.replicas.execute(
                     command,
                     cluster_id=self._node.cluster_id,

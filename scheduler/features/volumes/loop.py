@@ -252,7 +252,7 @@ class ReplicationLoop:
                     now_s >= due_at_s
                     and view.is_connected(node_id)
                     and view.is_connected(group.node_id)
-                    and not any(volume.pin.is_held for volume in group.volumes)
+                    and not group.is_held
                     and not self._term.lock_round(group, node_id).locked()
                 ):
                     due.append((due_at_s, group, node_id))
@@ -342,7 +342,7 @@ class ReplicationLoop:
             activity, work = self._choose_operation(view, group)
             if work is None:
                 health.operation, health.operation_problem = "", ""
-            elif not any(volume.pin.is_held for volume in group.volumes) and (
+            elif not group.is_held and (
                 activity != health.operation
                 or self._clock.monotonic_s() >= health.operation_due_at_s
             ):

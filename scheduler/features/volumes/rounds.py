@@ -2,6 +2,8 @@
 
 The node of a continuously replicated group sends its changes itself. A periodic round then only
 checks the replica, and sends a snapshot if the node has fallen behind.
+
+Between taking a database's snapshot and sending it, a round runs those of the project's files.
 """
 
 from __future__ import annotations
@@ -11,9 +13,10 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
-from dray.errors import DrayError, ErrorCode, FailedPrecondition
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, Unavailable
 from dray.names import NodeId
 from dray.scheduler.features.volumes.connection import NodePair
+from dray.scheduler.features.volumes.core.file_order import list_awaited_files
 from dray.scheduler.features.volumes.core.health import GroupHealth, HolderHealth
 from dray.scheduler.features.volumes.core.snapshots import (
     find_in_report,
@@ -25,6 +28,7 @@ from dray.scheduler.features.volumes.core.snapshots import (
 from dray.scheduler.features.volumes.term import Term
 from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.utils.backoff import Backoff
 
 RETRY_BACKOFF: Final = Backoff(first_s=2.0, max_s=2_048.0)
@@ -32,6 +36,7 @@ RETRY_INTERVAL_MAX_S: Final = 300.0
 CHECK_INTERVAL_MIN_S: Final = 4.0  # a replica that would be due sooner gets its snapshot at once
 SHUTDOWN_INTERVAL_S: Final = 1.0
 SHUTDOWN_FAILURES_MAX: Final = 3  # fewer than it takes to replace a holder
+FILES_POLL_INTERVAL_S: Final = 0.05
 
 
 def find_due_time(view: ReplicationView, group: VolumeGroup, holder: HolderHealth) -> float:
@@ -60,23 +65,25 @@ async def run_round(
     on_bytes: Callable[[int], None],
     *,
     is_periodic: bool = False,
+    only_if_changed: bool = False,
 ) -> str:
     """Bring a holder up to date, record the result in `health`, and return the snapshot's id.
 
-    A periodic round may instead accept a recent replica that lacks the last changes.
+    A periodic round may instead accept a recent replica that lacks the last changes. With
+    `only_if_changed`, it may accept one that lacks nothing.
 
     Raises:
         DrayError: It failed; the holder still has the replica that it had.
     """
     state = health.holders.setdefault(holder_id, HolderHealth())
     began_s = term.clock.monotonic_s()
-    may_skip = is_periodic and group.is_continuous and not state.failures
+    may_skip = (is_periodic or only_if_changed) and group.is_continuous and not state.failures
     may_skip = may_skip and not _is_shutting_down(term.view(), group)
     pair = None
     try:
         async with term.connect_pair(group, holder_id) as pair:
             current = _Round(term, group, holder_id, health, pair)
-            snapshot_id = await current.run(on_bytes, may_skip=may_skip)
+            snapshot_id = await current.run(on_bytes, may_skip=may_skip, may_lag=is_periodic)
     except DrayError as error:
         state.is_synced, state.error = False, str(error)
         state.failures += 1
@@ -118,7 +125,7 @@ class _Round:
         self._source = pair.source
         self._holder = pair.holder
 
-    async def run(self, on_bytes: Callable[[int], None], *, may_skip: bool) -> str:
+    async def run(self, on_bytes: Callable[[int], None], *, may_skip: bool, may_lag: bool) -> str:
         """Prune both nodes, take the snapshot, and send it."""
         volumes, state = self._group.replicated, self._health.holders[self._holder_id]
         inspect = ReplicaCommand(ReplicaAction.INSPECT, tuple(item.for_node for item in volumes))
@@ -146,7 +153,8 @@ class _Round:
                 await self._source.execute(replace(prune, remove_ids=plan.obsolete_on_source))
             if plan.obsolete_on_holder:
                 await self._holder.execute(replace(prune, remove_ids=plan.obsolete_on_holder))
-        if replica and await self._accept_replica(compare, on_source):
+        is_recent = on_source.is_unchanged or (may_lag and on_source.sends_changes)
+        if replica and is_recent and await self._accept_replica(compare, on_source):
             self._note_warning(on_source)
             return replica.snapshot_id
         snapshot_id = name_snapshot(
@@ -158,6 +166,7 @@ class _Round:
             replace(inspect, action=ReplicaAction.SNAPSHOT, snapshot_id=snapshot_id)
         )
         self._note_warning(report)
+        await self._send_files()
         # The holder's parent may be damaged. If it is merely full, the difference may still fit.
         is_full = state.holder_failures > 0 and state.holder_failures % 2 == 0
         for plan in plans:
@@ -172,10 +181,50 @@ class _Round:
         )
         return snapshot_id
 
+    async def _send_files(self) -> None:
+        """Wait until the holder has all files that the group's snapshot may refer to.
+
+        It does not wait for their first copy, which may take hours or never fit.
+        """
+        term, holder_id, done = self._term, self._holder_id, set[VolumeKey]()
+
+        def list_remaining() -> list[VolumeGroup]:
+            view = term.view()
+            groups = term.list_groups(view.snapshot)
+            awaited = list_awaited_files(view, self._group, groups, holder_id)
+            return [files for files in awaited if files.key not in done]
+
+        for files in list_remaining():
+            volumes = tuple(volume.for_node for volume in files.replicated)
+            report = await self._holder.execute(ReplicaCommand(ReplicaAction.INSPECT, volumes))
+            if find_replica(files.replicated, report) is None:
+                done.add(files.key)
+        while remaining := list_remaining():
+            files = remaining[0]
+            lock = term.lock_round(files, holder_id)
+            if lock.locked() or files.is_held:  # a move sends its last changes itself
+                await term.clock.sleep(FILES_POLL_INTERVAL_S)
+                continue
+            async with lock:
+                if not term.refresh(term.view(), files).is_held:
+                    await self._run_files_round(files)
+                    done.add(files.key)
+
+    async def _run_files_round(self, files: VolumeGroup) -> None:
+        term, health = self._term, self._term.health_of(files)
+        state = health.holders.get(self._holder_id, HolderHealth())
+        waits = f"it waits for {files.display_name}, whose files it may refer to"
+        if state.holder_failures and term.clock.monotonic_s() < state.due_at_s:
+            raise Unavailable(f"{waits}: {state.error}")
+        try:
+            await run_round(
+                term, files, self._holder_id, health, lambda _: None, only_if_changed=True
+            )
+        except DrayError as error:
+            raise Unavailable(f"{waits}: {error}") from error
+
     async def _accept_replica(self, compare: ReplicaCommand, on_source: ReplicaReport) -> bool:
         """Return whether the holder has a recent replica without another snapshot."""
-        if not on_source.is_unchanged and not on_source.sends_changes:
-            return False
         report = await self._holder.execute(
             replace(compare, renews_snapshot=on_source.is_unchanged)
         )

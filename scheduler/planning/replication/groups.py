@@ -148,6 +148,11 @@ class VolumeGroup:
         return (*converting, *self.other_data)
 
     @property
+    def is_held(self) -> bool:
+        """Whether an operation has the volumes to itself, so that no other round may start."""
+        return any(volume.pin.is_held for volume in self.volumes)
+
+    @property
     def holders(self) -> tuple[NodeId, ...]:
         """Return the nodes that receive its snapshots."""
         return tuple(dict.fromkeys(h for volume in self.volumes for h in volume.state.holders))

@@ -81,9 +81,7 @@ async def test_replica_commands_run_until_one_fails() -> None:
     command = to_proto(ReplicaCommand(ReplicaAction.INSPECT), replication_pb2.ReplicaCommand)
     call, node = FakeCall({"replica": command}, {"replica": command}), mock.MagicMock()
     node.replicas.execute = mock.AsyncMock(side_effect=[ReplicaReport(), NotFound("no volume")])
-    standing = mock.MagicMock(
-        send_files_before=mock.AsyncMock(), answer_comparison=lambda _, report: report
-    )
+    standing = mock.MagicMock(answer_comparison=lambda _, report: report)
     relay = Relay(call, 7.0)
     await relay.run(
         node_pb2.RelayHello(), lambda: serve_replica_commands(standing, node, relay, None)

@@ -11,6 +11,9 @@ import math
 from collections.abc import Iterable, Sequence
 
 from dray.data.databases import has_database_files, is_known_server
+from dray.names import NodeId
+from dray.scheduler.features.volumes.core.operations import Kind
+from dray.scheduler.features.volumes.core.promotion import is_copy_lost
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 
@@ -25,6 +28,23 @@ def list_file_groups(database: VolumeGroup, groups: Iterable[VolumeGroup]) -> li
     """Return the groups of the same project and node that must be as new as this one."""
     neighbours = _list_neighbours(database, groups)
     return [other for other in neighbours if _refers_to(database, other, neighbours)]
+
+
+def list_awaited_files(
+    view: ReplicationView, database: VolumeGroup, groups: Iterable[VolumeGroup], holder_id: NodeId
+) -> list[VolumeGroup]:
+    """Return the groups whose changes a holder must have before it gets a database's snapshot."""
+    return [
+        files
+        for files in list_file_groups(database, groups)
+        if files.replicated and holder_id in files.holders and not is_copy_lost(view, files)
+        if not files.is_held or _awaits_last_changes(files)
+    ]
+
+
+def _awaits_last_changes(group: VolumeGroup) -> bool:
+    operation = group.volumes[0].pin.running_operation
+    return operation is not None and operation.kind == Kind.MOVE and not operation.snapshot_id
 
 
 def find_awaited_database(

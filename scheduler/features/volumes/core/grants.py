@@ -29,17 +29,18 @@ def build_standing_grants(
         groups_by_project[group.key.project].append(group)
     for group in groups:
         source, volumes = snapshot.nodes.get(group.node_id), [v.for_node for v in group.replicated]
-        if source is None or not volumes or any(volume.pin.is_held for volume in group.volumes):
+        if source is None or not volumes or group.is_held:
             continue
         subject = " ".join(f"{v.project}/{v.spec.name}@{v.lineage}" for v in volumes)
         file_groups = list_file_groups(group, groups_by_project[group.key.project])
-        file_volumes = tuple(v.spec.name for other in file_groups for v in other.replicated)
         for holder in filter(None, map(snapshot.nodes.get, group.holders)):
             pair = (source.node_id, holder.node_id)
             secret = hmac.digest(key, " ".join((*pair, subject)).encode(), "sha256")
             transfer = TransferGrant(
                 *pair, subject, secret, source_name=source.name, target_name=holder.name
             )
+            sent_there = (other for other in file_groups if holder.node_id in other.holders)
+            file_volumes = tuple(v.spec.name for other in sent_there for v in other.replicated)
             prefix = name_snapshot(holder.node_id, "")
             for node_id in pair:
                 grants[node_id].append(

@@ -1,0 +1,123 @@
+"""A holder never has a database's snapshot that is newer than its replica of the uploads."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dray.cluster.replication import ReplicaAction
+from dray.errors import Unavailable
+from dray.model import VolumeSpec
+from dray.scheduler.features.volumes.connection import NodePair
+from dray.scheduler.features.volumes.core import file_order
+from dray.scheduler.store.core import keys
+from tests.simulation.replication.operation_scenarios import AppliedWorld
+from tests.simulation.replication.pool import Volume
+from tests.simulation.replication.world import run_story
+from tests.support.builders import PROJECT
+
+DATABASE, UPLOADS = "shop_data", "shop_uploads"
+
+
+async def start_with_uploads(world):
+    """Start a database whose every write also goes to a volume of another group."""
+    world.use_defaults()
+    world.transfer_s = 0.05
+    await world.start()
+    source, record = world.checker.home, world.read_snapshot().projects[PROJECT]
+    volumes = (*record.spec.volumes, VolumeSpec("uploads", UPLOADS, copies=2))
+    pin = world.checker.pins[DATABASE]
+    pin = replace(pin, volume=UPLOADS, replication=replace(pin.replication, leases=()))
+    uploads = source.pool.volumes[UPLOADS] = Volume()
+    database, flush = source.pool.volumes[DATABASE], source.flush
+
+    def flush_both():
+        flush()
+        uploads.writes = database.writes
+
+    source.flush = flush_both
+    world._put(keys.volume_key(PROJECT, UPLOADS), pin)
+    record = replace(record, spec=replace(record.spec, volumes=volumes))
+    world._put(keys.project_key(PROJECT), record)
+    await asyncio.sleep(30.0)
+
+
+def disturb_uploads(patch, source, *, fails):
+    """Make the transfers of the uploads fail or take 25 s, in rounds of the leader and of nodes."""
+    transfer, execute = NodePair.transfer_snapshot, source.peer.rounds._execute
+
+    async def disturb(volume):
+        if volume.spec.name == UPLOADS:
+            if fails:
+                raise Unavailable("the transfer broke")
+            await asyncio.sleep(25.0)
+
+    async def transfer_badly(pair, volume, *arguments):
+        await disturb(volume)
+        await transfer(pair, volume, *arguments)
+
+    async def execute_badly(command, stream=None):
+        if command.action is ReplicaAction.SEND:
+            await disturb(command.volumes[0])
+        return await execute(command, stream)
+
+    patch.setattr(NodePair, "transfer_snapshot", transfer_badly)
+    patch.setattr(source.peer.rounds, "_execute", execute_badly)
+
+
+def find_last_write_s(holder, name):
+    """Return the time of the newest write that a holder has of a volume."""
+    return max(item.writes[-1][1] for item in holder.pool.snapshots[name].values())
+
+
+async def watch_order(holder, duration_s):
+    """Check the order of a holder's replicas for some time."""
+    for _ in range(round(duration_s / 0.05)):
+        await asyncio.sleep(0.05)
+        assert find_last_write_s(holder, UPLOADS) >= find_last_write_s(holder, DATABASE)
+
+
+@pytest.fixture(autouse=True)
+def _know_the_database(monkeypatch):
+    monkeypatch.setattr(file_order, "is_known_server", lambda _: True)
+
+
+@pytest.mark.parametrize("fails", [False, True], ids=["slow", "failing"])
+@pytest.mark.parametrize("route", ["direct", "relayed", "without a leader"])
+def test_the_files_are_never_older_than_the_database(monkeypatch, route, fails):
+    """The database's replica waits for them, and catches up afterwards."""
+
+    async def story(world):
+        await start_with_uploads(world)
+        source, holder = world.checker.home, world.other
+        if route == "relayed":
+            source.peer.rounds._find_address = lambda _: None
+        elif route == "without a leader":
+            world.stop_leader(world.leaders[-1])
+        with monkeypatch.context() as patch:
+            disturb_uploads(patch, source, fails=fails)
+            await watch_order(holder, 70.0)
+        if fails and world.leaders:
+            assert "waits for shop/uploads" in world.checker.pins[DATABASE].replication.problem
+        await watch_order(holder, 60.0)
+        lag_s = world.loop.time() - find_last_write_s(holder, DATABASE)
+        assert lag_s < (17.0 if route == "relayed" else 3.0)
+
+    assert run_story(1, story, AppliedWorld).checker.violations == []
+
+
+def test_a_handover_moves_the_database_only_after_the_last_files_have_arrived(monkeypatch):
+    """Otherwise a power cut in between would leave rows without their files."""
+
+    async def story(world):
+        await start_with_uploads(world)
+        source, holder = world.checker.home, world.other
+        disturb_uploads(monkeypatch, source, fails=False)
+        world.set_drained(source, is_drained=True)
+        await world.wait_for(lambda: "not moved" * (world.checker.home is source), 400.0)
+        uploads = world.read_snapshot().volume_pins[PROJECT, UPLOADS]
+        assert uploads.node_id == holder.node_id or uploads.operation.snapshot_id
+
+    assert run_story(1, story, AppliedWorld).checker.violations == []
