@@ -54,6 +54,7 @@ class LostWrites:
         since_unix_s: When the promoted snapshot was taken, at the earliest.
         until_unix_s: When the node stopped writing, at the latest.
         kept_volume: The key of the volume that has them; empty: the node has not reported one.
+        unreachable_unix_s: When the node became unreachable, at the latest; 0: unknown.
     """
 
     generation: int = 0
@@ -61,6 +62,7 @@ class LostWrites:
     since_unix_s: float = 0.0
     until_unix_s: float = 0.0
     kept_volume: str = ""
+    unreachable_unix_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -983,6 +983,7 @@ class LostWrites(_message.Message):
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     UNTIL_UNIX_S_FIELD_NUMBER: _builtins.int
     KEPT_VOLUME_FIELD_NUMBER: _builtins.int
+    UNREACHABLE_UNIX_S_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     """Of the earlier copy."""
     node_name: _builtins.str
@@ -993,6 +994,8 @@ class LostWrites(_message.Message):
     """When the node stopped writing, at the latest."""
     kept_volume: _builtins.str
     """The key of the volume in which the node has kept them; empty: it has not reported one."""
+    unreachable_unix_s: _builtins.float
+    """When the node became unreachable, at the latest; 0: unknown."""
     def __init__(
         self,
         *,
@@ -1001,10 +1004,11 @@ class LostWrites(_message.Message):
         since_unix_s: _builtins.float = ...,
         until_unix_s: _builtins.float = ...,
         kept_volume: _builtins.str = ...,
+        unreachable_unix_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "kept_volume", b"kept_volume", "node_name", b"node_name", "since_unix_s", b"since_unix_s", "until_unix_s", b"until_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "kept_volume", b"kept_volume", "node_name", b"node_name", "since_unix_s", b"since_unix_s", "unreachable_unix_s", b"unreachable_unix_s", "until_unix_s", b"until_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9,6 +9,7 @@ import pytest
 from dray.scheduler.features.volumes.core import leases
 from tests.simulation.replication import faults
 from tests.simulation.replication.world import World, run_story
+from tests.simulation.scheduler.virtual_time_loop import UNIX_AT_START_S
 
 
 async def start(world: World) -> None:
@@ -47,11 +48,15 @@ async def lose_power_with_the_leader(world: World) -> None:
         assert world.loop.time() - max(item.writes[-1][1] for item in snapshots.values()) < 3.0
     assert world.checker.pins["shop_data"] is stored, "rounds write nothing to the store"
     home.power_off()
+    cut_unix_s = UNIX_AT_START_S + world.loop.time()
     world.stop_leader(world.leaders[-1])
     await asyncio.sleep(7.0)
     world.elect()
     await faults.wait_for_takeover(world, 26.0)
     assert [(x.node_name, x.kept_volume) for x in get_state(world).lost_writes] == [("n1", "")]
+    (loss,) = get_state(world).lost_writes
+    assert cut_unix_s - 3.0 < loss.since_unix_s < cut_unix_s
+    assert cut_unix_s <= loss.unreachable_unix_s < cut_unix_s + 1.5
     home.power_on()
     await world.settle()
     await asyncio.sleep(1.0)

@@ -82,11 +82,25 @@ def _is_same_failover(loss: LostWrites, other: LostWrites) -> bool:
     return overlaps and loss.node_name == other.node_name
 
 
-def _describe_loss(project: str, name: str, loss: LostWrites) -> Problem:
+def _describe_span(loss: LostWrites) -> str:
+    """Return when the writes were made. A node that is only cut off writes until its lease ends."""
     since = datetime.datetime.fromtimestamp(loss.since_unix_s, datetime.UTC)
-    until = datetime.datetime.fromtimestamp(math.ceil(loss.until_unix_s), datetime.UTC)
-    end = f"{until:%T}" if until.date() == since.date() else f"{until:%F %T}"
-    writes = f"what was written between {since:%F %T} and {end} UTC"
+
+    def format_end(unix_s: float) -> str:
+        end = datetime.datetime.fromtimestamp(math.ceil(unix_s), datetime.UTC)
+        return f"{end:%T}" if end.date() == since.date() else f"{end:%F %T}"
+
+    until = format_end(loss.until_unix_s)
+    if not loss.unreachable_unix_s:
+        return f"between {since:%F %T} and {until} UTC"
+    return (
+        f"between {since:%F %T} and {format_end(loss.unreachable_unix_s)} UTC "
+        f"(until {until} if {loss.node_name} kept running while it was unreachable)"
+    )
+
+
+def _describe_loss(project: str, name: str, loss: LostWrites) -> Problem:
+    writes = f"what was written {_describe_span(loss)}"
     step = f"dray volume dismiss {name}"
     actions = [suggest(step, "stop reporting this; no data is removed")]
     if loss.kept_volume:

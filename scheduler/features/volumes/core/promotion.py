@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dray.cluster.replication import PoolSnapshot, ReplicaReport
+from dray.cluster.replication import WRITE_LEASE_S, PoolSnapshot, ReplicaReport
 from dray.model import JOB_KINDS, AttemptState, EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.delays import find_start_delay_s
@@ -41,6 +41,7 @@ from dray.units import format_duration
 
 PROMOTIONS_MAX: Final = 16
 LEASE_RELEASE_S: Final = 10.0  # from a shutdown's final snapshot until its node stops renewing
+_RENEWAL_INTERVAL_S: Final = 1.0  # of a write lease
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,12 +53,15 @@ class Takeover:
         loss_max_s: It lacks at most this many seconds of writes; None: the old node may still
             write.
         chosen_unix_s: When the snapshot had that age; 0: now.
+        crash_loss_s: It lacks at most this much if the old node stopped when it became
+            unreachable, as in a power cut; None: unknown.
     """
 
     node_id: NodeId
     snapshot: PoolSnapshot
     loss_max_s: float | None
     chosen_unix_s: float = field(default=0.0, compare=False)
+    crash_loss_s: float | None = field(default=None, compare=False)
 
 
 def format_seconds(duration_s: float) -> str:
@@ -170,6 +174,7 @@ def choose_takeover(
     # A volume that is yet to be converted back still has its replicas.
     if not all(volume.state.is_pooled for volume in group.volumes):
         return explain_immovable(group) or "it has no replica"
+    unreachable_s = _measure_unreachable_s(view, group, stopped_s)
     takeovers, reasons = [], []
     for node_id, report in reports.items():
         replica = find_replica(group.volumes, report)
@@ -179,13 +184,26 @@ def choose_takeover(
             reasons.append(reason)
         else:
             loss_max_s = _find_loss_max_s(view, group, replica, stopped_s)
-            takeovers.append(Takeover(node_id, replica, loss_max_s, view.now_unix_s))
+            crash_loss_s = max(0.0, replica.age_s - unreachable_s) if unreachable_s else None
+            takeovers.append(Takeover(node_id, replica, loss_max_s, view.now_unix_s, crash_loss_s))
     if takeovers:
         return min(takeovers, key=lambda takeover: takeover.snapshot.age_s)
     reasons += [
         f"{view.name_of(node)} does not respond" for node in node_ids if node not in reports
     ]
     return "; ".join(reasons) or "it has no replica"
+
+
+def _measure_unreachable_s(
+    view: ReplicationView, group: VolumeGroup, stopped_s: float | None
+) -> float | None:
+    """Return the time since a group's node first failed to renew its leases; None: unknown."""
+    if stopped_s is None or stopped_s <= 0 or is_host_up(view, group):
+        return None
+    if any(volume.state.has_host_outlived_daemon for volume in group.volumes):
+        return None  # it may have written without renewing them
+    extensions_s = (lease.extension_s for v in group.volumes for lease in v.state.leases)
+    return stopped_s + WRITE_LEASE_S + min(extensions_s, default=0.0) - _RENEWAL_INTERVAL_S
 
 
 def _find_loss_max_s(
@@ -256,7 +274,10 @@ def _list_lost_writes(
     since_unix_s = (takeover.chosen_unix_s or view.now_unix_s) - takeover.snapshot.age_s
     until_unix_s = since_unix_s + (takeover.loss_max_s or takeover.snapshot.age_s)
     node_name = pinned_node_name(view.snapshot, volume.pin)
-    return [LostWrites(volume.pin.generation, node_name, since_unix_s, until_unix_s)]
+    loss = LostWrites(volume.pin.generation, node_name, since_unix_s, until_unix_s)
+    if takeover.crash_loss_s:
+        loss = replace(loss, unreachable_unix_s=since_unix_s + takeover.crash_loss_s)
+    return [loss]
 
 
 def describe_failover(
@@ -268,6 +289,9 @@ def describe_failover(
         loss = f"the writes of the last {format_seconds(takeover.snapshot.age_s)} are lost"
     else:
         loss = f"at most {format_seconds(takeover.loss_max_s)} of writes are lost"
+        if takeover.crash_loss_s:
+            crash_loss = format_seconds(takeover.crash_loss_s)
+            loss += f", or {crash_loss} if {old} stopped when it became unreachable"
     text = f"failed over from {old} to {new}; {loss}"
     return _describe(group, EventLevel.WARNING, text, "volume failed over", by)
 

@@ -109,7 +109,7 @@ def test_lost_writes_are_a_problem_with_their_time_span_and_their_volume():
         )
         return [symptom.problem.cause for symptom in symptoms]
 
-    assert "1970-01-01 00:16:00 and 00:16:30 UTC" in list_causes(promoted.pin)[0]
+    assert "1970-01-01 00:16:00 and 00:16:21 UTC (until 00:16:30 if" in list_causes(promoted.pin)[0]
     kept = lost_writes.with_kept_volume(promoted.pin, 1, ["data.diverged-1-2"])
     assert "shop/data.diverged-1-2" in list_causes(kept)[0]
     assert lost_writes.with_kept_volume(kept, 1, []) == kept
