@@ -31,6 +31,7 @@ from dray.node.fence import stop_fence
 from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.ipv6.node_ipv6 import remove_ipv6
 from dray.node.network.linux import removal
+from dray.node.network.linux.firewall import restore_half_closed_timeout
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
@@ -172,6 +173,7 @@ async def clean_up(
         await asyncio.to_thread(kill_previous_server, installation.run_dir / "names")
         await asyncio.to_thread(remove_ipv6, installation.run_dir)
         await asyncio.to_thread(removal.remove_host_network_config)
+        await asyncio.to_thread(restore_half_closed_timeout, installation.run_dir)
         await asyncio.to_thread(shutil.rmtree, installation.run_dir, ignore_errors=True)
     finally:
         await networks.close()

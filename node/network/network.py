@@ -138,6 +138,7 @@ class OverlayNetwork:
             handover_max_s,
             self._ipv6,
             self._moved_routes,
+            run_dir or directory,
         )
         self.port_reporter = self._table_writer.port_reporter
         self._task_addresses = TaskAddressManager(

@@ -11,6 +11,7 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from dray.clock import Clock
@@ -53,6 +54,7 @@ class TableWriter:
         handover_s: float,
         ipv6: NodeIpv6 | None = None,
         moved_routes: MovedMemberRoutes | None = None,
+        run_dir: Path | None = None,
     ) -> None:
         """Write nothing yet.
 
@@ -63,6 +65,7 @@ class TableWriter:
             handover_s: How long at most an earlier daemon's table is served as well.
             ipv6: Follows each write.
             moved_routes: Does so too.
+            run_dir: For what lasts until the host reboots.
         """
         self._ipv6 = ipv6
         self._moved_routes = moved_routes
@@ -73,7 +76,7 @@ class TableWriter:
         self._faults = faults
         self._clock = clock
         self._handover_timeout_s = handover_s
-        self._firewall = Firewall()
+        self._firewall = Firewall(run_dir)
         self._config: NetworkConfig | None = None
         self._balancer: LoadBalancerTable | None = None
         self._view: FactView | None = None

@@ -53,6 +53,7 @@ _NETFILTER_SYSCTLS: Final = Path("/proc/sys/net/netfilter")
 # A connection to a VIP needs its conntrack entry, which by default expires 60 s after one side has
 # finished sending. Much longer, and vanished clients of published ports could fill the table.
 HALF_CLOSED_TIMEOUT_MIN_S: Final = 3_600
+_HALF_CLOSED_SYSCTL: Final = _NETFILTER_SYSCTLS / "nf_conntrack_tcp_timeout_close_wait"
 _SO_SNDBUFFORCE: Final = 32
 _PROBE_BUFFER_BYTES: Final = 32 << 20  # probes to absent neighbours occupy it for seconds
 
@@ -64,7 +65,9 @@ DELETE_BATCH_SIZE: Final = 64
 class Firewall:
     """Writes dray's table, and remembers its chains to notice when others change them."""
 
-    def __init__(self) -> None:
+    def __init__(self, run_dir: Path | None = None) -> None:
+        """Write nothing yet; `run_dir` gets the host's own timeout, for `dray leave` to restore."""
+        self._run_dir = run_dir
         self._nft = NftClient()
         self._last_written_chains: dict[str, str] = {}
         self._has_return_path: bool | None = None
@@ -157,7 +160,7 @@ class Firewall:
         """
         self._nft.replace_table(f"ip {NFT_TABLE_NAME}", tables.render_rebuild_transaction())
         tables.mark_written()
-        _raise_half_closed_timeout()
+        _raise_half_closed_timeout(self._run_dir)
         with contextlib.suppress(CommandFailed):  # not all kernels have such timeouts
             self._nft.run_transaction(
                 "\n".join(conntrack_timeout_commands(tables.layout, _read_conntrack_timeouts_s()))
@@ -249,11 +252,21 @@ class Firewall:
         return parse_nft_chains(listing, f"ip {NFT_TABLE_NAME}")
 
 
-def _raise_half_closed_timeout() -> None:
-    setting = _NETFILTER_SYSCTLS / "nf_conntrack_tcp_timeout_close_wait"
+def _raise_half_closed_timeout(run_dir: Path | None) -> None:
     with contextlib.suppress(OSError):  # where it is read-only, everything else still works
-        if int(setting.read_text()) < HALF_CLOSED_TIMEOUT_MIN_S:
-            setting.write_text(str(HALF_CLOSED_TIMEOUT_MIN_S))
+        if int(earlier := _HALF_CLOSED_SYSCTL.read_text()) < HALF_CLOSED_TIMEOUT_MIN_S:
+            _HALF_CLOSED_SYSCTL.write_text(str(HALF_CLOSED_TIMEOUT_MIN_S))
+            if run_dir is not None:
+                run_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+                (run_dir / _HALF_CLOSED_SYSCTL.name).write_text(earlier)
+
+
+def restore_half_closed_timeout(run_dir: Path) -> None:
+    """Give the host its own timeout back, unless an administrator has set another one since."""
+    with contextlib.suppress(OSError):  # it was not raised since the host booted
+        earlier = (run_dir / _HALF_CLOSED_SYSCTL.name).read_text()
+        if int(_HALF_CLOSED_SYSCTL.read_text()) == HALF_CLOSED_TIMEOUT_MIN_S:
+            _HALF_CLOSED_SYSCTL.write_text(earlier)
 
 
 def _read_conntrack_timeouts_s() -> dict[str, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import fcntl
 import ipaddress
 import os
@@ -23,7 +24,7 @@ from dray.node.network.core.check_triggers import BRIDGE_JOIN_TIMEOUT_S
 from dray.node.network.core.table.isolation import TaskFirewallInfo, build_isolation_entries
 from dray.node.network.core.table.state import NftEntry, NftTableState
 from dray.node.network.linux import nft
-from dray.node.network.linux.firewall import Firewall
+from dray.node.network.linux.firewall import Firewall, restore_half_closed_timeout
 from dray.node.network.linux.kernel_events import NetworkWatcher
 from dray.node.network.linux.nft import NftClient
 from tests.lab.inside import CLONE_NEWNET, unshare
@@ -77,6 +78,24 @@ def test_a_client_sees_a_table_deleted_and_recreated_by_another_client(
         second.run_transaction(TABLE)
         first.run_transaction("add element ip mine held { 192.0.2.3 }")
         assert "elements = { 192.0.2.3 }" in second.run_list_command("list table ip mine")
+
+    inside.submit(do).result()
+
+
+def test_leaving_restores_the_timeout_of_half_closed_connections(inside, tmp_path) -> None:
+    """That holds after a restart of the daemon too, but an administrator's later value stays."""
+    setting = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait")
+
+    def do() -> None:
+        for _ in range(2):
+            with contextlib.closing(Firewall(tmp_path)) as firewall:
+                firewall.rebuild_table(NftTableState(LAYOUT))
+        assert int(setting.read_text()) == 3600
+        restore_half_closed_timeout(tmp_path)
+        assert int(setting.read_text()) == 60
+        setting.write_text("7200")
+        restore_half_closed_timeout(tmp_path)
+        assert int(setting.read_text()) == 7200
 
     inside.submit(do).result()
 

@@ -94,7 +94,7 @@ class Node(WrittenFirewall):
 async def following(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     """Give a node whose table leads to four endpoints."""
     node: Any = Node()
-    monkeypatch.setattr(table_writer, "Firewall", lambda: node)
+    monkeypatch.setattr(table_writer, "Firewall", lambda _: node)
     monkeypatch.setattr(table_writer, "SerialThreadWorker", lambda _: node.scan_worker)
     monkeypatch.setattr(HairpinModeTracker, "enable_on_new_ports", lambda _: None)
     writer = node.writer = table_writer.TableWriter(PortClaims(), node, node.faults, node.clock, 0)
