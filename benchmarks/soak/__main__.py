@@ -15,7 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.soak import checker, history
+from benchmarks.soak.cluster import OLDER_PYTHON
 from benchmarks.soak.history import Kind
+from benchmarks.soak.plan import FAULT_KINDS
 from benchmarks.soak.run import HISTORY, run_seed
 from tests.lab.errors import LabError
 
@@ -58,6 +60,14 @@ def parse_arguments() -> argparse.Namespace:
     )
     add("--only", type=parse_kinds, default=set(Kind), metavar="A,B", help="only these operations")
     add("--without", type=parse_kinds, default=set(), metavar="A,B", help="not these operations")
+    add(
+        "--often",
+        type=parse_kinds,
+        default=set(),
+        metavar="A,B",
+        help="also run these faults or shutdowns every 10 to 25 s",
+    )
+    add("--older", type=Path, metavar="DIR", help="a checkout with a .venv, which two hosts run")
     add("--block-direct", action="store_true", help="make the leader relay all transfers")
     add("--logs", type=Path, metavar="DIR", help="where histories and logs go (default: temporary)")
     add("--keep", action="store_true", help="also keep the history and logs of seeds that pass")
@@ -65,6 +75,10 @@ def parse_arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if not arguments.only - arguments.without:
         parser.error("--only and --without leave no operation")
+    if unsuitable := arguments.often - {*FAULT_KINDS, Kind.HAND_OVER}:
+        parser.error(f"--often takes faults and hand_over, not {min(unsuitable)}")
+    if arguments.older and not (arguments.older / OLDER_PYTHON).is_file():
+        parser.error(f"{arguments.older} has no {OLDER_PYTHON}")
     if arguments.minutes <= 0:
         parser.error("--minutes must be positive")
     if arguments.recheck and not (arguments.recheck / HISTORY).is_file():
@@ -84,6 +98,8 @@ def soak(seed: int, arguments: argparse.Namespace) -> dict[str, Any]:
             directory,
             arguments.only - arguments.without,
             is_relayed=arguments.block_direct,
+            frequent=arguments.often,
+            older=arguments.older,
         )
     except LabError as error:
         verdict = {"seed": seed, "passed": False, "error": str(error)}

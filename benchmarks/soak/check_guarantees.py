@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from benchmarks.soak.history import (
+    HANDED_OVER,
     Command,
     DataRevert,
     Failover,
@@ -22,7 +23,7 @@ from benchmarks.soak.history import (
     to_keys,
     to_ranges,
 )
-from benchmarks.soak.plan import FAULT_KINDS, PROJECT_KINDS
+from benchmarks.soak.plan import FAULT_KINDS, NODE_KINDS, PROJECT_KINDS
 from benchmarks.soak.timeline import (
     ABSENCES,
     OUTAGES,
@@ -76,7 +77,9 @@ def _list_forfeited_writes(timeline: Timeline) -> Iterator[Write]:
     for earlier, later in itertools.pairwise(_sort_by_start(timeline, REPLICATED)):
         host = earlier.start.host
         bounds_s = [item.loss_max_s for item in timeline.all(Failover) if item.host == host]
-        if host != later.start.host and bounds_s:
+        reboots = timeline.operations([Kind.HAND_OVER], later.start.at, later.start.at, [host])
+        is_handover = any(reboot.detail == HANDED_OVER for reboot in reboots)
+        if host != later.start.host and bounds_s and not is_handover:
             since = min(earlier.exited, later.start.at) - min(max(bounds_s), VOLUME_LOSS_S)
             for write in timeline.all(Write):
                 if write.store == REPLICATED and since <= write.at <= later.start.at:
@@ -137,6 +140,21 @@ def check_failovers(timeline: Timeline, _: Run) -> Iterator[Violation]:
             for container in timeline.containers_of(REPLICATED)
         ):
             yield Violation("no-failover", loss.end, f"{REPLICATED} waited for {loss.host}")
+
+
+def check_handovers(timeline: Timeline, run: Run) -> Iterator[Violation]:
+    """A reboot hands over a volume that was ready to fail over, unless something else happens."""
+    if run.older_hosts:  # an older node or leader hands nothing over
+        return
+    kinds = (*FAULT_KINDS, *NODE_KINDS)
+    for reboot in timeline.operations([Kind.HAND_OVER], 0.0, math.inf):
+        nearby = timeline.operations(tuple(Kind), reboot.start - REPORT_DELAY_S, reboot.end)
+        is_disturbed = any(
+            REPLICATED in other.stops or (other.kind in kinds and other.host != reboot.host)
+            for other in nearby
+        )
+        if not reboot.succeeded and not is_disturbed:
+            yield Violation("no-handover", reboot.end, f"{REPLICATED} stayed on {reboot.host}")
 
 
 def check_connections(timeline: Timeline, _: Run) -> Iterator[Violation]:
@@ -321,21 +339,21 @@ def _could_lose_quorum(timeline: Timeline, run: Run, start: float, end: float) -
 def check_repairs(timeline: Timeline, run: Run) -> Iterator[Violation]:
     """A lost replica without data is replaced soon, even while its node stays away or hangs."""
     for service in ("nginx", "web", "worker"):
+        timeout_s = REPAIR_S + (run.failover_wait_s if REPLICAS[service] == 1 else 0.0)
         for container in timeline.containers_of(service):
-            start, end = container.stopped, container.stopped + REPAIR_S
+            start, end = container.stopped, container.stopped + timeout_s
             if not run.start <= start <= end <= run.end or _is_repair_hindered(
-                timeline, run, start
+                timeline, run, start, end
             ):
                 continue
             moments = timeline.moments(service, start + EVENT_DELAY_S, end)
             if all(len(timeline.serving(service, at)) < REPLICAS[service] for at in moments):
-                message = f"{service} lacks a replica {REPAIR_S:g} s after {container} stopped"
+                message = f"{service} lacks a replica {timeout_s:g} s after {container} stopped"
                 yield Violation("no-repair", end, message)
 
 
-def _is_repair_hindered(timeline: Timeline, run: Run, start: float) -> bool:
+def _is_repair_hindered(timeline: Timeline, run: Run, start: float, end: float) -> bool:
     """Return whether a further fault, a lost quorum or a stopped dependency delays a repair."""
-    end = start + REPAIR_S
     faults = timeline.operations((*SILENCES, Kind.HANG_ENGINE, Kind.FILL_DISK), start, end)
     return (
         len(faults) > 1

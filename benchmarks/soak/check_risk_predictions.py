@@ -81,7 +81,8 @@ def _judge_service(timeline: Timeline, prediction: Prediction, cut: Operation, s
         return ""
     if has_moved:
         return "false alarm"
-    return "missed" if cut.end - cut.start >= RESTART_S else ""
+    wait_s = max((run.failover_wait_s for run in timeline.all(Run)), default=0.0)
+    return "missed" if cut.end - cut.start >= RESTART_S + wait_s else ""
 
 
 def check_predictions(timeline: Timeline, _run: Run) -> Iterator[Violation]:

@@ -17,6 +17,7 @@ from benchmarks.soak import (
 )
 from benchmarks.soak.history import (
     Failover,
+    Kind,
     Load,
     Operation,
     Poll,
@@ -120,6 +121,7 @@ _CHECKS: Final = (
     ),
     *(
         check_guarantees.check_failovers,
+        check_guarantees.check_handovers,
         check_guarantees.check_repairs,
         check_guarantees.check_migrations,
         check_risk_predictions.check_predictions,
@@ -157,6 +159,7 @@ def summarize(records: Sequence[Record]) -> dict[str, Any]:
         "operations": dict(Counter(operation.kind for operation in timeline.all(Operation))),
         "acknowledged_writes": dict(Counter(write.store for write in timeline.all(Write))),
         "failovers": len(timeline.all(Failover)),
+        "reboots": [item.detail for item in timeline.all(Operation) if item.kind == Kind.HAND_OVER],
         "predictions": dict(
             Counter(row[-1] for row in check_risk_predictions.judge_predictions(timeline))
         ),

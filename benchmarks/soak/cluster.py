@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.soak import images, shortages
+from dray.data.replication import DEFAULT_FAILOVER_SILENCE_S
 from tests.e2e.hosts import add_transfer_block
 from tests.lab import Lab
 from tests.lab.errors import LabError
@@ -34,6 +35,8 @@ WORKERS: Final = 2
 COMMAND_TIMEOUT_S: Final = 330.0  # above the longest --timeout that a command is given
 TOKEN: Final = re.compile(r"DRAY-1-[A-Z2-7]+")
 _DRAY: Final = (sys.executable, "-P", "-m", "dray.cli")
+OLDER_PYTHON: Final = ".venv/bin/python"
+_FAILOVER_SETTINGS: Final = re.compile(r", (failover_delay: 0s|every: 10s)")
 _REGISTRY_USER: Final = "shop"
 _STAND_INS: Final = "/run/soak"  # on each host, until it loses power
 _API_SOCKET: Final = "/run/soak-docker.sock"
@@ -59,11 +62,17 @@ class Result:
 class Cluster:
     """A running cluster, and the workstation of its admin on the lab's switch."""
 
-    def __init__(self, lab: Lab, clock_shift: Path, *, is_relayed: bool = False) -> None:
+    def __init__(
+        self, lab: Lab, clock_shift: Path, *, is_relayed: bool = False, older: Path | None = None
+    ) -> None:
+        self._older = older
         self._is_relayed = is_relayed
         self.lab = lab
         self.hosts = lab.hosts
         self.managers = self.hosts[:MANAGERS]
+        self.older_hosts = [self.managers[1], self.hosts[-1]] if older else []
+        self.uses_defaults = False
+        """Whether the Compose file is written without `failover_delay` and `every`."""
         self.home = lab.directory / "home"
         self.project = self.home / "shop"
         self.database = "db"
@@ -86,6 +95,16 @@ class Cluster:
             **_BYTECODE,
         }
 
+    @property
+    def failover_wait_s(self) -> float:
+        """How long data, and the services beside it, wait for a lost host."""
+        return DEFAULT_FAILOVER_SILENCE_S if self.uses_defaults else 0.0
+
+    def _choose_program(self, host: Host | None) -> tuple[str, ...]:
+        if self._older is None or host not in self.older_hosts:
+            return _DRAY
+        return (str(self._older.resolve() / OLDER_PYTHON), *_DRAY[1:])
+
     def dray(
         self,
         *arguments: str,
@@ -101,7 +120,7 @@ class Cluster:
         place = self.lab.switch_place() if on is None else on.place()
         base = self._environment if on is None else {"HOME": "/run", **_BYTECODE}
         process = spawn(
-            [*_DRAY, *arguments],
+            [*self._choose_program(on), *arguments],
             place,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -187,7 +206,11 @@ class Cluster:
         with (host.directory / "dray-run.log").open("ab") as log:
             self._supervisors.append(
                 host.popen(
-                    [*_DRAY, "run"], stdout=log, stderr=log, cwd="/", environment=environment
+                    [*self._choose_program(host), "run"],
+                    stdout=log,
+                    stderr=log,
+                    cwd="/",
+                    environment=environment,
                 )
             )
 
@@ -221,6 +244,8 @@ class Cluster:
     def write_compose_file(self, *replacements: tuple[str, str]) -> None:
         """Write the shop's Compose file, with parts of its text replaced."""
         text = (images.SHOP / "compose.yaml").read_text()
+        if self.uses_defaults:
+            text = _FAILOVER_SETTINGS.sub("", text)
         for old, new in replacements:
             assert old in text, old
             text = text.replace(old, new)
@@ -291,7 +316,7 @@ def _replace(path: Path, text: str) -> None:
 
 @contextlib.contextmanager
 def create_cluster(
-    logs: Path, *, has_own_disks: bool = False, is_relayed: bool = False
+    logs: Path, *, has_own_disks: bool = False, is_relayed: bool = False, older: Path | None = None
 ) -> Iterator[Cluster]:
     """Run a cluster until the end of the block, then copy its logs to a directory."""
     images.install_tools()
@@ -303,7 +328,7 @@ def create_cluster(
             if has_own_disks
             else Lab.up(count, images=())
         )
-        cluster = Cluster(lab, clock_shift, is_relayed=is_relayed)
+        cluster = Cluster(lab, clock_shift, is_relayed=is_relayed, older=older)
         stack.callback(cluster.reap)
         stack.callback(lab.cgroups.kill)
         stack.callback(cluster.copy_logs, logs)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, get_args
 
+HANDED_OVER: Final = "handed over"  # the detail of a reboot whose volume had moved in time
 BAD_RELEASE: Final = "bad"  # prefix of releases that are broken on purpose
 
 
@@ -66,6 +67,9 @@ class Run:
     hosts: Sequence[str]
     managers: Sequence[str]
     clients: Sequence[str]
+    failover_wait_s: float = 0.0
+    """How long data, and the services beside it, wait for a lost host."""
+    older_hosts: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

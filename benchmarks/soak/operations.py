@@ -26,6 +26,7 @@ from benchmarks.soak.clients import DB_PASSWORD
 from benchmarks.soak.cluster import TOKEN, Cluster, Interrupted
 from benchmarks.soak.history import (
     BAD_RELEASE,
+    HANDED_OVER,
     Command,
     DataRevert,
     Interruption,
@@ -753,8 +754,9 @@ class Operator:
             self._recorder.add(fetch_prediction(self._cluster, host.name))
             start = action.fields["start"] = time.time()
             action.fields["host"] = host.name
+            deadline = start + FAILOVER_TIMEOUT_S + self._cluster.failover_wait_s
             with self._powered_off(host):
-                while time.time() < start + FAILOVER_TIMEOUT_S and not any(
+                while time.time() < deadline and not any(
                     container.host != host.name
                     for container in self._observer.running_containers(REPLICATED)
                 ):
@@ -771,16 +773,20 @@ class Operator:
     def _hand_over(self, action: Action) -> None:
         """Reboot the replicated volume's host; half of the time, its power fails meanwhile."""
         with self._target_writer(action) as host:
-            start, is_interrupted = time.time(), action.rng.random() < 0.5
+            listed = list_volumes(self._cluster).get(VOLUMES[REPLICATED], {})
+            is_armed = (listed.get("replication") or {}).get("is_failover_armed", False)
+            start = action.fields["start"] = time.time()
+            is_interrupted = action.rng.random() < 0.5
             self._cluster.announce_reboot(host)
             for pid in _find_processes(host, r"\0dray\.cli\0run\0"):
                 os.kill(pid, signal.SIGTERM)
-            timeout_s = action.rng.uniform(1, 12) if is_interrupted else SHUTDOWN_TIMEOUT_S
+            timeout_s = action.rng.uniform(1, 8) if is_interrupted else SHUTDOWN_TIMEOUT_S
             self._await(lambda: not _find_daemon(host, "node"), timeout_s)
             writers = self._observer.running_containers(REPLICATED)
             has_moved = any(writer.host != host.name for writer in writers)
-            action.fields["detail"] = "handed over" if has_moved else "not handed over"
-            action.fields["succeeded"] = has_moved or is_interrupted
+            outcome = f"power cut after {timeout_s:.1f} s" if is_interrupted else "not handed over"
+            action.fields["detail"] = HANDED_OVER if has_moved else outcome
+            action.fields["succeeded"] = has_moved or is_interrupted or not is_armed
             with self._powered_off(host):
                 self._cluster.sleep(action.rng.uniform(2, 45))
             self._recorder.add(Operation(Kind.POWER_CUT, start, time.time(), host.name))
@@ -800,7 +806,8 @@ class Operator:
             while pids := _find_processes(host, _DRAY_PROCESS):
                 _kill(pids)
                 self._cluster.sleep(POLL_INTERVAL_S)
-            self._cluster.sleep(action.rng.uniform(25, FAILOVER_TIMEOUT_S))
+            duration_s = action.rng.uniform(25, FAILOVER_TIMEOUT_S)
+            self._cluster.sleep(duration_s + self._cluster.failover_wait_s)
             self._cluster.start_daemons(host)
 
     def _hang_engine(self, action: Action) -> None:

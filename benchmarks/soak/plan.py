@@ -42,6 +42,7 @@ _LANES: Final = {
     "more faults": ([_HOST_FAULTS], (90, 240)),
     "shutdowns": ([(Kind.HAND_OVER,)], (125, 200)),
 }
+_FREQUENT_PAUSES_S: Final = (10, 25)
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,10 +54,13 @@ class Step:
     seed: int
 
 
-def plan_lanes(seed: int, kinds: Collection[Kind]) -> dict[str, Iterator[Step]]:
+def plan_lanes(
+    seed: int, kinds: Collection[Kind], frequent: Collection[Kind] = ()
+) -> dict[str, Iterator[Step]]:
     """Return an endless sequence of steps for each lane that has any of these kinds.
 
-    Odd seeds begin with a lane's last deck, so that short runs reach every deck.
+    Odd seeds begin with a lane's last deck, so that short runs reach every deck. The `frequent`
+    kinds get a lane with short pauses.
     """
     lanes = {}
     for name, (decks, pauses_s) in _LANES.items():
@@ -64,6 +68,9 @@ def plan_lanes(seed: int, kinds: Collection[Kind]) -> dict[str, Iterator[Step]]:
         if any(chosen):
             rng = random.Random(f"{seed} {name}")
             lanes[name] = _deal(rng, chosen[::-1] if seed % 2 else chosen, pauses_s)
+    if frequent:
+        rng = random.Random(f"{seed} frequent")
+        lanes["frequent"] = _deal(rng, [sorted(frequent)], _FREQUENT_PAUSES_S)
     return lanes
 
 

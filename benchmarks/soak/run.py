@@ -45,10 +45,13 @@ def run_seed(
     kinds: Collection[Kind] = tuple(Kind),
     *,
     is_relayed: bool = False,
+    frequent: Collection[Kind] = (),
+    older: Path | None = None,
 ) -> dict[str, Any]:
     """Run a seed, and return the checker's verdict. The history and logs go to an empty directory.
 
-    With `is_relayed`, a firewall blocks direct transfers between nodes.
+    With `is_relayed`, a firewall blocks direct transfers between nodes. With `older`, a manager
+    and a worker run that checkout. Odd seeds leave failover and replication at their defaults.
 
     Raises:
         LabError: The cluster or the shop could not be set up, or the lab failed.
@@ -56,11 +59,15 @@ def run_seed(
     directory.mkdir(parents=True, exist_ok=True)
     recorder = Recorder(directory.resolve() / HISTORY)
     _log(f"seed {seed}: creating the cluster")
-    has_own_disks = Kind.FILL_DISK in list_reachable(seed, kinds, minutes * 60)
+    has_own_disks = Kind.FILL_DISK in {*frequent, *list_reachable(seed, kinds, minutes * 60)}
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(
-            create_cluster(directory, has_own_disks=has_own_disks, is_relayed=is_relayed)
+            create_cluster(
+                directory, has_own_disks=has_own_disks, is_relayed=is_relayed, older=older
+            )
         )
+        cluster.uses_defaults = seed % 2 == 1
+        cluster.write_compose_file()
         observer = Observer(cluster.hosts, recorder)
         stack.enter_context(observer.running())
         stack.callback(_save_state, cluster, directory)
@@ -75,7 +82,7 @@ def run_seed(
         _log(f"https://{DOMAIN} is up")
         start = time.time()
         try:
-            _operate(cluster, operator, plan_lanes(seed, kinds), minutes * 60)
+            _operate(cluster, operator, plan_lanes(seed, kinds, frequent), minutes * 60)
             if not operator.is_deployed:  # as a user would, now that the faults are over
                 operator.perform(Step(0.0, Kind.DEPLOY, seed))
             _log("waiting for recovery")
@@ -128,7 +135,9 @@ def _operate(
 def _frame(cluster: Cluster, start: float, healed: float) -> Run:
     """Return the frame of a run that ends now."""
     hosts, managers = ([host.name for host in group] for group in (cluster.hosts, cluster.managers))
-    return Run(start, healed, time.time(), hosts, managers, list(CLIENTS))
+    older = [host.name for host in cluster.older_hosts]
+    clients = list(CLIENTS)
+    return Run(start, healed, time.time(), hosts, managers, clients, cluster.failover_wait_s, older)
 
 
 def _await_recovery(cluster: Cluster, recorder: Recorder, start: float) -> Run:

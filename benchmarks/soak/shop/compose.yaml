@@ -1,6 +1,7 @@
 # A small shop: HTTPS -> nginx -> web -> PostgreSQL and Redis, with a worker, a migration, a nightly
 # backup, a singleton, and a second Redis that fails over. The soak test writes .env and secrets/
 # next to a copy of this directory. pgdata and Redis's directory exist before the first `dray up`.
+# Odd seeds run it without `failover_delay` and `every`.
 name: shop
 
 x-app: &app
@@ -57,8 +58,8 @@ services:
     command: [python3, /app.py, worker]
     environment: {DEFECT: "${WORKER_DEFECT}"}
     labels: {shop.release: "${WORKER_RELEASE}"}
-    # The checks expect it to fail over at once, and not to move back to the project's data.
-    x-dray: {failover_delay: 0s, rebalance: "off"}
+    # The checks expect it not to move back to the project's data.
+    x-dray: {rebalance: "off", failover_delay: 0s}
     depends_on:
       migrate: {condition: service_completed_successfully}
       redis: {condition: service_healthy}

@@ -307,6 +307,17 @@ VIOLATIONS = {
         [Operation(Kind.FAIL_OVER, 200, 245, "host4")],
         "no-failover",
     ),
+    "an armed volume stays on a host that reboots": (
+        [Operation(Kind.HAND_OVER, 200, 245, "host4", succeeded=False)],
+        "no-handover",
+    ),
+    "a handover loses a write that another failover would excuse": (
+        [
+            *fail_over(written_at=199, stated_s=20),
+            Operation(Kind.HAND_OVER, 200, 220, "host4", detail="handed over"),
+        ],
+        "lost-write",
+    ),
     "one lost witness stops the writer": (
         [dataclasses.replace(BLIP, host="host1"), *replace(205, "cart.1", gap_s=9)],
         "needless-stop",
