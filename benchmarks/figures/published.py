@@ -267,6 +267,29 @@ COMMIT_RATE: Final = Benchmark(
     ),
     baseline="a plain volume",
 )
+REPLICATION_INTERVAL: Final = Benchmark(
+    "replication_interval",
+    "The interval of replication",
+    "storage.pool_commit_rate --curve 1 2 5 --seconds 30 --runs 3 --clients 4 --wait-s 10",
+    7,
+    "pgbench saturates a volume with four clients while it is replicated to a pool in memory. The "
+    "figures are medians of three turns, and each turn's rate is divided by that of a neighbouring "
+    "turn at 15 s. Single ratios range from 0.47 to 2, so this run cannot resolve a cost of a "
+    "tenth. dray uses 1 s, which loses least. Under this load, rounds back off to about 2 s.",
+    tuple(
+        Figure(
+            f"{text}, every {interval_s} s", unit, pick("4_clients", f"every_{interval_s}s", key)
+        )
+        for key, text, unit in (
+            ("ratio", "relative commit rate", "×"),
+            ("worst_loss_s", "writes that a power cut could lose", "s"),
+            ("kib_per_commit", "written to the volume's pool for each commit", "KiB"),
+            ("holder_mib_per_s", "written to the replica's pool", "MiB/s"),
+        )
+        for interval_s in (1, 2, 5, 15)
+    ),
+    is_routine=False,
+)
 ENCRYPTION: Final = Benchmark(
     "encryption",
     "Encryption",
@@ -448,7 +471,8 @@ YEAR_PROJECTS: Final = Benchmark(
     is_routine=False,
 )
 BENCHMARKS: Final = (
-    *(EVERYDAY, PAGE_TIMES, OUTAGES, FAILOVERS, PLAIN_UPDATES, COMMIT_RATE, ENCRYPTION, DNS),
+    *(EVERYDAY, PAGE_TIMES, OUTAGES, FAILOVERS, PLAIN_UPDATES, COMMIT_RATE, REPLICATION_INTERVAL),
+    *(ENCRYPTION, DNS),
     *(FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
     *(FAILURES, PROJECTS, UP_NOTICES, YEAR_PROJECTS),
 )

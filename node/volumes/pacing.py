@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 CHANGE_POLL_INTERVAL_S: Final = 1.0  # while nothing changes
-ROUND_INTERVAL_MIN_S: Final = 2.0  # benchmarks/storage/pool_commit_rate.py measures the trade-off
+ROUND_INTERVAL_MIN_S: Final = 1.0  # benchmarks/storage/pool_commit_rate.py measures the trade-off
 ROUND_SHARE_MAX: Final = 0.25  # of the time; a busy disk or link lengthens the rounds
 PAUSE_SHARE_MAX: Final = 0.01  # of the time, for containers that write to several volumes at once
 
