@@ -274,8 +274,9 @@ REPLICATION_INTERVAL: Final = Benchmark(
     7,
     "pgbench saturates a volume with four clients while it is replicated to a pool in memory. The "
     "figures are medians of three turns, and each turn's rate is divided by that of a neighbouring "
-    "turn at 15 s. Single ratios range from 0.47 to 2, so this run cannot resolve a cost of a "
-    "tenth. dray uses 1 s, which loses least. Under this load, rounds back off to about 2 s.",
+    "turn at 15 s. Other work disturbed this run: single ratios range from 0.47 to 2, so it "
+    "cannot resolve a cost of a tenth. "
+    "dray uses 1 s, which loses least. Under this load, rounds back off to about 2 s.",
     tuple(
         Figure(
             f"{text}, every {interval_s} s", unit, pick("4_clients", f"every_{interval_s}s", key)

@@ -13,6 +13,7 @@ from dray.model import VolumeSpec
 from dray.scheduler.features.volumes.connection import NodePair
 from dray.scheduler.features.volumes.core import file_order
 from dray.scheduler.store.core import keys
+from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.simulation.replication.operation_scenarios import AppliedWorld
 from tests.simulation.replication.pool import Volume
 from tests.simulation.replication.world import run_story
@@ -84,6 +85,7 @@ def _know_the_database(monkeypatch):
     monkeypatch.setattr(file_order, "is_known_server", lambda _: True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fails", [False, True], ids=["slow", "failing"])
 @pytest.mark.parametrize("route", ["direct", "relayed", "without a leader"])
 def test_the_files_are_never_older_than_the_database(monkeypatch, route, fails):
@@ -117,7 +119,7 @@ def test_a_handover_moves_the_database_only_after_the_last_files_have_arrived(mo
         disturb_uploads(monkeypatch, source, fails=False)
         world.set_drained(source, is_drained=True)
         await world.wait_for(lambda: "not moved" * (world.checker.home is source), 400.0)
-        uploads = world.read_snapshot().volume_pins[PROJECT, UPLOADS]
+        uploads = world.read_snapshot().volume_pins[VolumeKey(PROJECT, UPLOADS)]
         assert uploads.node_id == holder.node_id or uploads.operation.snapshot_id
 
     assert run_story(1, story, AppliedWorld).checker.violations == []

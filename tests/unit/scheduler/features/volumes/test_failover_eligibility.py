@@ -258,7 +258,7 @@ def test_anonymous_volumes_of_other_slots_do_not_block_failover(slot) -> None:
         (lose(protected(), N3), "its witness n3 does not respond"),
         (with_managers(protected(), N1), "n1 is the only manager"),
         (
-            with_managers(remove(remove(protected(), N3), N4), N2),
+            with_managers(remove(remove(with_state(protected(), leases=()), N3), N4), N2),
             "two nodes cannot tell a lost node from a broken link; add a third one",
         ),
         (with_managers(protected(), N1, N2), "no quorum without n1; add a third"),
