@@ -16,7 +16,7 @@ from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaRepor
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, Unavailable
 from dray.names import NodeId
 from dray.scheduler.features.volumes.connection import NodePair
-from dray.scheduler.features.volumes.core.file_order import list_awaited_files
+from dray.scheduler.features.volumes.core.file_order import list_awaited_files, may_send_files
 from dray.scheduler.features.volumes.core.health import GroupHealth, HolderHealth
 from dray.scheduler.features.volumes.core.snapshots import (
     find_in_report,
@@ -202,11 +202,11 @@ class _Round:
         while remaining := list_remaining():
             files = remaining[0]
             lock = term.lock_round(files, holder_id)
-            if lock.locked() or files.is_held:  # a move sends its last changes itself
+            if lock.locked() or not may_send_files(files):
                 await term.clock.sleep(FILES_POLL_INTERVAL_S)
                 continue
             async with lock:
-                if not term.refresh(term.view(), files).is_held:
+                if may_send_files(term.refresh(term.view(), files)):
                     await self._run_files_round(files)
                     done.add(files.key)
 

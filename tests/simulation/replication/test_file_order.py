@@ -10,8 +10,10 @@ import pytest
 from dray.cluster.replication import ReplicaAction
 from dray.errors import Unavailable
 from dray.model import VolumeSpec
+from dray.scheduler.features.volumes.attempt import Attempt
 from dray.scheduler.features.volumes.connection import NodePair
 from dray.scheduler.features.volumes.core import file_order
+from dray.scheduler.features.volumes.core.operations import Step
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.simulation.replication.operation_scenarios import AppliedWorld
@@ -121,5 +123,27 @@ def test_a_handover_moves_the_database_only_after_the_last_files_have_arrived(mo
         await world.wait_for(lambda: "not moved" * (world.checker.home is source), 400.0)
         uploads = world.read_snapshot().volume_pins[VolumeKey(PROJECT, UPLOADS)]
         assert uploads.node_id == holder.node_id or uploads.operation.snapshot_id
+
+    assert run_story(1, story, AppliedWorld).checker.violations == []
+
+
+def test_a_stopped_database_does_not_wait_for_the_service_of_the_files_to_stop(monkeypatch):
+    """That service may wait for the database to serve again, as a member of a presumed set does."""
+    finish = Attempt.finish
+
+    async def finish_unless_uploads_stop(attempt, *arguments, **options):
+        if (attempt.pins[0].volume, attempt.operation.step) == (UPLOADS, Step.STOP):
+            await asyncio.Event().wait()
+        await finish(attempt, *arguments, **options)
+
+    async def story(world):
+        await start_with_uploads(world)
+        source, holder = world.checker.home, world.other
+        monkeypatch.setattr(Attempt, "finish", finish_unless_uploads_stop)
+        world.set_drained(source, is_drained=True)
+        await world.wait_for(lambda: "not moved" * (world.checker.home is source), 20.0)
+        assert world.read_snapshot().volume_pins[VolumeKey(PROJECT, UPLOADS)].is_held
+        last_write_s = source.pool.volumes[UPLOADS].writes[-1][1]
+        assert find_last_write_s(holder, UPLOADS) == last_write_s
 
     assert run_story(1, story, AppliedWorld).checker.violations == []

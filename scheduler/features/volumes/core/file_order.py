@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 
 from dray.data.databases import has_database_files, is_known_server
 from dray.names import NodeId
-from dray.scheduler.features.volumes.core.operations import Kind
+from dray.scheduler.features.volumes.core.operations import Kind, Step
 from dray.scheduler.features.volumes.core.promotion import is_copy_lost
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
@@ -38,13 +38,21 @@ def list_awaited_files(
         files
         for files in list_file_groups(database, groups)
         if files.replicated and holder_id in files.holders and not is_copy_lost(view, files)
-        if not files.is_held or _awaits_last_changes(files)
+        if not files.is_held or _find_move_step(files) in (Step.STOP, Step.SEND_LAST)
     ]
 
 
-def _awaits_last_changes(group: VolumeGroup) -> bool:
+def may_send_files(files: VolumeGroup) -> bool:
+    """Return whether a database's round may run one for files, which no operation is sending.
+
+    It must not wait for their services to stop, since those may wait for the database to serve.
+    """
+    return not files.is_held or _find_move_step(files) == Step.STOP
+
+
+def _find_move_step(group: VolumeGroup) -> str:
     operation = group.volumes[0].pin.running_operation
-    return operation is not None and operation.kind == Kind.MOVE and not operation.snapshot_id
+    return operation.step if operation is not None and operation.kind == Kind.MOVE else ""
 
 
 def find_awaited_database(
