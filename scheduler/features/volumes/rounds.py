@@ -8,6 +8,7 @@ Between taking a database's snapshot and sending it, a round runs those of the p
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -37,6 +38,7 @@ CHECK_INTERVAL_MIN_S: Final = 4.0  # a replica that would be due sooner gets its
 SHUTDOWN_INTERVAL_S: Final = 1.0
 SHUTDOWN_FAILURES_MAX: Final = 3  # fewer than it takes to replace a holder
 FILES_POLL_INTERVAL_S: Final = 0.05
+FILES_RECHECK_INTERVAL_S: Final = 5.0
 
 
 def find_due_time(view: ReplicationView, group: VolumeGroup, holder: HolderHealth) -> float:
@@ -200,15 +202,21 @@ class _Round:
             if find_replica(files.replicated, report) is None:
                 done.add(files.key)
         while remaining := list_remaining():
-            files = remaining[0]
-            lock = term.lock_round(files, holder_id)
-            if lock.locked() or not may_send_files(files):
-                await term.clock.sleep(FILES_POLL_INTERVAL_S)
+            lock = term.lock_round(remaining[0], holder_id)
+            try:
+                async with asyncio.timeout(FILES_RECHECK_INTERVAL_S):
+                    await lock.acquire()
+            except TimeoutError:  # a deployment may have changed which group waits for which
                 continue
-            async with lock:
-                if may_send_files(term.refresh(term.view(), files)):
-                    await self._run_files_round(files)
-                    done.add(files.key)
+            try:
+                is_unchanged = list_remaining()[:1] == remaining[:1]
+                if is_unchanged and may_send_files(remaining[0]):
+                    await self._run_files_round(remaining[0])
+                    done.add(remaining[0].key)
+                    continue
+            finally:
+                lock.release()
+            await term.clock.sleep(FILES_POLL_INTERVAL_S)
 
     async def _run_files_round(self, files: VolumeGroup) -> None:
         term, health = self._term, self._term.health_of(files)

@@ -32,8 +32,8 @@ from dray.scheduler.planning.round.service_events import volume_events
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import NodeVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.views import StoredVolume
 from dray.scheduler.store.core.volume_records import VolumeReplication
+from dray.views import StoredVolume
 from tests.contract.reconcile.world import World
 from tests.support.builders import a_key, a_record, a_service, node_id
 
