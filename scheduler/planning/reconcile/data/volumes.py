@@ -311,9 +311,7 @@ def _may_abandon_lost_volume(
         return False
     holders = pin.replication.holders if pin.replication else ()
     if holders and context.snapshot.nodes.keys() <= {pin.node_id, holders[0]}:
-        return (
-            False  # with two nodes, it waits for a user to promote the replica
-        )
+        return False  # with two nodes, it waits for a user to promote the replica
     failover_unix_s = context.failover_due_unix_s(pin.node_id, service)
     is_removed = not context.is_registered(pin.node_id)
     return is_removed or (
