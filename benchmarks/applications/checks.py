@@ -82,6 +82,7 @@ class Outcome:
     """The nodes and replicas that have not become ready again."""
     is_directory_elsewhere: bool = False
     is_restore_ineffective: bool = False
+    is_failover_missing: bool = False
     samples: list[StatusSample] = field(default_factory=list)
     after_accepted_release: StatusSample | None = None
     """The state after a bad release for which `dray up` has exited with 0."""
@@ -93,6 +94,8 @@ def compare(kind: Kind, compose: Outcome, dray: Outcome) -> list[Finding]:
     """Return all findings of one step for one application."""
     findings = list(_check_reports(dray))
     findings += [Finding("not-ready", text) for text in dray.cluster_obstacles]
+    if dray.is_failover_missing:
+        findings.append(Finding("no-failover", "its data is protected, yet it waits for its node"))
     if not compose.failed_commands:
         findings += [Finding("failed-command", text) for text in dray.failed_commands]
     if dray.error and not compose.error:

@@ -6,6 +6,7 @@ import contextlib
 import json
 import shutil
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -67,6 +68,8 @@ class Hosts:
             self.machines.program = (str(settings.tree / ".venv/bin/python"), *DRAY[1:])
         self.is_closing = threading.Event()
         self._logs = logs
+        self._query_lock = threading.Lock()
+        self._query_outputs: dict[tuple[str, ...], tuple[float, str]] = {}
         self._supervisors: dict[Host, Process] = {}
         self.threads = ThreadPoolExecutor(_THREADS_MAX, initializer=self._enter_network)
         """These threads can connect to the hosts."""
@@ -113,23 +116,37 @@ class Hosts:
         with (self._logs / "transcript.log").open("a") as transcript:
             transcript.write(f"{time.strftime('%T')} {text}\n")
 
+    def report(self, text: str) -> None:
+        """Print a line of progress, and add it to the transcript."""
+        self.log(text)
+        print(time.strftime("%T"), text, file=sys.stderr, flush=True)
+
     def dray(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run `dray` on the workstation."""
         return self.run([*self.machines.program, *arguments])
 
     def query(self, *arguments: str) -> Any:
-        """Return the JSON that a command of dray prints; None if it prints none."""
-        return json.loads(self.dray(*arguments, "--format", "json").stdout or "null")
+        """Return the JSON that a command of dray prints; None if it prints none.
+
+        Threads share one run of the command, if it has begun after each of them asked.
+        """
+        asked_at_s = time.monotonic()
+        with self._query_lock:
+            began_at_s, output = self._query_outputs.get(arguments, (0.0, ""))
+            if began_at_s < asked_at_s:
+                began_at_s = time.monotonic()
+                output = self.dray(*arguments, "--format", "json").stdout
+                self._query_outputs[arguments] = (began_at_s, output)
+        return json.loads(output or "null")
 
     def form_cluster(self, archives: Sequence[Path]) -> None:
         """Load the images, and then run `dray init` and `dray join`, which refuse a busy engine."""
-
-        def load_images(host: Host) -> None:
-            host.docker.api.timeout = COMMAND_TIMEOUT_S
-            for archive in archives:
-                host.load_images(archive)
-
-        self.in_parallel(load_images, self.lab.hosts)
+        _load_images(self.compose_server, archives)
+        if self.compose_server.docker.info()["Driver"] == "overlay2":
+            self.in_parallel(lambda node: _link_images(self.compose_server, node), self.nodes)
+        else:
+            self.in_parallel(lambda node: _load_images(node, archives), self.nodes)
+        self.log("the images are loaded")
         for node in self.nodes:
             self._start_daemons(node)
         managers = 1 if self.only_manager else NODES
@@ -173,6 +190,21 @@ class Hosts:
         for node in self.nodes:
             if (source := node.outside_path("/var/lib/dray/log")).exists():
                 shutil.copytree(source, self._logs / node.name)
+
+
+def _load_images(host: Host, archives: Sequence[Path]) -> None:
+    host.docker.api.timeout = COMMAND_TIMEOUT_S
+    for archive in archives:
+        host.load_images(archive)
+
+
+def _link_images(source: Host, target: Host) -> None:
+    """Give an unused engine the images of another. Layers never change, so they share the files."""
+    old, new = (host.outside_path("/var/lib/docker") for host in (source, target))
+    target.stop_engine()
+    run(["cp", "-a", old / "image", new])
+    run(["cp", "-a", "--link", "--force", old / "overlay2", new], timeout_s=COMMAND_TIMEOUT_S)
+    target.start_engine()
 
 
 @contextlib.contextmanager

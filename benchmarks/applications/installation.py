@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -23,11 +23,11 @@ from benchmarks.applications.checks import Outcome, StatusSample
 from benchmarks.applications.hosts import Checkout, Hosts
 from tests.e2e.docker_compose import PROGRAM as COMPOSE
 from tests.lab import Host
-from tests.lab.errors import LabError
 
 SERVER_DIRECTORY: Final = Path("/var/lib/sites")
 WRITE_INTERVAL_S: Final = 2.0
-SET_UP_TIMEOUT_S: Final = 600.0
+_WRITE_INTERVAL_MAX_S: Final = 10.0
+_PAUSE_PER_WRITE_TIME: Final = 10  # so that slow writes do not saturate the machine
 _OUTPUT_CHARACTERS_MAX: Final = 600
 
 
@@ -124,11 +124,8 @@ class Installation:
     def install(self) -> None:
         """Deploy the project for the first time, and complete the application's set-up."""
         self.check_out(self.checkout)
-        is_up = self.up()
-        error = self._retry(self.driver.set_up, SET_UP_TIMEOUT_S if is_up else 0)
-        error = error or self._retry(self.driver.check, SET_UP_TIMEOUT_S if is_up else 0)
-        if error and not self.is_dray:
-            raise LabError(f"{self.name} does not start under Compose: {error!r}")
+        self.up()
+        self._require([self.driver.set_up, self.driver.check], 2 * self._timeout_s)
 
     def list_containers(self) -> set[Container]:
         """Ask the engines for the project's running containers."""
@@ -165,6 +162,12 @@ class Installation:
         self._hosts.poll(succeeds, timeout_s)
         return error
 
+    def _require(self, requests: Sequence[Callable[[], object]], timeout_s: float) -> None:
+        """Record the first request that keeps failing. After that, the step waits for no other."""
+        for request in requests:
+            if not self.outcome.error and (error := self._retry(request, timeout_s)):
+                self.outcome.error = repr(error)
+
     def wait_until_working(self, timeout_s: float) -> bool:
         """Return whether the application works within this time."""
         return self._retry(self.driver.check, timeout_s) is None
@@ -180,14 +183,17 @@ class Installation:
 
     def write(self) -> str:
         """Write one record, and return its key; empty if the application accepts none."""
-        error = self._retry(self._write_once, self._timeout_s)
-        return "" if error else next(reversed(self._acknowledged))
+        self._require([self._write_once], self._timeout_s)
+        return "" if self.outcome.error else next(reversed(self._acknowledged))
 
     def write_until(self, done: threading.Event) -> None:
         """Keep writing, as the application's users do during a step."""
-        while not done.wait(WRITE_INTERVAL_S):
+        pause_s = WRITE_INTERVAL_S
+        while not done.wait(min(max(pause_s, WRITE_INTERVAL_S), _WRITE_INTERVAL_MAX_S)):
+            began_at_s = time.monotonic()
             error = self._attempt(self._write_once)
-            if isinstance(getattr(error, "reason", error), ConnectionRefusedError):
+            pause_s = 0 if error else _PAUSE_PER_WRITE_TIME * (time.monotonic() - began_at_s)
+            if isinstance(error, ConnectionRefusedError):
                 self.outcome.refused_connections += 1
 
     def forget(self, key: str) -> bool:
@@ -207,12 +213,22 @@ class Installation:
 
         return "" if self._retry(enqueue, self._timeout_s) else keys[-1]
 
-    def _wait_for_job(self, driver: QueueDriver, key: str) -> bool:
+    def _wait_for_job(self, key: str, timeout_s: float) -> bool:
         def require_done() -> None:
-            if not driver.is_done(key):
+            assert isinstance(self.driver, QueueDriver)
+            if not self.driver.is_done(key):
                 raise BadResponse(f"job {key} is not done")
 
-        return self._retry(require_done, self._timeout_s) is None
+        return self._retry(require_done, timeout_s) is None
+
+    def run_job(self) -> bool:
+        """Queue a job if the application has workers, and return whether they complete it."""
+        if not isinstance(self.driver, QueueDriver) or self.outcome.error:
+            return False
+        key = self._enqueue(self.driver)
+        is_done = bool(key) and self._wait_for_job(key, self._timeout_s)
+        self.outcome.is_new_job_stuck |= not is_done
+        return is_done
 
     # --- observations ---
 
@@ -224,22 +240,17 @@ class Installation:
 
     def use(self) -> None:
         """Queue a job and write a record, which the step must not lose."""
-        if isinstance(self.driver, QueueDriver):
+        if isinstance(self.driver, QueueDriver) and not self.outcome.error:
             self._earlier_job = self._enqueue(self.driver)
         self.write()
 
     def end_step(self) -> None:
         """Wait until the application works, and complete the outcome."""
-        for request in (self.driver.check, self._write_once, self._read_back):
-            if error := self._retry(request, self._timeout_s):
-                self.outcome.error = repr(error)
-                break
-        if isinstance(self.driver, QueueDriver) and not self.outcome.error:
-            job = self._enqueue(self.driver)
-            if not job or not self._wait_for_job(self.driver, job):
-                self.outcome.is_new_job_stuck = True
-            elif self._earlier_job and not self._wait_for_job(self.driver, self._earlier_job):
-                self.outcome.is_earlier_job_lost = True
+        self._require([self.driver.check, self._write_once, self._read_back], self._timeout_s)
+        if self.run_job() and self._earlier_job:
+            # The workers have just completed a later job, so this one cannot take long.
+            is_done = self._wait_for_job(self._earlier_job, self._timeout_s / 4)
+            self.outcome.is_earlier_job_lost = not is_done
         if self.is_dray:
             self.sample_status()
         stopped = self._earlier_containers - self.list_containers()

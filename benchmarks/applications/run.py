@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -45,7 +43,7 @@ def run_steps(
         LabError: The lab has failed, or an application could not take part in all steps.
     """
     archives = [path for application in applications for path in application.build_images()]
-    abandoned = []
+    errors = []
     with create_hosts(list(dict.fromkeys(archives)), logs, settings) as hosts:
         installations = [
             Installation(application, hosts, server, timeout_s)
@@ -54,11 +52,11 @@ def run_steps(
         ]
         for number, step in enumerate(steps, start=1):
             for name in _repair(hosts, installations):
-                abandoned.append(f"{name} could not be repaired after step {number - 1}")
+                errors.append(f"{name} could not be repaired after step {number - 1}")
                 installations = [other for other in installations if other.name != name]
             if not installations:
                 break
-            _report(hosts, f"step {number} of {len(steps)}: {step}")
+            hosts.report(f"step {number} of {len(steps)}: {step}")
             for installation in installations:
                 installation.begin_step(number)
             Operator(hosts, installations, step, f"{seed}-{number}", timeout_s).perform()
@@ -66,9 +64,12 @@ def run_steps(
             for compose, dray in zip(installations[::2], installations[1::2], strict=True):
                 findings = compare(step.kind, compose.outcome, dray.outcome)
                 _report_findings(hosts, compose, findings)
+                if number == 1 and compose.outcome.error:  # its image or its driver is broken
+                    errors.append(f"{compose.name} does not start under Compose")
+                    installations = [other for other in installations if other.name != dray.name]
                 yield Result(number, step, dray.name, len(dray.outcome.kept), findings)
-    if abandoned:
-        raise LabError("; ".join(abandoned))
+    if errors:
+        raise LabError("; ".join(errors))
 
 
 def _repair(hosts: Hosts, installations: Sequence[Installation]) -> set[str]:
@@ -77,19 +78,16 @@ def _repair(hosts: Hosts, installations: Sequence[Installation]) -> set[str]:
     return {installation.name for installation, is_working in results if not is_working}
 
 
-def _report(hosts: Hosts, text: str) -> None:
-    hosts.log(text)
-    print(time.strftime("%T"), text, file=sys.stderr, flush=True)
-
-
 def _report_findings(hosts: Hosts, compose: Installation, findings: Sequence[Finding]) -> None:
     for failure in filter(None, (compose.outcome.error, *compose.outcome.failed_commands)):
-        _report(hosts, f"  {compose.name} fails under Compose: {failure}")
+        hosts.report(f"  {compose.name} fails under Compose: {failure}")
+    if compose.outcome.error:  # for the transcript
+        compose.run("logs", "--tail", "30", may_fail=True)
     if compose.outcome.lost:
-        _report(hosts, f"  {compose.name} loses {len(compose.outcome.lost)} writes under Compose")
+        hosts.report(f"  {compose.name} loses {len(compose.outcome.lost)} writes under Compose")
     for finding in findings:
         verdict = "accepted" if finding.accepted else "FAULT"
-        _report(hosts, f"  {verdict}: {compose.name}: {finding.rule}: {finding.message}")
+        hosts.report(f"  {verdict}: {compose.name}: {finding.rule}: {finding.message}")
     if not all(finding.accepted for finding in findings):  # for the transcript
         hosts.dray("ps", "-a", "-p", compose.name)
         hosts.dray("events", "--tail", "100")

@@ -20,7 +20,7 @@ from tests.lab import Host
 from tests.lab.errors import LabError
 
 LINK_LOSS_S: Final = 20.0
-POWER_CUT_S: Final = 60.0  # longer than a failover takes
+POWER_CUT_S: Final = 45.0  # longer than dray waits before a failover
 MEMORY_PRESSURE_S: Final = 70.0  # longer than dray waits before it moves a task away
 BAD_RELEASE_S: Final = 40.0  # how long a release that fails stays deployed
 TEAMMATE_UIDS: Final = (501, 1001)  # as on a Mac, and in CI
@@ -99,7 +99,13 @@ class Operator:
         entry = self._choose([other for other in self._hosts.nodes if other is not node])
         for installation in self._under_dray:
             installation.driver.address = entry.address
-        self._hosts.log(f"the step affects {node.name}; users connect to {entry.name}")
+        services = sorted(
+            f"{installation.name}/{container.service}"
+            for installation in self._under_dray
+            for container in installation.list_containers()
+            if container.host is node
+        )
+        self._hosts.report(f"  {node.name} runs {' '.join(services)}; users go to {entry.name}")
         return node
 
     def _run_for_cluster(self, *arguments: str) -> None:
@@ -271,12 +277,12 @@ class Operator:
     def _power_cut(self) -> None:
         began_unix_s = time.time()
         affected = (self._choose_node(), self._hosts.compose_server)
+        protected = self._list_projects_that_survive(affected[0])
         affected[0].cut()
         cut_at_s = time.monotonic()
         self._hosts.in_parallel(Host.power_off, affected)
         affected[0].heal()
-        time.sleep(POWER_CUT_S)
-        self._for_dray(lambda target: target.wait_until_working(0) or target.sample_status())
+        self._for_dray(lambda target: self._observe_failover(target, target.name in protected))
         self._hosts.in_parallel(self._hosts.boot, affected)
         self._wait_for_cluster()
         events = self._hosts.query("events", "--tail", "1000") or ()
@@ -290,6 +296,30 @@ class Operator:
             ]
             installation.outcome.power_cut_at_s = cut_at_s
             installation.outcome.announced_loss_s = max(losses_s, default=None)
+
+    def _list_projects_that_survive(self, node: Host) -> set[str]:
+        """Return the projects whose volumes on this node can all fail over."""
+        if node.name == self._hosts.only_manager:
+            return set()
+        return {installation.name for installation in self._under_dray} - {
+            volume["project"]
+            for volume in self._hosts.query("volume", "ls") or ()
+            if volume["node"] == node.name and volume["used_by"] and not volume["is_stale"]
+            if not volume["replication"] or not self._is_protected(volume)
+        }
+
+    def _observe_failover(self, installation: Installation, is_expected: bool) -> None:
+        """Use an application while a node is off. The node's return would wake stuck clients."""
+        began_at_s = time.monotonic()
+        if installation.wait_until_working(POWER_CUT_S + (self._timeout_s if is_expected else 0)):
+            elapsed_s = time.monotonic() - began_at_s
+            self._hosts.report(f"  {installation.name} responds after {elapsed_s:.0f} s")
+            if is_expected and installation.run_job():
+                elapsed_s = time.monotonic() - began_at_s
+                self._hosts.report(f"  {installation.name} completes a job after {elapsed_s:.0f} s")
+        else:
+            installation.outcome.is_failover_missing = is_expected
+            installation.sample_status()
 
     def _link_loss(self) -> None:
         affected = (self._choose_node(), self._hosts.compose_server)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -51,12 +52,14 @@ POSTGRES: Final = Image(
     config={"StopSignal": "SIGINT"},
 )
 USERS: Final = "/admin/realms/master/users"
+TOKEN_REUSE_S: Final = 20
 
 
 class KeycloakDriver(HttpDriver):
     """Creates accounts as an administrator."""
 
     port = 8180
+    _login: tuple[str, float] | None = None
 
     def check(self) -> None:
         """Count the accounts, which Keycloak does not cache."""
@@ -75,8 +78,11 @@ class KeycloakDriver(HttpDriver):
         return {user["username"].removeprefix("user-") for user in users}.intersection(keys)
 
     def _log_in(self) -> None:
-        """Get a new token: one is valid for a minute, and only at the address that issued it."""
-        self.headers = {}
+        """Renew the token: it is valid for a minute, and only at the address that issued it."""
+        login = (self.address, time.monotonic() // TOKEN_REUSE_S)
+        if login == self._login:  # checking the password costs more CPU time than any request
+            return
+        self.headers, self._login = {}, None
         response = self.post_form(
             "/realms/master/protocol/openid-connect/token",
             grant_type="password",
@@ -86,6 +92,7 @@ class KeycloakDriver(HttpDriver):
         )
         token = parse_json(response)["access_token"]
         self.headers = {"Authorization": f"Bearer {token}"}
+        self._login = login
 
 
 APPLICATION: Final = Application(
