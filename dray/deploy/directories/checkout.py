@@ -196,13 +196,10 @@ class CheckoutDirectories:
         prefers_here = any(runs_on_this_host(cluster, service) for service in services)
         if here and has_content and not (pinned or prefers_here):
             prefers_here = volume.name not in cluster.stored_volumes and self._has_data(path)
-        # Other projects of this server may mean a path outside the project, even a missing one.
-        is_missing = self._files.read_source(path.path).kind is MountSourceKind.MISSING
         file = (self._files.read_source(path.path).files or {}).get("")
         is_empty_file = file is not None and not file.content  # as after `touch app.db`
         may_get_data = is_empty_file or not path.is_file
-        is_servers = bool(here) and may_get_data and (not is_missing or path.key[:3] == "../")
-        may_use_here = is_servers and all(map(_runs_anywhere, services))
+        may_use_here = bool(here) and may_get_data and all(map(_runs_anywhere, services))
         return DirectoryClaim(
             volume,
             path.path,

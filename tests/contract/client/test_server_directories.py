@@ -259,6 +259,15 @@ async def test_a_node_polls_only_once_it_has_a_directory(tmp_path, up, monkeypat
             await cancel_and_discard(loop)
 
 
+async def test_a_missing_directory_is_created_on_the_server(tmp_path, up):
+    """A fresh clone lacks `./data`, and the server's backup job expects the data there."""
+    async with two_nodes(tmp_path) as (rig, _):
+        await up(rig, "server/site", "./data:/data")
+        [pin] = rig.made.first.mirror.snapshot.volume_pins.values()
+        assert (pin.node_name, pin.host_path) == ("n1", str(tmp_path / "server/site/data"))
+        assert await asyncio.to_thread(os.path.isdir, pin.host_path)
+
+
 async def test_an_empty_file_of_a_server_is_used_there(tmp_path, up):
     """`touch app.db` is the usual way to prepare the mount of a database."""
     async with two_nodes(tmp_path) as (rig, _):
