@@ -203,12 +203,13 @@ class _Merge:
                 self._result.differing.append(new.path)
             return
         # Users create an empty file, such as acme.json, so that Docker mounts no directory there.
-        is_stand_in = new.content == EMPTY_DIGEST and (old is None or not old.size_bytes)
+        if new.content == EMPTY_DIGEST and (old is None or not old.size_bytes):
+            return
         is_database = new.flags & EntryFlag.DATA and present.content != EMPTY_DIGEST
-        if found.right and present.kind is new.kind and not (is_stand_in or is_database):
+        if found.right and present.kind is new.kind and not is_database:
             self._result.writes.append(adjusted)
             self._result.replaced.add(new.path)
-        elif self._is_edited(new) and not is_stand_in:
+        elif self._is_edited(new):
             self._result.conflicts.append(new.path)
         else:
             self._result.differing.append(new.path)

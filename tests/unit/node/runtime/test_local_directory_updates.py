@@ -141,7 +141,7 @@ def test_files_that_a_container_has_changed_or_removed_are_named_until_overwritt
     data = {"app.db": f"{SQLITE}rows", "sent.db": f"{SQLITE}rows"}
     write(rig.volume, {"changed": "container"} | data)
     (rig.volume / "removed").unlink()
-    assert rig.up().differing.paths == ("app.db", "changed", "removed")
+    assert rig.up().differing.paths == ("changed", "removed")
     rig.up(overwrite=[""])
     assert rig.up(overwrite=[""], sends_data=True).conflicts == ("sent.db",)
     assert read(rig.volume) == {"changed": "1", "removed": "2"} | data
