@@ -25,6 +25,7 @@ from dray.model import (
     EnvVar,
     FileMount,
     IngressRoute,
+    Mount,
     MountKind,
     PortProtocol,
     ProjectSpec,
@@ -509,6 +510,9 @@ def _format_value(value: Any) -> str:
             return _format_port(value)
         case IngressRoute():
             return _format_route(value)
+        case Mount(kind=MountKind.VOLUME | MountKind.BIND):
+            source = f"{value.source}:" if value.source else ""
+            text = f"{source}{value.target}{':ro' if value.read_only else ''}"
         case SetOptions():
             text = "false" if value.is_denied else value.name or "true"
             text += (
@@ -523,11 +527,20 @@ def _format_value(value: Any) -> str:
         case tuple():
             text = " ".join(_format_value(item) for item in value)
         case _ if dataclasses.is_dataclass(value):
-            fields = (getattr(value, model_field.name) for model_field in dataclasses.fields(value))
-            text = " ".join(shown for field in fields if (shown := _format_value(field)))
+            text = " ".join(filter(None, _format_fields(value)))
         case _:
             text = str(value)
     return text
+
+
+def _format_fields(record: Any) -> Iterator[str]:
+    """Yield a record's fields. Flags and numbers are named, and their defaults are left out."""
+    for field in dataclasses.fields(record):
+        value = getattr(record, field.name)
+        if not isinstance(value, int | float) or isinstance(value, enum.Enum):
+            yield _format_value(value)
+        elif value != field.default:
+            yield f"{field.name}={_format_value(value)}"
 
 
 def _format_route(route: IngressRoute) -> str:

@@ -59,6 +59,12 @@ def test_added_and_removed_services_are_detected() -> None:
         ({"image": "nginx:2"}, ServiceEffect.REPLACED, ["image: nginx → nginx:2"]),
         ({"environment": {"A": "1", "B": "3"}}, ServiceEffect.REPLACED, ["environment.B: 2 → 3"]),
         ({"environment": {"A": "1"}}, ServiceEffect.REPLACED, ["environment.B: 2 → not set"]),
+        ({"volumes": []}, ServiceEffect.REPLACED, ["volumes./data: data:/data → not set"]),
+        (
+            {"ulimits": {"nofile": {"soft": 1, "hard": 2}}},
+            ServiceEffect.REPLACED,
+            ["ulimits.nofile: not set → nofile soft=1 hard=2"],
+        ),
         ({"command": ["x"]}, ServiceEffect.REPLACED, ["command: not set → x"]),
         ({"privileged": True}, ServiceEffect.REPLACED, ["privileged: false → true"]),
         (
