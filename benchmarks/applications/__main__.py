@@ -13,6 +13,7 @@ import shutil
 import signal
 import sys
 import tempfile
+import traceback
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -130,6 +131,9 @@ def main() -> int:
             results.extend(run)  # keeps the results before an error
     except (LabError, Failed) as failure:
         error = str(failure)
+    except Exception as failure:  # noqa: BLE001 - a bug must not cost the findings so far
+        traceback.print_exc()
+        error = repr(failure)
     except KeyboardInterrupt:
         error = "the run was interrupted"
     verdict = summarize(arguments, results, error)

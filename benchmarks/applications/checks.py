@@ -83,6 +83,9 @@ class Outcome:
     is_directory_elsewhere: bool = False
     is_restore_ineffective: bool = False
     is_failover_missing: bool = False
+    is_pressure_unreported: bool = False
+    undrained: set[str] = field(default_factory=set)
+    """The services that stay on a drained node, although no data keeps them there."""
     samples: list[StatusSample] = field(default_factory=list)
     after_accepted_release: StatusSample | None = None
     """The state after a bad release for which `dray up` has exited with 0."""
@@ -95,7 +98,9 @@ def compare(kind: Kind, compose: Outcome, dray: Outcome) -> list[Finding]:
     findings = list(_check_reports(dray))
     findings += [Finding("not-ready", text) for text in dray.cluster_obstacles]
     if dray.is_failover_missing:
-        findings.append(Finding("no-failover", "its data is protected, yet it waits for its node"))
+        findings.append(Finding("not-moved", "it is protected, yet down while its node is off"))
+    if services := ", ".join(sorted(dray.undrained)):
+        findings.append(Finding("not-moved", f"the drained node still runs {services}"))
     if not compose.failed_commands:
         findings += [Finding("failed-command", text) for text in dray.failed_commands]
     if dray.error and not compose.error:
@@ -117,6 +122,8 @@ def _check_reports(dray: Outcome) -> Iterator[Finding]:
     if (sample := dray.after_accepted_release) and sample.error:
         message = f"`dray up` exited with 0, and the application fails: {sample.error}"
         yield Finding("false-success", message, accept(sample))
+    if dray.is_pressure_unreported:
+        yield Finding("wrong-status", "`dray node ls` does not show that a node is low on memory")
     if dray.is_restore_ineffective:
         yield Finding("false-success", "a write from after the backup has survived the restore")
 
@@ -138,6 +145,9 @@ def _check_data(compose: Outcome, dray: Outcome) -> Iterator[Finding]:
         if keys := [key for key in lost if _accept_loss(dray, dray.lost[key]) is accepted]:
             total = len(dray.kept) + len(dray.lost)
             message = f"{len(keys)} of {total} acknowledged writes are lost: {' '.join(keys[:8])}"
+            if dray.power_cut_at_s is not None:
+                age_s = dray.power_cut_at_s - min(dray.lost[key] for key in keys)
+                message += f"; the first was acknowledged {age_s:.1f} s before the power cut"
             yield Finding("lost-write", message, accepted)
     if dray.is_directory_stale and not compose.is_directory_stale:
         accepted = Difference.DIRECTORY_ELSEWHERE if dray.is_directory_elsewhere else None

@@ -82,11 +82,13 @@ class Hosts:
         """Call a function for all items at once, in the lab's network."""
         return list(self.threads.map(call, items))
 
-    def poll(self, condition: Callable[[], object], timeout_s: float) -> bool:
+    def poll(
+        self, condition: Callable[[], object], timeout_s: float, interval_s: float = POLL_INTERVAL_S
+    ) -> bool:
         """Return whether a condition becomes true in time."""
         deadline_s = time.monotonic() + timeout_s
         while not condition():
-            if self.is_closing.wait(POLL_INTERVAL_S):
+            if self.is_closing.wait(interval_s):
                 raise LabError("the run was interrupted")
             if time.monotonic() > deadline_s:
                 return bool(condition())

@@ -251,8 +251,6 @@ class Installation:
             # The workers have just completed a later job, so this one cannot take long.
             is_done = self._wait_for_job(self._earlier_job, self._timeout_s / 4)
             self.outcome.is_earlier_job_lost = not is_done
-        if self.is_dray:
-            self.sample_status()
         stopped = self._earlier_containers - self.list_containers()
         self.outcome.restarted = {container.service for container in stopped}
 

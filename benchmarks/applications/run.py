@@ -61,6 +61,7 @@ def run_steps(
                 installation.begin_step(number)
             Operator(hosts, installations, step, f"{seed}-{number}", timeout_s).perform()
             hosts.in_parallel(Installation.end_step, installations)
+            hosts.in_parallel(Installation.sample_status, installations[1::2])
             for compose, dray in zip(installations[::2], installations[1::2], strict=True):
                 findings = compare(step.kind, compose.outcome, dray.outcome)
                 _report_findings(hosts, compose, findings)

@@ -21,8 +21,9 @@ from tests.lab.errors import LabError
 
 LINK_LOSS_S: Final = 20.0
 POWER_CUT_S: Final = 45.0  # longer than dray waits before a failover
-MEMORY_PRESSURE_S: Final = 70.0  # longer than dray waits before it moves a task away
-BAD_RELEASE_S: Final = 40.0  # how long a release that fails stays deployed
+MEMORY_PRESSURE_S: Final = 30.0  # after the node has reported it, so that dray can move a task away
+CLUSTER_POLL_INTERVAL_S: Final = 4.0  # each poll starts two commands
+BAD_RELEASE_S: Final = 40.0  # a release that fails stays deployed for at least this long
 TEAMMATE_UIDS: Final = (501, 1001)  # as on a Mac, and in CI
 BACKUP_TARGET: Final = "offsite"
 # 8 % are available, which is low, but the kernel kills nothing.
@@ -141,7 +142,7 @@ class Operator:
             ]
             return not obstacles
 
-        if not self._hosts.poll(is_ready, 2 * self._timeout_s):
+        if not self._hosts.poll(is_ready, 2 * self._timeout_s, CLUSTER_POLL_INTERVAL_S):
             for installation in self._under_dray:
                 installation.outcome.cluster_obstacles = obstacles
 
@@ -176,9 +177,11 @@ class Operator:
             edit = self._choose(installation.application.bad_releases)
             self._hosts.log(f"{installation.name} gets the bad release {edit}")
             installation.edit(edit)
+            began_at_s = time.monotonic()
             is_accepted = installation.up(may_fail=True)
             released = installation.list_containers()
-            is_working = installation.wait_until_working(BAD_RELEASE_S)
+            remaining_s = began_at_s + BAD_RELEASE_S - time.monotonic()
+            is_working = installation.wait_until_working(remaining_s)
             # If the old release serves, `dray status` is right to report the failed one.
             if installation.is_dray and not is_working:
                 sample = installation.sample_status(released)
@@ -244,7 +247,8 @@ class Operator:
             tracked = set(copies.rglob("*"))
             source = f"{installation.name}/./{directory}:/."
             installation.run("volume", "cp", source, directory, checkout=checkout)
-            installation.up(checkout=checkout)
+            # dray refuses a copy of a file that the application has changed since.
+            installation.up(checkout=checkout, may_fail=True)
             for path in set(copies.rglob("*")) - tracked:
                 if not path.is_dir():
                     path.unlink()
@@ -277,12 +281,13 @@ class Operator:
     def _power_cut(self) -> None:
         began_unix_s = time.time()
         affected = (self._choose_node(), self._hosts.compose_server)
-        protected = self._list_projects_that_survive(affected[0])
+        keeps_leader = affected[0].name != self._hosts.only_manager
+        movable = self._list_movable_projects(affected[0]) if keeps_leader else set()
         affected[0].cut()
         cut_at_s = time.monotonic()
         self._hosts.in_parallel(Host.power_off, affected)
         affected[0].heal()
-        self._for_dray(lambda target: self._observe_failover(target, target.name in protected))
+        self._for_dray(lambda target: self._observe_failover(target, target.name in movable))
         self._hosts.in_parallel(self._hosts.boot, affected)
         self._wait_for_cluster()
         events = self._hosts.query("events", "--tail", "1000") or ()
@@ -297,16 +302,12 @@ class Operator:
             installation.outcome.power_cut_at_s = cut_at_s
             installation.outcome.announced_loss_s = max(losses_s, default=None)
 
-    def _list_projects_that_survive(self, node: Host) -> set[str]:
-        """Return the projects whose volumes on this node can all fail over."""
-        if node.name == self._hosts.only_manager:
-            return set()
-        return {installation.name for installation in self._under_dray} - {
-            volume["project"]
-            for volume in self._hosts.query("volume", "ls") or ()
-            if volume["node"] == node.name and volume["used_by"] and not volume["is_stale"]
-            if not volume["replication"] or not self._is_protected(volume)
-        }
+    def _list_movable_projects(self, node: Host) -> set[str]:
+        """Return the projects that are protected, or have no volume on this node."""
+        volumes = self._hosts.query("volume", "ls") or ()
+        protected = {volume["project"] for volume in volumes if volume["replication"]}
+        tied = {volume["project"] for volume in volumes if volume["node"] == node.name} - protected
+        return {installation.name for installation in self._under_dray} - tied
 
     def _observe_failover(self, installation: Installation, is_expected: bool) -> None:
         """Use an application while a node is off. The node's return would wake stuck clients."""
@@ -337,9 +338,14 @@ class Operator:
 
     def _drain(self) -> None:
         node = self._choose_node()
+        movable = self._list_movable_projects(node)
         result = self._hosts.dray("node", "drain", "--wait", node.name)
-        if result.returncode != 1:  # which says that data keeps a service on the node
-            self._for_dray(lambda target: target.expect_success("node drain", result))
+        for installation in self._under_dray:
+            if result.returncode != 1:  # which says why the node cannot be switched off
+                installation.expect_success("node drain", result)
+            if installation.name in movable or not result.returncode:
+                containers = installation.list_containers()
+                installation.outcome.undrained = {c.service for c in containers if c.host is node}
         self._run_for_cluster("node", "activate", node.name)
         self._wait_for_cluster()
 
@@ -352,7 +358,16 @@ class Operator:
         lines = [f"{name}: {size_kb} kB\n" for name, size_kb in _LOW_MEMORY_KB.items()]
         node.outside_path("/run/meminfo").write_text("".join(lines))
         node.exec(["mount", "--bind", "/run/meminfo", "/proc/meminfo"])
-        time.sleep(MEMORY_PRESSURE_S)
+
+        def is_reported() -> bool:
+            nodes = self._hosts.query("node", "ls") or ()
+            return any("memory_pressure" in listed["faults"] for listed in nodes)
+
+        if self._hosts.poll(is_reported, self._timeout_s, CLUSTER_POLL_INTERVAL_S):
+            time.sleep(MEMORY_PRESSURE_S)
+        else:
+            for installation in self._under_dray:
+                installation.outcome.is_pressure_unreported = True
         node.exec(["umount", "--lazy", "/proc/meminfo"])
         self._wait_for_cluster()
 

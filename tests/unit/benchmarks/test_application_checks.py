@@ -97,7 +97,10 @@ def test_command_must_have_its_effect():
     restore = Outcome(is_restore_ineffective=True)
     assert judge(Kind.BACKUP_AND_RESTORE, restore) == [("false-success", None)]
     assert judge(Kind.PROTECT, Outcome(cluster_obstacles=["no replica"])) == [("not-ready", None)]
-    assert judge(Kind.POWER_CUT, Outcome(is_failover_missing=True)) == [("no-failover", None)]
+    assert judge(Kind.POWER_CUT, Outcome(is_failover_missing=True)) == [("not-moved", None)]
+    assert judge(Kind.DRAIN, Outcome(undrained={"db"})) == [("not-moved", None)]
+    pressure = Outcome(is_pressure_unreported=True)
+    assert judge(Kind.MEMORY_PRESSURE, pressure) == [("wrong-status", None)]
 
 
 def test_twenty_steps_have_every_kind_and_can_be_repeated_from_their_text():
