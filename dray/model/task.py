@@ -176,7 +176,7 @@ class ExpectedPorts:
         used: Those of `listening` that had connections lately, ascending.
         has_slow_successor: A new task is slow to start beside an old one, so nodes watch whether
             the old one still answers.
-        counts_unanswered: An update is under suspicion, so nodes report `TaskPorts.unanswered`.
+        counts_unanswered: A new release has yet to answer, so nodes report `TaskPorts.unanswered`.
     """
 
     listening: tuple[int, ...] = ()

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 STALL_TIMEOUT_S: Final = 20.0
-_UNANSWERED_AFTER_S: Final = 10.0
+_UNANSWERED_AFTER_S: Final = 2.0  # well within the default `monitor`
 _PILE_UP_MIN: Final = 3  # fewer unanswered requests may be long polls or exports
 _WATCH_DELAY_MAX_S: Final = 15.0  # from the start of a successor until the watch begins
 

@@ -53,7 +53,7 @@ BAD: Final = {
     "hangs-while-loading": Scenario("gunicorn", {"LOAD_S": 100_000}, has_visitors=False),
     "hangs-on-requests": Scenario("node", {"HANG": 1}),
     "hangs-patient-clients": Scenario("node", {"HANG": 1}, patience_s=60),
-    "hangs-no-timeout": Scenario("node", {"HANG": 1}, patience_s=3_600),
+    "hangs-no-timeout": Scenario("node", {"HANG": 1}, requests_per_s=1, patience_s=3_600),
     "quiet-site-fails": Scenario("node", {"ERROR_PERCENT": 100}, requests_per_s=0.25),
     "wrong-password": Scenario(
         "gunicorn", {"PASSWORD": "wrong"}, {"PASSWORD": "secret", "QUERY": "select 1"}

@@ -771,7 +771,7 @@ class ExpectedPorts(_message.Message):
     has_slow_successor: _builtins.bool
     """Whether a new task is slow to start beside an old one, which it may keep from answering."""
     counts_unanswered: _builtins.bool
-    """Whether an update is under suspicion, so that nodes report `TaskPorts.unanswered`."""
+    """Whether a new release has yet to answer, so that nodes report `TaskPorts.unanswered`."""
     @_builtins.property
     def listening(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The ports that all its servers listened on, ascending; at most 64."""

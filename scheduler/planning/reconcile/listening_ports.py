@@ -27,7 +27,7 @@ from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import has_elapsed
-from dray.scheduler.planning.reconcile.release_review import has_slow_successor, is_under_suspicion
+from dray.scheduler.planning.reconcile.release_review import awaits_responses, has_slow_successor
 from dray.scheduler.planning.reconcile.updates import UNFINISHED_ROLLOUT_STATES
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.store.core.revisions import find_last_equivalent
@@ -62,7 +62,7 @@ def update_ports_verdict(context: PlanningContext, key: ServiceKey) -> Iterator[
         expected = replace(
             verdict.expected,
             has_slow_successor=has_slow_successor(context, key),
-            counts_unanswered=is_under_suspicion(context, key),
+            counts_unanswered=awaits_responses(context, key),
         )
         verdict = replace(verdict, expected=expected)
         if verdict != stored:

@@ -114,11 +114,13 @@ def has_slow_successor(context: PlanningContext, key: ServiceKey) -> bool:
     )
 
 
-def is_under_suspicion(context: PlanningContext, key: ServiceKey) -> bool:
-    """Return whether an update waits because its requests may fail or hang."""
+def awaits_responses(context: PlanningContext, key: ServiceKey) -> bool:
+    """Return whether a new release has answered no request yet, or is under suspicion."""
     verdict = context.snapshot.rollouts.get(key)
-    comparison = verdict.comparison if verdict and _is_reviewed(context, verdict) else None
-    return comparison is not None and bool(comparison.suspected_unix_s)
+    if verdict is None or verdict.comparison is None or not _is_reviewed(context, verdict):
+        return False
+    has_answered = _count_requests(context, verdict).new.requests > verdict.comparison.new_requests
+    return bool(verdict.comparison.suspected_unix_s) or not has_answered
 
 
 def _is_reviewed(context: PlanningContext, verdict: RolloutVerdict | None) -> bool:

@@ -85,7 +85,7 @@ def advance_comparison(
         return _judge_sample(state, traffic, old, new, now_unix_s)
     if _compute_rate(new) - _compute_rate(old) >= _EXCESS_MIN:
         return _begin_sample(replace(state, suspected_unix_s=now_unix_s), traffic, now_unix_s)
-    may_hang = has_visitors and not new.requests
+    may_hang = (has_visitors or traffic.new_unanswered > 0) and not new.requests
     if may_hang and traffic.served_s >= SILENCE_TIMEOUT_S:
         # The sample will show whether the visitors are waiting or have left.
         return _begin_sample(replace(state, suspected_unix_s=now_unix_s), traffic, now_unix_s)

@@ -108,3 +108,10 @@ def test_waiting_requests_fail_a_release_if_only_it_has_them(
         is_old_serving=is_old_serving,
     )
     assert bool(step.failure) is has_failed
+
+
+@pytest.mark.parametrize("unanswered", [0, 1])
+def test_a_waiting_request_holds_an_update_although_the_proxies_have_counted_none(unanswered):
+    """Their counts may be late, or the new task started between two visits."""
+    traffic = RevisionTraffic(RequestCounts(), RequestCounts(), 5, True, new_unanswered=unanswered)
+    assert advance_comparison(begin_comparison(traffic), traffic, 5).is_pending is bool(unanswered)
