@@ -16,7 +16,8 @@ UNUSED = {"rich", "pygments"}  # structlog would load them
     ("server", "without"),
     [
         ("dray.node.server", {"cryptography.x509", "numpy"}),  # a certificate is read once
-        ("dray.scheduler.server", {"numpy"}),  # only the leader plans
+        # Only the leader plans, and a worker process calls DNS providers.
+        ("dray.scheduler.server", {"numpy", "botocore", "hcloud", "dns"}),
         ("dray.node.dns.child", {"cryptography", "google.protobuf", "grpc", "psutil", "pydantic"}),
     ],
 )
