@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -14,7 +15,6 @@ from dray.errors import DrayError
 from dray.model import NodeCondition
 from dray.scheduler.application.feature import LeadingDaemon
 from dray.scheduler.commands.event_commit import commit_with_events
-from dray.scheduler.features.ingress.dns.keeper import DnsKeeper
 from dray.scheduler.features.ingress.entry.command import HolderCommand
 from dray.scheduler.features.ingress.entry.core.candidates import assess_nodes
 from dray.scheduler.features.ingress.entry.core.decision import EntryPlanner
@@ -40,7 +40,10 @@ BALANCER_GRACE_S: Final = 15.0  # also for a load balancer's failing checks
 class EntryLoop:
     """Keeps the decision current during one term."""
 
-    def __init__(self, daemon: LeadingDaemon) -> None:
+    def __init__(
+        self, daemon: LeadingDaemon, may_dns_lead_to: Callable[[Collection[str]], bool]
+    ) -> None:
+        self._may_dns_lead_to = may_dns_lead_to
         self._daemon = daemon
         self._environment = daemon.app.environment
         self._planner = EntryPlanner()
@@ -98,7 +101,7 @@ class EntryLoop:
         """Return what still sends clients to a withdrawn node; empty: nothing does."""
         # Nodes behind one router share a public address, which stays in the records.
         own = set(leaving.addresses).difference(*(other.addresses for other in decision.nodes))
-        if self._daemon.app.get(DnsKeeper).may_lead_to(own):
+        if self._may_dns_lead_to(own):
             return "DNS records or caches may still lead to it; see `dray ingress dns ls`"
         node = observed.nodes.get(leaving.node_id)
         if self._command and leaving.node_id in self._command.possible_holders:
