@@ -27,6 +27,7 @@ EXAMPLES = {
     "dray ingress enable --email ops@example.com": "serve HTTPS with Let's Encrypt",
     "dray ingress status": "check which host names have a certificate",
     "dray ingress address add 192.0.2.10": "keep this address on a node that serves",
+    "dray ingress dns ls": "show the DNS records that dray keeps",
     "dray ingress renew": "retry failed certificate orders now",
     "dray ingress renew shop.example.com": "replace a valid certificate",
     "dray ingress root-cert > ca.pem": "save the CA of internal host names",

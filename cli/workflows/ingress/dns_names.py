@@ -27,27 +27,31 @@ _RETRY_HINT: Final = "dray keeps retrying; see `dray ingress dns ls`"
 def add_dns_action(actions: Any) -> None:
     """Add `dns` to the actions of `dray ingress`."""
     parser = actions.add_parser("dns", help="keep DNS names pointed at the nodes that work")
-    verbs = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="dns_action", required=True
+    parser.add_argument(
+        "dns_action",
+        choices=("add", "ls", "rm"),
+        metavar="add|ls|rm",
+        help="hand names over or change their settings, list them, or take them back",
     )
-    add = verbs.add_parser("add", help="hand names over, or change their settings")
-    add.add_argument("names", nargs="+", metavar="NAME", help="a name or wildcard, all in one zone")
-    add.add_argument("--zone", default="", help="such as example.com (default: a known zone)")
-    add.add_argument(
+    parser.add_argument("names", nargs="*", metavar="NAME", help="a name or a wildcard")
+    parser.add_argument(
+        "--zone", default="", help="that of all names, such as example.com (default: a known zone)"
+    )
+    parser.add_argument(
         "--provider",
         choices=("cloudflare", "hetzner", "rfc2136", "route53"),
         help="who hosts the zone (default: as before)",
     )
-    add.add_argument(
+    parser.add_argument(
         "--server", default="", help="HOST[:PORT] for rfc2136; otherwise another URL of the API"
     )
-    add.add_argument(
+    parser.add_argument(
         "--credentials-file",
         metavar="FILE",
         help="an API token, KEY_ID:SECRET for route53, or ALGORITHM:KEY_NAME:SECRET for rfc2136; "
         "-: standard input (default: as before)",
     )
-    records = add.add_mutually_exclusive_group()
+    records = parser.add_mutually_exclusive_group()
     records.add_argument(
         "--ttl",
         type=parse_duration_s,
@@ -59,18 +63,20 @@ def add_dns_action(actions: Any) -> None:
         action="store_true",
         help="leave a wildcard's addresses alone, and only obtain its certificate",
     )
-    add.add_argument("--dry-run", action="store_true", help="only show the plan")
-    add.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
-    add_wait_flags(add)
-    add_format_flag(verbs.add_parser("ls", help="list the names and their addresses"))
-    remove = verbs.add_parser("rm", help="take names back; their records stay as they are")
-    remove.add_argument("names", nargs="+", metavar="NAME", help="a name that was handed over")
+    parser.add_argument("--dry-run", action="store_true", help="only show the plan")
+    parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
+    add_wait_flags(parser)
+    add_format_flag(parser)
 
 
 def run_dns_action(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
     from dray.cli.views.dns_names import DnsNamesView
 
+    if bool(args.names) == (args.dns_action == "ls"):
+        raise UsageError("`add` and `rm` need names, and `ls` takes none")
+    if args.dry_run and args.dns_action != "add":
+        raise UsageError("--dry-run is only for `add`")
     if args.dns_action == "add":
         _add_names(args, context)
     elif args.dns_action == "ls":
