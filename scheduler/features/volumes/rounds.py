@@ -9,6 +9,7 @@ Between taking a database's snapshot and sending it, a round runs those of the p
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -35,6 +36,7 @@ from dray.utils.backoff import Backoff
 RETRY_BACKOFF: Final = Backoff(first_s=2.0, max_s=2_048.0)
 RETRY_INTERVAL_MAX_S: Final = 300.0
 CHECK_INTERVAL_MIN_S: Final = 4.0  # a replica that would be due sooner gets its snapshot at once
+FIRST_ROUND_DELAY_S: Final = 4.0  # after a move or a failover
 SHUTDOWN_INTERVAL_S: Final = 1.0
 SHUTDOWN_FAILURES_MAX: Final = 3  # fewer than it takes to replace a holder
 FILES_POLL_INTERVAL_S: Final = 0.05
@@ -47,11 +49,20 @@ def find_due_time(view: ReplicationView, group: VolumeGroup, holder: HolderHealt
     Rounds follow each other while the group's host shuts down. One sends the last writes, and the
     next shows the node, by its parent, that they have arrived.
     """
-    if not _is_shutting_down(view, group) or holder.failures >= SHUTDOWN_FAILURES_MAX:
+    is_shutting_down = _is_shutting_down(view, group)
+    if holder.taken_at_s is None and not is_shutting_down and _was_just_promoted(view, group):
+        return math.inf  # a first copy would slow down the start that clients are waiting for
+    if not is_shutting_down or holder.failures >= SHUTDOWN_FAILURES_MAX:
         return holder.due_at_s
     if holder.taken_at_s is None:
         return 0.0
     return min(holder.due_at_s, holder.taken_at_s + SHUTDOWN_INTERVAL_S)
+
+
+def _was_just_promoted(view: ReplicationView, group: VolumeGroup) -> bool:
+    volume = group.volumes[0]
+    age_s = view.now_unix_s - volume.pin.since_unix_s
+    return bool(volume.state.promotions) and 0 <= age_s < FIRST_ROUND_DELAY_S
 
 
 def _is_shutting_down(view: ReplicationView, group: VolumeGroup) -> bool:
@@ -150,6 +161,8 @@ class _Round:
                 plan.volume.pin, find_in_report(on_holder, plan.volume.pin.volume)
             ):
                 await self._holder.execute(command)
+            if plan.volume.pin.is_held:
+                continue  # its services are down for this round, so a later one prunes
             prune = ReplicaCommand(ReplicaAction.PRUNE, (plan.volume.for_node,))
             if plan.obsolete_on_source:
                 await self._source.execute(replace(prune, remove_ids=plan.obsolete_on_source))

@@ -10,13 +10,15 @@ from dray.model import Availability
 from dray.scheduler.features.reboots.core.machine import RebootFacts, order_nodes
 from dray.scheduler.features.upgrades.core.facts import NodeFacts
 from dray.scheduler.features.volumes.core.handovers import choose_destinations
+from dray.scheduler.features.volumes.core.health import HolderHealth
 from dray.scheduler.features.volumes.core.leases import choose_witnesses
 from dray.scheduler.features.volumes.core.operations import Step, enter_step, with_operation
+from dray.scheduler.features.volumes.rounds import find_due_time
 from dray.scheduler.planning.reconcile import reconcile
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node, with_copy_generation
 from dray.scheduler.planning.reconcile.data.handovers import follows_handover
 from dray.scheduler.planning.replication.groups import list_groups
-from dray.scheduler.store.core.volume_records import VolumeOperation
+from dray.scheduler.store.core.volume_records import ReplicaPromotion, VolumeOperation
 from dray.views import Reboot, RebootPhase, StoredVolume
 from tests.support.builders import CountingIds, a_service, a_slot, a_task, an_id
 from tests.unit.scheduler.features.volumes.builders import (
@@ -34,6 +36,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     service,
     with_managers,
     with_record,
+    with_state,
     with_store,
 )
 
@@ -153,3 +156,10 @@ def test_a_cache_stops_waiting_for_its_node_when_the_database_fails_over(moved_a
     snapshot = replace(view.snapshot, volume_pins={DATA: pin})
     plan = reconcile(snapshot, view.observed, NOW_S, CountingIds())
     assert any(action.slot == task.slot for action in plan.actions) is is_replaced
+
+
+@pytest.mark.parametrize(("now_s", "is_due"), [(6.0, False), (9.0, True), (1.0, True)])
+def test_a_new_replica_waits_briefly_for_the_services_to_start(now_s, is_due):
+    """The volume was promoted at 5 s. A clock that was set back delays nothing."""
+    view = replace(with_state(protected(), promotions=(ReplicaPromotion(),)), now_unix_s=now_s)
+    assert (find_due_time(view, group_of(view), HolderHealth()) == 0) is is_due
