@@ -47,6 +47,8 @@ async def collect_ingress_warnings(
     resolved = await asyncio.to_thread(resolve_host_names, public_hosts) if public_hosts else {}
     infos = [node.info for node in (await client.list_nodes()).nodes] if resolved else []
     node_addresses = {info.advertise_address for info in infos if info is not None}
+    if node_addresses and (await client.get_ingress()).entry_nodes:
+        node_addresses = set()  # a floating address or a load balancer is no node's address
     return [(hosts[host], reason) for host, reason in find_dns_problems(resolved, node_addresses)]
 
 
