@@ -34,7 +34,7 @@ from dray.views import EntryConfig, EntryDecision, EntryNode
 
 POLL_INTERVAL_S: Final = 0.5
 GRACE_S: Final = 5.0  # for the requests that are under way
-BALANCER_GRACE_S: Final = 15.0  # also for a load balancer's failing checks
+BALANCER_DELAY_S: Final = 15.0  # until a load balancer's checks have noticed a change
 
 
 class EntryLoop:
@@ -86,8 +86,9 @@ class EntryLoop:
         state, now_s = self._daemon.app.states.current(), self._environment.clock.monotonic_s()
         snapshot, candidates, command = state.snapshot, assess_nodes(state), self._command
         stored = snapshot.entry_decision or EntryDecision()
-        decision = self._planner.decide(stored, candidates, list_named_projects(snapshot), now_s)
-        grace_s = BALANCER_GRACE_S if snapshot.entry and snapshot.entry.health_port else GRACE_S
+        balancer_s = BALANCER_DELAY_S if snapshot.entry and snapshot.entry.health_port else 0.0
+        projects, grace_s = list_named_projects(snapshot), max(balancer_s, GRACE_S)
+        decision = self._planner.decide(stored, candidates, projects, now_s, balancer_s)
         describe_wait = partial(self._describe_wait, decision, observed)
         return replace(
             self._planner.release(decision, candidates, describe_wait, grace_s, now_s),

@@ -8,6 +8,7 @@ new leader changes nothing that works. Only timers are lost with a leader, and t
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
@@ -48,6 +49,7 @@ class EntryPlanner:
         self._wait_ages = _Ages[NodeId]()
         self._leaving_ages = _Ages[NodeId]()
         self._failures = Counter[NodeId]()
+        self._admitted_at_s: dict[NodeId, float] = {}
 
     def decide(
         self,
@@ -55,22 +57,30 @@ class EntryPlanner:
         candidates: Mapping[NodeId, Candidate],
         projects: Collection[str],
         now_s: float,
+        warm_up_s: float = 0.0,
     ) -> EntryDecision:
         """Return the next decision, in which withdrawn nodes are leaving.
 
         Args:
             projects: Those whose names should lead to their own nodes.
+            warm_up_s: How long a load balancer may take to start using a new entry node.
         """
         standings = {key: (node.serving, node.is_stopping) for key, node in candidates.items()}
         ages_s = self._node_ages.update(standings, now_s)
         before = [node.node_id for node in stored.nodes if node.node_id in candidates]
         self._count_failures(before, candidates, ages_s)
         chosen, is_last_resort = self._choose_nodes(before, candidates, ages_s), False
+        alive = [key for key in before if candidates[key].serving is not Serving.NO]
+        self._admitted_at_s = {
+            key: self._admitted_at_s.get(key, -math.inf) if key in before else now_s
+            for key in chosen
+        }
         if not chosen:
             serving = [key for key, node in candidates.items() if node.serving is Serving.YES]
-            alive = [key for key in before if candidates[key].serving is not Serving.NO]
             chosen = alive or serving or before
             is_last_resort = not _expects_successor(chosen, candidates, ages_s)
+        elif now_s - min(self._admitted_at_s.values()) < warm_up_s:
+            chosen = list(dict.fromkeys((*alive, *chosen)))  # or the balancer would have no node
         if chosen and chosen[:1] != before[:1]:  # a holder that works is never replaced
             holder = max(chosen, key=lambda key: _rank_holder(candidates[key]))
             chosen = [holder, *(key for key in chosen if key != holder)]

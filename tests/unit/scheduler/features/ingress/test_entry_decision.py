@@ -25,12 +25,12 @@ class Leader:
         self.planner, self.decision, self.now_s, self.wait = EntryPlanner(), EntryDecision(), 0, ""
         self.run(*nodes)
 
-    def run(self, *nodes, seconds=1):
+    def run(self, *nodes, seconds=1, warm_up_s=0):
         """Return the entry nodes and the leaving ones, such as "ab/c"."""
         candidates = dict(zip("abc", nodes, strict=False))
         for _ in range(seconds):
             self.now_s += 1
-            made = self.planner.decide(self.decision, candidates, ["shop"], self.now_s)
+            made = self.planner.decide(self.decision, candidates, ["shop"], self.now_s, warm_up_s)
             self.decision = self.planner.release(
                 made, candidates, lambda _: self.wait, 5, self.now_s
             )
@@ -73,6 +73,14 @@ def test_the_last_node_waits_briefly_for_one_that_has_just_booted():
     assert not leader.decision.is_last_resort
     leader.run(DRAINED, SILENT)
     assert leader.decision.is_last_resort
+
+
+def test_a_node_stays_until_the_load_balancer_uses_its_only_successor():
+    """A balancer may notice a failure sooner than a recovery."""
+    leader = Leader(UP, DOWN)
+    assert leader.run(DRAINED, UP, seconds=15, warm_up_s=15) == "ab/"
+    assert not leader.decision.is_last_resort
+    assert leader.run(DRAINED, UP, warm_up_s=15) == "b/a"
 
 
 def test_a_new_leader_changes_nothing():
