@@ -113,7 +113,7 @@ def _judge_status(timeline: Timeline, run: Run, report: Report, is_calm: bool) -
     absent = {
         outage.host
         for outage in timeline.operations(OUTAGES, since, report.end)
-        if outage.start <= since and outage.end >= report.end
+        if outage.start + outage.shutdown_s <= since and outage.end >= report.end
     }
     ready, healthy = count_ready(report)
     errors = []

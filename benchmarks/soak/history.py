@@ -80,6 +80,7 @@ class Operation:
         host: The host that it was done to, if any.
         stops: Services that the user asked to stop or to replace stop-first; with a `host`, only
             on that host. "*" is all.
+        shutdown_s: How long the host of an outage was still on, because it was shutting down.
         scales_to: The number of `web` replicas that the user asked for; 0 if unchanged.
         victims: Containers that the operator killed.
         succeeded: False if a command failed, so that the request may be carried out later; or if
@@ -95,6 +96,7 @@ class Operation:
     scales_to: int = 0
     victims: Sequence[str] = ()
     succeeded: bool = True
+    shutdown_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

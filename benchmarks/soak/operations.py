@@ -787,9 +787,12 @@ class Operator:
             outcome = f"power cut after {timeout_s:.1f} s" if is_interrupted else "not handed over"
             action.fields["detail"] = HANDED_OVER if has_moved else outcome
             action.fields["succeeded"] = has_moved or is_interrupted or not is_armed
+            shutdown_s = time.time() - start
             with self._powered_off(host):
                 self._cluster.sleep(action.rng.uniform(2, 45))
-            self._recorder.add(Operation(Kind.POWER_CUT, start, time.time(), host.name))
+            self._recorder.add(
+                Operation(Kind.POWER_CUT, start, time.time(), host.name, shutdown_s=shutdown_s)
+            )
 
     def _kill_fence(self, action: Action) -> None:
         """Kill the fence beside the replicated volume's writer, which must go on."""
