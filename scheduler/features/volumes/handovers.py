@@ -20,7 +20,7 @@ from dray.scheduler.features.volumes.core.operations import (
     raise_if_failed,
 )
 from dray.scheduler.features.volumes.runner import Runner
-from dray.scheduler.planning.replication.groups import VolumeGroup
+from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_tasks
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.utils.backoff import Backoff
@@ -111,7 +111,10 @@ class Handovers:
         health, delay_s = self._term.health_of(group), RETRY_INTERVAL_S
         try:
             ended = await self._runner.follow(group.key, operation_id)
-            if ended.error and (ended.has_held or ended.is_cancelled):
+            # Tasks do not start again on a drained node, so a back-off would prolong their outage.
+            tasks = list_group_tasks(self._term.view().snapshot, group)
+            stays_down = activity == DRAIN and all(task.stop for task in tasks)
+            if ended.error and (ended.is_cancelled or (ended.has_held and not stays_down)):
                 delay_s = BACKOFF_AFTER_STOP.step_after_s(health.delay_after_stop_s)
                 health.delay_after_stop_s = delay_s
             raise_if_failed(ended)

@@ -22,6 +22,7 @@ from dray.scheduler.features.volumes.core.health import (
     HolderHealth,
     ImageCheck,
     describe_problem_change,
+    explain_lost_quorum,
     find_problem,
 )
 from dray.scheduler.features.volumes.core.holders import choose_holders
@@ -194,7 +195,9 @@ class ReplicationLoop:
             unreachable = self._lease_sync.list_unreachable(group.node_id)
             refusing = list(filter(self._lease_sync.error_of, unreachable))
             witnesses = leases.choose_witnesses(view, group, holders, unreachable, refusing)
-        wants_lease = group.loss_max_s and not explain_immovable(group)
+        wants_lease = group.loss_max_s and not (
+            explain_immovable(group) or explain_lost_quorum(view, group.node_id)
+        )
         if wants_lease and not all(leases.is_armed(v.state.leases) for v in group.volumes):
             health.unarmed_since_s = health.unarmed_since_s or now_s
         else:

@@ -80,6 +80,29 @@ def test_an_interrupted_handover_has_one_writer(monkeypatch, step, fault):
     play(story)
 
 
+@pytest.mark.parametrize("drained", ["source", "target"])
+def test_a_stopped_database_leaves_a_drained_node_without_waiting_for_its_holder(drained):
+    """The move's other node is off for long, so a third one gets a replica and takes over."""
+
+    async def story(world):
+        source, target, reached = world.checker.home, world.other, asyncio.Event()
+        (third,) = (node for node in world.nodes.values() if node not in (source, target))
+        world.checker.on_step = lambda operation: operation.step == Step.STOP and reached.set()
+        if drained == "source":
+            world.set_drained(source, is_drained=True)
+            await reached.wait()
+            target.power_off()
+        else:
+            shutdown = asyncio.create_task(source.shut_down())
+            await reached.wait()
+            world.set_drained(target, is_drained=True)
+        await world.wait_for(lambda: "it is down" * (third.started_s is None), 45.0)
+        if drained == "target":
+            await shutdown
+
+    play(story)
+
+
 def test_the_host_of_the_leader_hands_over_under_the_next_leader():
     """Its scheduler stops first. The writer runs on the replica before the host is off."""
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from dray.model import ServiceKey
+from dray.model import NodeCondition, ServiceKey
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.leases import is_essential_manager
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
@@ -136,6 +136,11 @@ def _list_candidates(
 
 
 def _may_stay(view: ReplicationView, group: VolumeGroup, node_id: NodeId) -> bool:
+    # After an interrupted move, the services cannot start again until they leave the drained node.
+    has_no_daemon = view.condition_of(node_id) is NodeCondition.AGENT_DOWN
+    is_absent = view.is_lost(node_id) or view.is_shutting_down(node_id) or has_no_daemon
+    if is_absent and view.is_drained(group.node_id):
+        return False
     # The node that a group has failed over from has no replica that is worth waiting for.
     is_replaced = any(stale_copy_on(view.snapshot, v.pin, node_id) for v in group.volumes)
     delay_s = 0.0 if is_replaced else REBUILD_DELAY_S
