@@ -19,6 +19,9 @@ HANDOVER_S: Final = 60  # how long the previous holder keeps its open connection
 DAEMON_ABSENCE_MAX_S: Final = 30  # after that, the node's endpoints may be outdated
 PRIORITY_FILE: Final = "priority"
 HEARTBEAT_FILE: Final = "heartbeat"
+# A rival that the holder cannot hear announces itself before it gives way. Neighbours then send to
+# that node until the holder's next announcement.
+_ANNOUNCE_INTERVAL_S: Final = 2
 _HEARTBEAT_CHECK_INTERVAL_S: Final = 3
 _CONTAINER_INTERFACE_PREFIXES: Final = ("dray", "docker")
 
@@ -151,7 +154,7 @@ global_defs {{
   vrrp_higher_prio_send_advert true
   vrrp_garp_master_delay 1
   vrrp_garp_lower_prio_delay 1
-  vrrp_garp_master_refresh 10
+  vrrp_garp_master_refresh {_ANNOUNCE_INTERVAL_S}
 }}
 track_file standing {{
   file "{directory}/{PRIORITY_FILE}"
