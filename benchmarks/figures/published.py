@@ -209,6 +209,46 @@ FAILOVERS: Final = Benchmark(
     ),
     is_routine=False,
 )
+ONE_NAME_TARGETS: Final = {
+    "port": "published port on a floating address",
+    "route": "route on a floating address",
+    "ipv6": "published port on a floating IPv6 address",
+    "dns": "DNS records with a TTL of 5 s",
+}
+ONE_NAME: Final = Benchmark(
+    "one_name",
+    "One name while nodes fail",
+    "cluster.one_name",
+    8,
+    "Two replicas run on three managers. A client opens 20 connections a second to each target, "
+    "and never retries. Each host loses power once while it has the floating addresses, and also "
+    "that of a keepalived with default settings. An interruption lasts from the first to the last "
+    "request that fails or takes a second. All figures are the worst of their runs. A reboot uses "
+    "a stand-in for systemd.",
+    (
+        *(
+            Figure(
+                f"power cut, {text}: interruption",
+                "s",
+                pick_visits("power", f"{target}_disturbed_s"),
+                None if target == "dns" else pick_visits("power", "keepalived_disturbed_s"),
+            )
+            for target, text in ONE_NAME_TARGETS.items()
+        ),
+        *(
+            Figure(
+                f"`dray cluster reboot`, {text}: failed requests",
+                "",
+                pick_visits("reboot", f"{target}_failed"),
+            )
+            for target, text in ONE_NAME_TARGETS.items()
+        ),
+        Figure("holders after a partition", "", pick_visits("partition", "holders_after")),
+        Figure("longest outage in a partition", "s", pick_visits("partition", "port_down_s")),
+    ),
+    baseline="keepalived",
+    is_routine=False,
+)
 PLAIN_UPDATES: Final = Benchmark(
     "plain_updates",
     "Updates without a health check",
@@ -474,6 +514,6 @@ YEAR_PROJECTS: Final = Benchmark(
 BENCHMARKS: Final = (
     *(EVERYDAY, PAGE_TIMES, OUTAGES, FAILOVERS, PLAIN_UPDATES, COMMIT_RATE, REPLICATION_INTERVAL),
     *(ENCRYPTION, DNS),
-    *(FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
+    *(ONE_NAME, FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
     *(FAILURES, PROJECTS, UP_NOTICES, YEAR_PROJECTS),
 )
