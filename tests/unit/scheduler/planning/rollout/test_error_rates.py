@@ -115,3 +115,14 @@ def test_a_waiting_request_holds_an_update_although_the_proxies_have_counted_non
     """Their counts may be late, or the new task started between two visits."""
     traffic = RevisionTraffic(RequestCounts(), RequestCounts(), 5, True, new_unanswered=unanswered)
     assert advance_comparison(begin_comparison(traffic), traffic, 5).is_pending is bool(unanswered)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "served_s", "is_pending"),
+    [(1, 0, 6, True), (1, 0, 10, False), (1, 1, 6, False), (0, 0, 6, False)],
+)
+def test_a_quiet_site_briefly_waits_for_its_next_visitor(old, new, served_s, is_pending):
+    """The count of a request in the monitor period may arrive after it."""
+    state = begin_comparison(RevisionTraffic(RequestCounts(), RequestCounts()))
+    traffic = RevisionTraffic(RequestCounts(old), RequestCounts(new), served_s, True)
+    assert advance_comparison(state, traffic, served_s).is_pending is is_pending
