@@ -224,7 +224,8 @@ def _suggest_moves(
     moves = plan_allowed_moves(snapshot, context.observed, view, goal, PLANNED_MOVES_MAX).plan.moves
     count, is_gathering = len(moves), any(move.is_gathering for move in moves)
     benefit = "bring projects together" if is_gathering else "balance the nodes"
-    message = f"moving {count} tasks would {benefit} ({reason}): see `dray cluster rebalance`"
+    tasks = "1 task" if count == 1 else f"{count} tasks"
+    message = f"moving {tasks} would {benefit} ({reason}): see `dray cluster rebalance`"
     return (_cluster_event(message, "rebalancing suggested"),) if count else ()
 
 
