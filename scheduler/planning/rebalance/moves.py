@@ -39,6 +39,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.update_order import is_store
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
+from dray.scheduler.planning.replication.nodes import is_essential_manager
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.records import MovesRun, RebalancingRecord, TaskMove
@@ -102,12 +103,25 @@ def plan_allowed_moves(
     while True:  # each further pass has fewer services to move
         plan = plan_moves(view, moves_max, move_goal, unmovable, projects)
         refused = _find_unsafe_member_moves(snapshot, plan, run)
+        refused |= _find_moves_that_end_failover(snapshot, plan)
         refused |= {
             m.service for m in plan.moves if returning.get(m.service, m.to_node) != m.to_node
         }
         if refused <= unmovable:
             return AllowedMoves(plan, with_data)
         unmovable |= refused
+
+
+def _find_moves_that_end_failover(snapshot: Snapshot, plan: MovePlan) -> set[ServiceKey]:
+    """Return the services whose data would go to a node from which nothing can fail over."""
+    failing_over = {key for g in list_groups(snapshot) if g.loss_max_s for key in g.services}
+    return {
+        move.service
+        for move in plan.moves
+        if move.service in failing_over
+        and is_essential_manager(snapshot, move.to_node)
+        and not is_essential_manager(snapshot, move.from_node)
+    }
 
 
 def _find_unsafe_member_moves(

@@ -157,3 +157,18 @@ class ReplicationView:
                         f"run `dray stop {name}` first"
                     )
         return ""
+
+
+def is_essential_manager(snapshot: Snapshot, node_id: NodeId) -> bool:
+    """Return whether there can be no leader without a node, even if all others are up."""
+    if (record := snapshot.nodes.get(node_id)) is None or not record.is_manager:
+        return False
+    manager_count = sum(node.is_manager for node in snapshot.nodes.values())
+    return manager_count - 1 < count_needed_managers(snapshot)
+
+
+def count_needed_managers(snapshot: Snapshot) -> int:
+    """Return how many managers a leader needs; with an external etcd, any one can lead."""
+    is_etcd_managed = any(record.store_signer for record in snapshot.schedulers.values())
+    manager_count = sum(record.is_manager for record in snapshot.nodes.values())
+    return manager_count // 2 + 1 if is_etcd_managed else 1

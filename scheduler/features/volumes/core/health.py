@@ -18,7 +18,6 @@ from dray.cluster.replication import (
 from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.leases import (
-    count_needed_managers,
     find_lease_duration_s,
     is_armed,
     lacks_third_node,
@@ -42,7 +41,7 @@ from dray.scheduler.planning.replication.groups import (
     lineage_of,
     list_group_images,
 )
-from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.nodes import ReplicationView, count_needed_managers
 from dray.scheduler.store.core.events import EventDraft
 from dray.views import Replica, ReplicatedVolume
 

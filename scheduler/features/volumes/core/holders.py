@@ -14,7 +14,6 @@ from typing import Final
 
 from dray.model import NodeCondition, ServiceKey
 from dray.names import NodeId
-from dray.scheduler.features.volumes.core.leases import is_essential_manager
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
 from dray.scheduler.planning.reconcile.data.member_sets import (
@@ -24,7 +23,7 @@ from dray.scheduler.planning.reconcile.data.member_sets import (
 )
 from dray.scheduler.planning.reconcile.data.project_groups import list_service_pins
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_companions
-from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.nodes import ReplicationView, is_essential_manager
 from dray.scheduler.store.core.records import VolumePin
 
 REBUILD_DELAY_S: Final = 300.0  # a reboot takes less, and a rebuild sends everything

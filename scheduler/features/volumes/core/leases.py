@@ -33,7 +33,7 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.core.delays import find_expiry_silence_s
 from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import VolumeGroup
-from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.nodes import ReplicationView, is_essential_manager
 from dray.scheduler.store.core.snapshot import Snapshot
 
 LEASES_MAX: Final = 8  # of one volume, and one more without witnesses
@@ -109,21 +109,6 @@ def lacks_third_node(snapshot: Snapshot, node_id: NodeId) -> bool:
     It cannot tell the loss of that peer from a broken link, so a lease would stop it in both cases.
     """
     return len(snapshot.nodes) - (node_id in snapshot.nodes) < 2
-
-
-def is_essential_manager(snapshot: Snapshot, node_id: NodeId) -> bool:
-    """Return whether there can be no leader without a node, even if all others are up."""
-    if (record := snapshot.nodes.get(node_id)) is None or not record.is_manager:
-        return False
-    manager_count = sum(node.is_manager for node in snapshot.nodes.values())
-    return manager_count - 1 < count_needed_managers(snapshot)
-
-
-def count_needed_managers(snapshot: Snapshot) -> int:
-    """Return how many managers a leader needs; with an external etcd, any one can lead."""
-    is_etcd_managed = any(record.store_signer for record in snapshot.schedulers.values())
-    manager_count = sum(record.is_manager for record in snapshot.nodes.values())
-    return manager_count // 2 + 1 if is_etcd_managed else 1
 
 
 def with_witnesses(

@@ -108,6 +108,19 @@ def test_only_one_eligible_service_with_data_moves_at_a_time(snapshot, moved):
     assert all(move.is_with_data == (moved == "a") for move in moves)
 
 
+@pytest.mark.parametrize(("loss_max_s", "moves"), [(0, True), (60, False)])
+def test_data_with_automatic_failover_stays_off_the_only_manager(loss_max_s, moves):
+    """No leader would be left to promote its replica."""
+    snapshot, extensions = crowd_first_node(), ServiceExtensions(volume_loss_max_s=loss_max_s)
+    services = {
+        key: replace(record, spec=replace(record.spec, dray=extensions))
+        for key, record in snapshot.services.items()
+    }
+    nodes = {key: replace(n, is_manager=key == node_id(2)) for key, n in snapshot.nodes.items()}
+    run = advance(replace(snapshot, services=services, nodes=nodes)).moves.run
+    assert bool(run and run.moves) == moves
+
+
 def test_a_data_move_is_left_to_replication_and_fails_on_a_replication_problem():
     """The planner starts no second task; a failure of the copy ends the move."""
     snapshot = advance(crowd_first_node())
