@@ -73,7 +73,7 @@ from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence,
 from dray.node.core.running_requests import has_running_request
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
 from dray.node.resources.memory_kills import MemoryKills
-from dray.node.runtime.core.exits import KILLED_EXIT_CODE, OUTPUT_BYTES_MAX, format_output_tail
+from dray.node.runtime.core.exits import KILLED_EXIT_CODE, format_log_tail
 from dray.node.runtime.core.volumes import VolumePlan, build_volume_request, plan_volumes
 from dray.node.runtime.interface import (
     Container,
@@ -104,7 +104,8 @@ LAST_REQUESTS_POLL_INTERVAL_S: Final = 0.05  # new clients are waiting meanwhile
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
 # The connections of a member's peers never end, and the set may lose another member meanwhile.
 MEMBER_DRAIN_MAX_S: Final = 2.0
-LOG_TAIL_LINES: Final = 5
+LOG_TAIL_LINES: Final = 60  # an error and its stack
+LOG_TAIL_BYTES_MAX: Final = 16_384
 LOG_TAIL_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
 LOG_TAIL_QUICK_TIMEOUT_S: Final = 0.5  # of one that is; reading usually takes about 10 ms
 REMOVAL_WAIT_S: Final = 1.0  # of a restart, for an outdated container: archiving may take longer
@@ -766,8 +767,8 @@ class TaskStepExecutor:
                 query = LogQuery(tail_lines=LOG_TAIL_LINES)
                 async with self._runtime.logs(state.container_id, query) as chunks:
                     async for chunk in chunks:
-                        output = (output + chunk.data + b"\n")[-OUTPUT_BYTES_MAX:]
-        return format_output_tail(hide_known_values(output, self.secrets.get_values(state.task_id)))
+                        output = (output + chunk.data + b"\n")[-LOG_TAIL_BYTES_MAX:]
+        return format_log_tail(hide_known_values(output, self.secrets.get_values(state.task_id)))
 
     # ---- stop ------------------------------------------------------------------------------------
 

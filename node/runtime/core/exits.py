@@ -27,6 +27,10 @@ OUTPUT_BYTES_MAX: Final = 4_096  # of the output's end, enough for so many chara
 _ERROR_WORD: Final = re.compile(
     r"error|fatal|panic|exception|emerg|critical|fail|denied|refused|cannot|not found|no such", re.I
 )
+_STACK_FRAME: Final = re.compile(r"\s|\d+: 0x")  # indented, or numbered as by Node.js
+# Programs such as MariaDB and Keycloak log these as errors, after the cause.
+_CLOSING_ERROR: Final = re.compile(r"\] Aborting\s*$|\) For more details")
+_LOG_MESSAGES_MAX: Final = 5  # an earlier error is unlikely to be the cause of an exit
 
 
 def signal_number(name: str) -> int:
@@ -55,6 +59,14 @@ def format_output_tail(output: str | bytes) -> str:
     """
     text = output.decode(errors="replace") if isinstance(output, bytes) else output
     return join_output(_find_exception(text) or _find_telling_line(text))
+
+
+def format_log_tail(log: str | bytes) -> str:
+    """Return `format_output_tail` of a container's last messages, however long their stacks are."""
+    lines = (log.decode(errors="replace") if isinstance(log, bytes) else log).split("\n")
+    starts = [index for index, line in enumerate(lines) if line and not _STACK_FRAME.match(line)]
+    first = starts[-_LOG_MESSAGES_MAX] if len(starts) > _LOG_MESSAGES_MAX else 0
+    return format_output_tail("\n".join(lines[first:]))
 
 
 def join_output(output: str) -> str:
@@ -86,9 +98,10 @@ def _find_exception(text: str) -> str:
 
 def _find_telling_line(text: str) -> str:
     lines = [line for line in map(to_plain_text, text.split("\n")) if line.strip()]
-    # Indented lines are frames of a stack, whose names may contain such words too.
-    errors = [line for line in lines if _ERROR_WORD.search(line) and not line.startswith(" ")]
-    return (errors or lines or [""])[-1]
+    # The names in a stack may contain such words too.
+    errors = [line for line in lines if _ERROR_WORD.search(line) and not _STACK_FRAME.match(line)]
+    causes = [line for line in errors if not _CLOSING_ERROR.search(line)]
+    return (causes or errors or lines or [""])[-1]
 
 
 def _to_plain_line(text: str) -> str:

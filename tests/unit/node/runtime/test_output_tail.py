@@ -7,6 +7,7 @@ import pytest
 from dray.node.runtime.core.exits import (
     OUTPUT_LENGTH_MAX,
     describe_check_failure,
+    format_log_tail,
     format_output_tail,
 )
 
@@ -28,6 +29,22 @@ def test_output_becomes_one_line_of_text(said: str | bytes, words: str) -> None:
     """Nothing of it moves a cursor, and all of it can be encoded."""
     assert format_output_tail(said) == words
     assert format_output_tail(said).encode().decode().isprintable()
+
+
+@pytest.mark.parametrize(
+    ("before", "cause", "after"),
+    [
+        ("", "FATAL ERROR: out of memory", "17: 0x7fe5 Compile(ClearExceptionFlag)\n" * 25),
+        ("", "java.io.IOException: full", "\tat ErrorHandler.run(A.java:1)\n" * 40),
+        ("", "0 [ERROR] mariadbd: unknown variable 'x=8'", "0 [ERROR] Aborting\n"),
+        ("", "ERROR (main) no database", "ERROR (main) For more details run it again\n"),
+        ('\n  File "a.py", line 1\nKeyError: old\n' + "GET /\n" * 4, "bye", ""),
+    ],
+    ids=["node", "java", "mariadb", "keycloak", "old error"],
+)
+def test_a_log_is_reduced_to_the_cause_among_its_last_messages(before, cause, after) -> None:
+    """Neither a stack nor a closing line hides it."""
+    assert format_log_tail(f"{before}{cause}\n{after}") == cause
 
 
 def test_the_end_of_long_output_is_kept() -> None:
