@@ -513,6 +513,8 @@ def _format_value(value: Any) -> str:
         case Mount(kind=MountKind.VOLUME | MountKind.BIND):
             source = f"{value.source}:" if value.source else ""
             text = f"{source}{value.target}{':ro' if value.read_only else ''}"
+        case FileMount():
+            text = value.source
         case SetOptions():
             text = "false" if value.is_denied else value.name or "true"
             text += (
