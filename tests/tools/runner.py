@@ -42,7 +42,7 @@ LOWER_PRIORITY: Final = (
 )
 NOTE: Final = "note: "  # how a line begins that is shown although all is well
 FAST_ARGUMENTS: Final = ("-m", "not slow and not unmeasured", "--hypothesis-profile=fast")
-FAST_BYTECODE_CACHE: Final = Path(".dev/bytecode")
+BYTECODE_CACHE: Final = Path(".dev/bytecode")
 LAYER_ALIASES: Final = {"house": "conventions"}
 LAB_VARIABLES: Final = "DRAY_LAB_BUNDLE,DRAY_LAB_CACHE,DRAY_LAB_ENGINE,DRAY_LAB_RELEASE"
 PYTHON_VARIABLES: Final = ("PYTHONPYCACHEPREFIX", "PYTHONPATH")
@@ -113,8 +113,9 @@ class Run:
             process_cleanup.RUN_VARIABLE in os.environ and sys.pycache_prefix
         ):  # a test of this runner
             self.environment["PYTHONPYCACHEPREFIX"] = sys.pycache_prefix
-        elif is_fast:  # nothing runs with sudo, so the next run can use it too
-            self.environment["PYTHONPYCACHEPREFIX"] = str(FAST_BYTECODE_CACHE.resolve())
+        elif is_fast or os.geteuid() == Path.cwd().stat().st_uid == 0:
+            # Only the tree's owner writes, so the next run can use it too.
+            self.environment["PYTHONPYCACHEPREFIX"] = str(BYTECODE_CACHE.resolve())
         self.environment.pop("PYTHONDONTWRITEBYTECODE", None)
         self.running: set[subprocess.Popen[bytes]] = set()
         self.durations_s: dict[str, float] = {}  # of the parts that have ended
