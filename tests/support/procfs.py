@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -61,16 +62,16 @@ def variable(pid: int, name: str) -> str | None:
     return found[0].removeprefix(prefix).decode(errors="replace") if found else None
 
 
+def list_ancestors(pid: int) -> Iterator[int]:
+    """Yield a process's parent, then the parent of that one, and so on."""
+    while pid > 1 and (fields := stat(pid)):
+        pid = int(fields[1])
+        yield pid
+
+
 def descends(pid: int, ancestor: int) -> bool:
     """Return whether a process lies below another one."""
-    while pid > 1:
-        fields = stat(pid)
-        if not fields:
-            return False
-        pid = int(fields[1])
-        if pid == ancestor:
-            return True
-    return False
+    return ancestor in list_ancestors(pid)
 
 
 def descendants(top: int) -> set[int]:

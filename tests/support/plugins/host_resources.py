@@ -53,6 +53,7 @@ class Processes:
     def __init__(self, mark: str) -> None:
         self.mark = mark
         self.foreign: set[int] = set()
+        self._ancestors = {1, *procfs.list_ancestors(os.getpid())}
 
     def things(self) -> set[Thing]:
         """Return our processes but for this one and zombies."""
@@ -64,12 +65,16 @@ class Processes:
             fields = procfs.stat(pid)
             if not fields:
                 continue
-            if not self._is_ours(pid, me):
+            if self._has_only_foreign_children(int(fields[1])) or not self._is_ours(pid, me):
                 self.foreign.add(pid)
             elif fields[0] != "Z":
                 text = f"{pid} {procfs.command(pid)}"
                 found.add(Thing("process", f"{pid}:{fields[19]}", text))
         return found
+
+    def _has_only_foreign_children(self, pid: int) -> bool:
+        """Return whether a process is foreign, and cannot have adopted an orphan of ours."""
+        return pid in self.foreign and pid not in self._ancestors
 
     def _is_ours(self, pid: int, me: int) -> bool:
         return procfs.variable(pid, SESSION_VARIABLE) == self.mark or procfs.descends(pid, me)
