@@ -167,6 +167,7 @@ install_packages() {
       case $name in
         docker.io) as_root systemctl disable -q docker.service docker.socket || true ;;
         docker-registry) as_root systemctl disable -q docker-registry || true ;;
+        keepalived) as_root systemctl disable -q keepalived || true ;;
         openssh-server) as_root systemctl disable -q ssh || true ;;
         etcd | etcd-server) as_root systemctl disable -q etcd || true ;;
       esac

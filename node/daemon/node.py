@@ -100,8 +100,7 @@ class Node:
         self.identity = identity
         self.config = config
         self.cluster_id = config.record.cluster_id
-        self.is_stopping_containers = False
-        self.awaits_last_snapshots = False
+        self.is_stopping_containers = self.awaits_last_snapshots = False
         self.handover = Handover(clock)
         self._prober = Prober()
         self._os_ids: tuple[str, ...] = ()

@@ -168,7 +168,7 @@ def _requires(name: str) -> tuple[str, ...]:
     [
         (set(), {"docker", "textual", "uvicorn"}, {"numpy", "paramiko", "psutil", "structlog"}),
         ({"node"}, {"dnspython", "psutil"}, {"numpy"}),
-        ({"scheduler"}, {"numpy", "structlog"}, {"dnspython"}),
+        ({"scheduler"}, {"numpy", "structlog", "dnspython"}, {"psutil"}),
         ({"all"}, {"numpy", "structlog", "dnspython", "psutil"}, {"paramiko"}),
     ],
     ids=["client", "node", "scheduler", "all"],

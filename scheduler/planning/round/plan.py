@@ -48,7 +48,7 @@ from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build
 from dray.scheduler.planning.round.project_ties import ProjectTies
 from dray.scheduler.planning.round.steps import AssignmentStep, build_steps, needs_node
 from dray.scheduler.planning.round.stop_first import fall_back_to_stop_first
-from dray.scheduler.planning.round.stop_gate import StopGate
+from dray.scheduler.planning.round.stop_gate import GateDecision, StopGate
 from dray.scheduler.store.core.snapshot import Snapshot
 
 ROUND_STEPS_MAX: Final = 20_000  # in one round; a project with more is due again at once
@@ -133,15 +133,7 @@ def plan_round(
             snapshot, node_columns, view, plan, groups, placement, scope
         )
     gate = StopGate(context, node_columns).decide(plan.actions, placement.evictions)
-    waits = {(slot.service_key, wait): None for slot, wait in gate.wait_by_slot.items()}
-    notes = (StatusNote(service_display_name(key), wait) for key, wait in waits)
-    plan = replace(
-        plan,
-        actions=gate.actions,
-        notes=(*plan.notes, *notes),
-        wake_at_unix_s=context.wake_at_unix_s,
-        projects_with_wakeup=plan.projects_with_wakeup | context.projects_with_wakeup,
-    )
+    plan = _apply_gate(context, plan, gate)
     placement = replace(placement, unplaced=(*placement.unplaced, *gate.unplaced))
     steps = build_steps(snapshot, observed, gate, placement, epoch=epoch, now_unix_s=now_unix_s)
     steps, left = _limit_steps(snapshot, steps, steps_max)
@@ -160,6 +152,19 @@ def plan_round(
         gate.wait_by_slot,
         needs,
         gate.target_by_slot,
+    )
+
+
+def _apply_gate(context: PlanningContext, plan: Plan, gate: GateDecision) -> Plan:
+    """Return the plan with the actions that the stop gate allows, and with its waits."""
+    waits = {(slot.service_key, wait): None for slot, wait in gate.wait_by_slot.items()}
+    notes = (StatusNote(service_display_name(key), wait) for key, wait in waits)
+    return replace(
+        plan,
+        actions=gate.actions,
+        notes=(*plan.notes, *notes),
+        wake_at_unix_s=context.wake_at_unix_s,
+        projects_with_wakeup=plan.projects_with_wakeup | context.projects_with_wakeup,
     )
 
 
