@@ -21,6 +21,7 @@ __all__ = [
     "ServiceUrl",
     "is_ip",
     "is_loopback",
+    "is_public_address",
     "parse_host",
     "parse_host_port",
     "parse_host_ports",
@@ -38,6 +39,12 @@ _HOST_NAME_PATTERN = re.compile(
 )
 _PORT_PATTERN = re.compile(r"[0-9]{1,5}", re.ASCII)
 _QUOTED_CHARS_MAX: Final = 60
+# Not `is_private`, which includes the ranges for documentation and tests.
+_PRIVATE_RANGES: Final = (
+    *("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12"),
+    *("192.168.0.0/16", "::1", "fc00::/7", "fe80::/10"),
+)
+_PRIVATE_NETWORKS: Final = tuple(map(ipaddress.ip_network, _PRIVATE_RANGES))
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -199,6 +206,14 @@ def is_loopback(host: str) -> bool:
     if is_ip(host):
         return ipaddress.ip_address(host).is_loopback
     return host.lower().rstrip(".") == "localhost"  # RFC 6761, section 6.3
+
+
+def is_public_address(host: str) -> bool:
+    """Return whether a host is an IP address outside the private and local ranges."""
+    if not is_ip(host):
+        return False
+    address = ipaddress.ip_address(host)
+    return not any(address in network for network in _PRIVATE_NETWORKS)
 
 
 def _split_host_port(text: str) -> tuple[str, str]:

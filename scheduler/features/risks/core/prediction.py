@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
+from dray.addresses import is_public_address
 from dray.cluster.ingress import PROXY, is_public
-from dray.cluster.mesh import parse_address_label
+from dray.cluster.mesh import is_mesh_address, parse_address_label
 from dray.model import NodeCondition, ServiceModeKind
 from dray.names import NodeId
 from dray.scheduler.features.risks.core.effects import (
@@ -95,14 +96,31 @@ def _describe_unknown_state(base: Baseline) -> Iterator[Risk]:
         yield Risk("", UNKNOWN, "state", effect, "dray status", project)
 
 
+def _list_floating_nodes(base: Baseline, addresses: set[str]) -> set[NodeId]:
+    """Return the nodes that have one of these floating addresses, or could take it."""
+    return {
+        node_id
+        for node_id, node in base.context.observed.nodes.items()
+        if node.floating
+        and addresses & {*node.floating.held_addresses, *node.floating.standby_addresses}
+    }
+
+
 def _describe_host_names(base: Baseline) -> Iterator[Risk]:
     """Yield the names that lead to no proxy after a loss, and those that cannot be checked."""
     by_address = map_nodes_by_address(base.context.observed)
     for node_id, record in base.snapshot.nodes.items():
         by_address |= dict.fromkeys(parse_address_label(record), node_id)
+    public = {
+        node_id
+        for address, node_id in by_address.items()
+        if is_public_address(address) and not is_mesh_address(address)
+    }
     settings, managed = base.snapshot.entry, list_managed_names(base.snapshot)
     floating = {item.address for item in settings.floating_addresses} if settings else set()
     proxies = set[NodeId]().union(*base.serving[PROXY].values())
+    # A name stays with its last node even after a drain has stopped that proxy.
+    eligible = proxies | set(filter(base.context.is_drained, base.snapshot.nodes))
     for project, host in list_host_names(base.snapshot) if PROXY in base.snapshot.services else ():
         addresses = base.facts.addresses.get(host)
         # Nodes advertise IPv4 addresses, and not every client has IPv6.
@@ -110,8 +128,16 @@ def _describe_host_names(base: Baseline) -> Iterator[Risk]:
         nodes = set(filter(None, targets))
         fix = "let the name follow the nodes: dray ingress dns add, or dray ingress address add"
         proxy_fix = "run a proxy on another node: dray ingress enable"
-        if host in managed or not floating.isdisjoint(addresses or ()):
-            nodes, fix = proxies, proxy_fix
+        if host in managed:
+            nodes = (eligible & public) or proxies
+            fix = proxy_fix if nodes >= proxies else "give another node a public-address label"
+        elif used := floating.intersection(addresses or ()):
+            nodes = (eligible & _list_floating_nodes(base, used)) or proxies
+            fix = (
+                proxy_fix
+                if nodes >= proxies
+                else "install keepalived on another node of its network"
+            )
         elif not nodes or None in targets:
             nodes, fix = proxies, proxy_fix
             if addresses is None and is_public(host):

@@ -7,14 +7,10 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from dray.addresses import is_public_address
+
 DEFAULT_TTL_S: Final = 60  # of new records; the lowest that every provider accepts
 ADDRESS_TYPES: Final = ("A", "AAAA")
-# Not `is_private`, which includes the ranges for documentation and tests.
-_PRIVATE_RANGES: Final = (
-    *("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12"),
-    *("192.168.0.0/16", "::1", "fc00::/7", "fe80::/10"),
-)
-_PRIVATE_NETWORKS: Final = tuple(map(ipaddress.ip_network, _PRIVATE_RANGES))
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,14 +57,14 @@ def plan_addresses(
     """
     present = [current[kind] for kind in ADDRESS_TYPES if kind in current]
     known = {*addresses, *(value for records in present for value in records.values)}
-    public = set(filter(_is_public, known))
+    public = set(filter(is_public_address, known))
     ipv4 = {address for address in addresses if ":" not in address}
     ipv6 = {normalize_value("AAAA", address) for address in addresses if ":" in address}
     # A private network often has global IPv6 addresses, so they do not make IPv4 public.
     has_public_ipv4 = any(":" not in address for address in public)
     wanted = {
-        "A": frozenset(filter(_is_public, ipv4) if has_public_ipv4 else ipv4),
-        "AAAA": frozenset(filter(_is_public, ipv6) if public else ipv6),
+        "A": frozenset(filter(is_public_address, ipv4) if has_public_ipv4 else ipv4),
+        "AAAA": frozenset(filter(is_public_address, ipv6) if public else ipv6),
     }
     problem = ""
     if not any(wanted.values()):
@@ -85,7 +81,3 @@ def plan_addresses(
         if new != current.get(kind) and (values or kind in current):
             changes[kind] = new
     return AddressPlan(changes, problem)
-
-
-def _is_public(address: str) -> bool:
-    return not any(ipaddress.ip_address(address) in network for network in _PRIVATE_NETWORKS)

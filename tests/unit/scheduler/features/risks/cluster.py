@@ -47,7 +47,8 @@ class Cluster:
         self.records, self.volumes, self.drained = [], [], []
         self.drains, self.usage, self.protection = {}, {}, None
         self.databases = {}
-        self.entry = None
+        self.entry, self.floating, self.dns_zones = None, {}, {}
+        self.public_addresses = {n: f"203.0.113.{n}" for n in self.zones}
         self.pins, self.attempts, self.conditions = {}, {}, {}
 
     def run(
@@ -79,7 +80,7 @@ class Cluster:
         nodes = [
             a_node(
                 n,
-                labels={"zone": zone, "public-address": f"203.0.113.{n}"},
+                labels={"zone": zone, "public-address": self.public_addresses[n]},
                 availability=Availability.DRAIN if n in self.drained else Availability.ACTIVE,
             )
             for n, zone in self.zones.items()
@@ -90,6 +91,7 @@ class Cluster:
             projects={"shop": ProjectRecord(ProjectSpec("shop", volumes=tuple(self.volumes)))},
             drains=self.drains,
             entry=self.entry,
+            dns_zones=self.dns_zones,
             protection=self.protection,
             mod_revisions={drain_key(node_id(n)): turn for turn, n in enumerate(self.drained, 1)},
         )
@@ -100,6 +102,7 @@ class Cluster:
                 an_info(n),
                 self.usage.get(n),
                 has_reported_all_volumes=True,
+                floating=self.floating.get(n),
                 anonymous_data=self.databases.get(n, frozenset()),
                 anonymous_databases=self.databases.get(n, frozenset()),
             )
