@@ -5,20 +5,21 @@ from __future__ import annotations
 import enum
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.cluster.entry import WEB_PORTS, has_web_port, is_local_proxy
+from dray.addresses import is_public_address
+from dray.cluster.entry import has_web_port, is_local_proxy
 from dray.cluster.ingress import PROXY
 from dray.cluster.mesh import is_mesh_address, parse_address_label
 from dray.model import Availability, NodeCondition, NodeRecord, PublishMode, ServiceKey
 from dray.names import NodeId, TaskId
+from dray.scheduler.features.ingress.entry.core.defects import find_worse_nodes, has_shared_port
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.state.core.cluster import ClusterState
 
 _FAILED_CONDITIONS: Final = (NodeCondition.DOWN, NodeCondition.STALLED, NodeCondition.ISOLATED)
-_WEB_PORT_NAMES: Final = frozenset(f"{port}/tcp" for port in WEB_PORTS)
 _UNREPORTED: Final = NodeObservation(NodeCondition.UNKNOWN, 0.0)
 
 
@@ -50,6 +51,11 @@ class Candidate:
     reason: str = ""
 
     @property
+    def is_public(self) -> bool:
+        """Whether a public name can lead to it."""
+        return any(map(is_public_address, self.addresses))
+
+    @property
     def is_stopping(self) -> bool:
         """Whether it is about to stop serving."""
         return self.is_going_down or self.is_proxy_due
@@ -78,6 +84,13 @@ def assess_nodes(state: ClusterState) -> dict[NodeId, Candidate]:
             frozenset(sites.projects[record.node_id]),
             reason,
         )
+    usable = {
+        node_id: observed.nodes.get(node_id, _UNREPORTED)
+        for node_id, candidate in candidates.items()
+        if candidate.serving is not Serving.NO and not candidate.is_going_down
+    }
+    for node_id, reason in find_worse_nodes(state.snapshot, usable).items():
+        candidates[node_id] = replace(candidates[node_id], serving=Serving.NO, reason=reason)
     return candidates
 
 
@@ -89,6 +102,15 @@ def list_public_addresses(record: NodeRecord, node: NodeObservation) -> tuple[st
     return (address,) if address and not is_mesh_address(address) else ()
 
 
+def _is_published(state: ClusterState, observed: ObservedState, key: ServiceKey) -> bool:
+    """Return whether a node runs a service and publishes its ports, so that all learn of them."""
+    return any(
+        observed.is_task_serving(item.node_id, item.task.task_id)
+        and key in (observed.nodes.get(item.node_id, _UNREPORTED).service_ports or {})
+        for item in state.task_index.tasks_of_service(key)
+    )
+
+
 class _Sites:
     """The services that visitors use, and the nodes of their tasks."""
 
@@ -97,19 +119,17 @@ class _Sites:
         self.projects: Mapping[NodeId, set[str]] = defaultdict(set)
         self._proxy_tasks: Mapping[NodeId, dict[TaskId, ServiceKey]] = defaultdict(dict)
         self._needs_proxy = self._has_routes = False
-        self._published: list[ServiceKey] = []
+        self._published: set[ServiceKey] = set()
         for key, record in state.snapshot.services.items():
             spec = record.spec
             is_proxy = is_local_proxy(key, spec.ports)
-            is_published = has_web_port(spec.ports, PublishMode.INGRESS)
-            if spec.is_stopped or not (is_proxy or is_published or spec.dray.ingress):
+            if has_shared_port(record) and _is_published(state, observed, key):
+                self._published.add(key)
+            is_site = is_proxy or spec.dray.ingress or has_web_port(spec.ports, PublishMode.INGRESS)
+            if spec.is_stopped or not is_site:
                 continue
             self._needs_proxy |= is_proxy
             self._has_routes |= bool(spec.dray.ingress)
-            # No node publishes the ports of a service that runs nowhere.
-            tables = (node.service_ports or {} for node in observed.nodes.values())
-            if is_published and any(key in table for table in tables):
-                self._published.append(key)
             for item in state.task_index.tasks_of_service(key):
                 if not item.task.stop:
                     self.projects[item.node_id].add(key.project)
@@ -136,20 +156,15 @@ class _Sites:
             return Serving.NO, "its proxy does not serve"
         if not any(self._observed.is_task_serving(node_id, task_id) for task_id in tasks):
             return Serving.UNKNOWN, "its proxy has not started"
-        if PROXY in tasks.values() and self._has_routes:
+        has_no_routes = node.routes is not None and not node.routes
+        if PROXY in tasks.values() and self._has_routes and has_no_routes:
             if node.ingress_error:
                 return Serving.NO, "its proxy rejects its configuration"
-            if node.routes is not None and not node.routes:
-                return Serving.UNKNOWN, "its proxy has not loaded the routes"
+            return Serving.UNKNOWN, "its proxy has not loaded the routes"
         return None
 
     def _check_ports(self, node: NodeObservation) -> tuple[Serving, str] | None:
-        if node.service_ports is None:  # an older release does not report them
+        # An older release does not report its ports.
+        if node.service_ports is None or self._published <= node.service_ports.keys():
             return None
-        for key in self._published:
-            if (ports := node.service_ports.get(key)) is None:
-                return Serving.UNKNOWN, "it has not confirmed the published ports"
-            for refusal in ports.refusals:
-                if refusal.port in _WEB_PORT_NAMES:
-                    return Serving.NO, f"it cannot publish port {refusal.port}"
-        return None
+        return Serving.UNKNOWN, "it has not confirmed the published ports"

@@ -152,7 +152,10 @@ class EntryPlanner:
             for key in serving
             if ages_s[key] >= PROBATION_S[min(self._failures[key], len(PROBATION_S) - 1)]
         ]
-        return list(dict.fromkeys((*kept, *proven))) or serving
+        chosen = list(dict.fromkeys((*kept, *proven))) or serving
+        if not any(candidates[key].is_public for key in chosen):  # public names would have no node
+            return [*chosen, *(key for key in serving if candidates[key].is_public)]
+        return chosen
 
     def _place_projects(
         self,

@@ -110,3 +110,12 @@ def test_a_flapping_node_returns_at_most_six_times_in_an_hour(uptime_s):
         returns += leader.run(UP, UP, seconds=uptime_s) == "ba/"
     assert returns <= 6
     assert leader.run(UP, UP, seconds=901) == "ba/"
+
+
+def test_the_last_node_with_a_public_address_needs_no_probation():
+    """A public name cannot lead to the private node, so it would stay with the dead one."""
+    private = Candidate(Serving.YES, ("10.0.0.1",))
+    leader = Leader(private, UP, UP)
+    leader.run(private, DOWN, UP)
+    assert leader.run(private, UP, UP) == "ac/b"
+    assert leader.run(private, UP, DOWN) == "ab/c"

@@ -4,10 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cluster.port_reports import PortRefusal, ServicePorts
 from dray.model import (
     Availability,
-    NodeCondition,
     PublishedPort,
     PublishMode,
     ServiceMode,
@@ -19,7 +17,7 @@ from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.views import EntryDecision
-from tests.support.builders import a_key, a_service, node_id
+from tests.support.builders import a_service
 from tests.unit.scheduler.planning.round.faulty_rounds import FaultyRounds
 
 PORTS = (PublishedPort(80, 80, mode=PublishMode.HOST),)
@@ -35,14 +33,11 @@ class Site(FaultyRounds):
         self.planner, self.wait = EntryPlanner(), "unconfirmed"
         self.advance(1)
 
-    def assess(self, **first_node):
-        """Plan a round, and assess the nodes with these changes to the first one's reports."""
+    def assess(self):
+        """Plan a round, and assess the nodes."""
         planned, index = self.run(1), TaskIndex()
         index.update(self.snapshot)
-        nodes = dict(planned.observed.nodes)
-        nodes[node_id(1)] = replace(nodes[node_id(1)], **first_node)
-        observed = replace(planned.observed, nodes=nodes)
-        leader = LeaderState(observed, pending_reasons=planned.wait_by_slot)
+        leader = LeaderState(planned.observed, pending_reasons=planned.wait_by_slot)
         return assess_nodes(ClusterState(self.snapshot, index, leader))
 
     def advance(self, seconds):
@@ -97,26 +92,3 @@ def test_the_drain_of_the_only_node_does_not_wait():
     site.advance(3)
     assert site.kept() == []
     assert len(site.snapshot.entry_decision.nodes) == 1
-
-
-def refuse(port):
-    """Return the report of a node on which another program has a port."""
-    return {"service_ports": {a_key(): ServicePorts(a_key(), b"", (PortRefusal(port),))}}
-
-
-@pytest.mark.parametrize(
-    ("reports", "expected"),
-    [
-        ({}, Serving.YES),
-        (refuse("80/tcp"), Serving.NO),
-        (refuse("8080/tcp"), Serving.YES),
-        ({"condition": NodeCondition.AGENT_DOWN}, Serving.UNKNOWN),
-        ({"condition": NodeCondition.UNREACHABLE}, Serving.UNKNOWN),
-        ({"condition": NodeCondition.ISOLATED}, Serving.NO),
-    ],
-)
-def test_every_node_serves_a_published_port_unless_it_is_known_not_to(reports, expected):
-    """That includes nodes of older releases, which send no entry report."""
-    site = Site(replace(SINGLE, ports=(PublishedPort(80, 80),)))
-    nodes = site.assess(**reports)
-    assert [node.serving for node in nodes.values()] == [expected, Serving.YES]
