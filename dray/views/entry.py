@@ -126,11 +126,14 @@ class FloatingConfig:
         addresses: The addresses.
         is_withdrawn: It is no entry node, so it has an address only while no entry node can.
         is_preferred: It is the first choice when an address has to move.
+        claimed_addresses: Those that it takes from a holder which the cluster has lost, but which
+            still sends VRRP.
     """
 
     addresses: tuple[FloatingAddress, ...] = ()
     is_withdrawn: bool = False
     is_preferred: bool = False
+    claimed_addresses: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,6 +44,7 @@ from dray.model import (
 from dray.names import ClusterId, IdFactory, RandomIds
 from dray.scheduler.store.core.assignments import DamagedValue
 from dray.scheduler.store.core.codec import decode_as, encode
+from dray.scheduler.store.core.dns_records import DnsZoneRecord
 from dray.scheduler.store.core.keys import (
     CLUSTER_KEY,
     GOSSIP_KEYRING_KEY,
@@ -260,6 +261,16 @@ async def forget_schedulers(store: Store) -> None:
         await store.commit(Txn((), (Delete(key),)))
 
 
+async def _pause_dns_names(store: Store) -> None:
+    """Keep a restored cluster from taking the DNS names, which the original may still serve."""
+    for item in (await store.list(prefix_of(KeyKind.DNS_ZONE))).items:
+        with contextlib.suppress(DamagedValue):  # the leader cannot use it either
+            zone = decode_as(item, DnsZoneRecord)
+            names = tuple(name.name for name in zone.names if not name.is_certificate_only)
+            paused = dataclasses.replace(zone, paused_names=names)
+            await store.commit(Txn((), (Put(item.key, encode(paused)),)))
+
+
 async def _stop_job_runs(store: Store) -> set[ServiceKey]:
     """Stop the job runs that were in progress at backup time, and return their keys.
 
@@ -402,6 +413,8 @@ async def record_instance(store: Store, *, is_new: bool) -> None:
     """
     if (item := (await store.get(CLUSTER_KEY)).item) is None:
         raise FailedPrecondition("there is no cluster in this etcd", hint=NO_CLUSTER_HINT)
+    if is_new:
+        await _pause_dns_names(store)
     new_id = format_instance_id(SystemClock().unix_s(), secrets.token_bytes(4)) if is_new else ""
     cluster = continue_instance(decode_as(item, ClusterRecord), new_id)
     await store.commit(Txn((), (Put(CLUSTER_KEY, encode(cluster)),)))

@@ -312,6 +312,7 @@ class FloatingConfig(_message.Message):
     ADDRESSES_FIELD_NUMBER: _builtins.int
     IS_WITHDRAWN_FIELD_NUMBER: _builtins.int
     IS_PREFERRED_FIELD_NUMBER: _builtins.int
+    CLAIMED_ADDRESSES_FIELD_NUMBER: _builtins.int
     is_withdrawn: _builtins.bool
     """It is no entry node, so it has an address only while no entry node can."""
     is_preferred: _builtins.bool
@@ -320,16 +321,21 @@ class FloatingConfig(_message.Message):
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[Global___FloatingAddress]:
         """The addresses."""
 
+    @_builtins.property
+    def claimed_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those that it takes from a holder which the cluster has lost, but which still sends VRRP."""
+
     def __init__(
         self,
         *,
         addresses: _abc.Iterable[Global___FloatingAddress] | None = ...,
         is_withdrawn: _builtins.bool = ...,
         is_preferred: _builtins.bool = ...,
+        claimed_addresses: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "is_preferred", b"is_preferred", "is_withdrawn", b"is_withdrawn"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "claimed_addresses", b"claimed_addresses", "is_preferred", b"is_preferred", "is_withdrawn", b"is_withdrawn"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -115,7 +115,7 @@ class FloatingAddresses:
         node = self._node
         keeper = AddressKeeper(node.settings.run_dir / RUN_DIRECTORY, node.cluster_id, address)
         while address in self._list_wanted():
-            candidacy, now_s = self._describe_candidacy(), node.clock.monotonic_s()
+            candidacy, now_s = self._describe_candidacy(address), node.clock.monotonic_s()
             state = await asyncio.to_thread(keeper.update, candidacy, now_s)
             if state != self._states[address]:
                 self._states[address] = state
@@ -128,7 +128,7 @@ class FloatingAddresses:
         self._states_changed.notify()
         self._config_changed.notify()  # it may have been added again meanwhile
 
-    def _describe_candidacy(self) -> Candidacy | None:
+    def _describe_candidacy(self, address: str) -> Candidacy | None:
         from dray.node.network.floating.core import Candidacy, Standing
 
         node, config, is_serving = self._node, self._config, self._is_serving()
@@ -141,7 +141,9 @@ class FloatingAddresses:
         else:
             standing = Standing.SERVING
         index = derive_zone(node.config.record.subnet, node.config.cluster.range_cidr)
-        return Candidacy(standing, index, config.is_preferred, node.session.connection is not None)
+        has_leader = node.session.connection is not None
+        is_claiming = address in config.claimed_addresses
+        return Candidacy(standing, index, config.is_preferred, has_leader, is_claiming)
 
     async def send_reports(self, send: SendToLeader) -> None:
         """Report the addresses on one stream, until cancelled; nothing if there never was one."""

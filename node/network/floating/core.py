@@ -55,18 +55,20 @@ class Candidacy:
         node_index: A small number that no other node has.
         is_preferred: It is the first choice when an address has to move.
         has_leader: It is connected to the leader.
+        is_claiming: The leader wants it to take the address from a holder that has no leader.
     """
 
     standing: Standing
     node_index: int
     is_preferred: bool = False
     has_leader: bool = True
+    is_claiming: bool = False
 
 
 def compute_priority(candidacy: Candidacy, *, is_holder: bool) -> int:
     """Return the VRRP priority. A holder outranks its equals, so that no address moves back."""
     lowest, count = _BANDS[candidacy.standing]
-    if is_holder:
+    if is_holder or (candidacy.is_claiming and candidacy.has_leader):
         # When a partition heals, the holder on the leader's side keeps the address.
         return lowest + count + _HOLDER_BONUS + int(candidacy.has_leader)
     if candidacy.is_preferred:

@@ -44,7 +44,7 @@ class NodeHandlers(Handlers):
         Right.READ,
         Routing.PREFER_LEADER,
         rules=Rule.OWN_NODE,
-        operator_fields=("replicated_volumes",),
+        operator_fields=("replicated_volumes", "withdrawal_wait"),
     )
     async def get_node(self, request: cluster_pb2.GetNodeRequest) -> HandlerResult:
         """Return one node."""

@@ -129,7 +129,7 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
     return {
         "DNS records": partial(daemon.app.get(DnsKeeper).run, daemon.term.fence),
         "ingress certificates": lambda: CertificateLoop(dependencies).run(),
-        "entry nodes": lambda: EntryLoop(daemon, daemon.app.get(DnsKeeper).may_lead_to).run(),
+        "entry nodes": lambda: EntryLoop(daemon, daemon.app.get(DnsKeeper).describe_wait).run(),
         "ingress": lambda: push_proxy_configs(
             environment.mirror,
             streams,

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import ipaddress
 from typing import Final
 
+from dray.addresses import is_public_address
 from dray.cluster.entry import has_web_port
 from dray.model import PublishMode
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import EntryNode, EntrySettings
+from dray.views import EntrySettings
 
 NODES_PER_NAME_MAX: Final = 8  # keeps a DNS response within one UDP packet
 
@@ -20,8 +20,12 @@ def is_entry_configured(snapshot: Snapshot) -> bool:
 
 def list_managed_names(snapshot: Snapshot) -> set[str]:
     """Return the host names whose A and AAAA records follow the decision."""
-    names = (item for zone in snapshot.dns_zones.values() for item in zone.names)
-    return {item.name for item in names if not item.is_certificate_only}
+    return {
+        item.name
+        for zone in snapshot.dns_zones.values()
+        for item in zone.names
+        if not item.is_certificate_only and item.name not in zone.paused_names
+    }
 
 
 def list_named_projects(snapshot: Snapshot) -> set[str]:
@@ -40,10 +44,6 @@ def _list_projects(snapshot: Snapshot, names: set[str]) -> set[str]:
     }
 
 
-def _has_global_address(node: EntryNode) -> bool:
-    return any(ipaddress.ip_address(address).is_global for address in node.addresses)
-
-
 def select_addresses(snapshot: Snapshot, name: str) -> tuple[str, ...] | None:
     """Return the IPv4 and IPv6 addresses that a name should lead to; None: change nothing.
 
@@ -58,8 +58,13 @@ def select_addresses(snapshot: Snapshot, name: str) -> tuple[str, ...] | None:
         if item.project in projects
         for node_id in item.node_ids
     }
-    reachable = [node for node in decision.nodes if node.addresses]
-    reachable = list(filter(_has_global_address, reachable)) or reachable
-    nodes = [node for node in reachable if node.node_id in preferred] or reachable
-    addresses = {address for node in nodes[:NODES_PER_NAME_MAX] for address in node.addresses}
+    reachable = [node for node in decision.nodes if any(map(is_public_address, node.addresses))]
+    pairs = [(node.node_id, ip) for node in reachable or decision.nodes for ip in node.addresses]
+    addresses: set[str] = set()
+    for is_ipv6 in (False, True):  # the project's nodes may have a public address of one kind only
+        found = [(key, ip) for key, ip in pairs if (":" in ip) == is_ipv6]
+        found = [(key, ip) for key, ip in found if is_public_address(ip)] or found
+        found = [(key, ip) for key, ip in found if key in preferred] or found
+        chosen = list(dict(found))[:NODES_PER_NAME_MAX]
+        addresses.update(ip for key, ip in found if key in chosen)
     return tuple(sorted(addresses)) or None

@@ -15,6 +15,7 @@ class DnsZoneRecord:
         server: The name server or the API's URL; empty: the provider's usual one.
         credentials: Encrypted unless `sealed_by` is 0.
         sealed_by: Number of the key that encrypted them.
+        paused_names: Those not handed over again since the cluster was restored from a backup.
     """
 
     zone: str
@@ -23,6 +24,7 @@ class DnsZoneRecord:
     names: tuple[DnsName, ...] = ()
     credentials: bytes = field(default=b"", repr=False)
     sealed_by: int = 0
+    paused_names: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -2598,6 +2598,7 @@ class DnsZoneRecord(_message.Message):
     NAMES_FIELD_NUMBER: _builtins.int
     CREDENTIALS_FIELD_NUMBER: _builtins.int
     SEALED_BY_FIELD_NUMBER: _builtins.int
+    PAUSED_NAMES_FIELD_NUMBER: _builtins.int
     zone: _builtins.str
     """The zone."""
     provider: _builtins.str
@@ -2612,6 +2613,10 @@ class DnsZoneRecord(_message.Message):
     def names(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_pb2.DnsName]:
         """The names."""
 
+    @_builtins.property
+    def paused_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names that have not been handed over again since the cluster was restored from a backup."""
+
     def __init__(
         self,
         *,
@@ -2621,10 +2626,11 @@ class DnsZoneRecord(_message.Message):
         names: _abc.Iterable[_cluster_pb2.DnsName] | None = ...,
         credentials: _builtins.bytes = ...,
         sealed_by: _builtins.int = ...,
+        paused_names: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "names", b"names", "provider", b"provider", "sealed_by", b"sealed_by", "server", b"server", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "names", b"names", "paused_names", b"paused_names", "provider", b"provider", "sealed_by", b"sealed_by", "server", b"server", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

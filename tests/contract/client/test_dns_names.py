@@ -11,6 +11,7 @@ from dray.scheduler.features.ingress.dns import runner
 from dray.scheduler.features.ingress.dns.core.jobs import Job
 from dray.scheduler.features.ingress.dns.core.tracking import list_dns_symptoms, list_statuses
 from dray.scheduler.features.ingress.dns.keeper import DnsKeeper
+from dray.scheduler.setup.init import record_instance
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.dns_records import DnsZoneRecord
@@ -84,11 +85,11 @@ async def test_a_name_follows_the_entry_nodes_and_keeps_its_settings(provider, t
             _, listed, _ = await run_command(made, "ingress", "dns", "ls")
             for text in (symptom.problem.message, listed):
                 assert ("429" in text, TOKEN in text, "\x1b" in text) == (True, False, False)
-            assert keeper.may_lead_to(["10.0.0.1"])
+            assert f"dns rm {NAME}" in keeper.describe_wait(["10.0.0.1"])
             provider.failure = 0
             await wait_for_status(made, lambda item: not item.problem)
             await client.remove_dns_names([NAME])
-            assert not keeper.may_lead_to(["10.0.0.1"])
+            assert not keeper.describe_wait(["10.0.0.1"])
         assert (mirror.snapshot.dns_zones, mirror.snapshot.dns_statuses) == ({}, {})
     (record,) = provider.records
     expected = {"content": "10.0.0.2", "ttl": 1, "proxied": True, "comment": "the shop"}
@@ -109,3 +110,23 @@ async def test_a_provider_that_hangs_times_out_and_stops_no_other_zone(
     monkeypatch.setattr(runner, "JOB_TIMEOUT_S", 0.01)
     (outcome,) = await runner.run_jobs(silent_zone, NO_SEALER, [Job(silent_zone.zone)])
     assert "did not finish" in outcome.error
+
+
+@pytest.mark.slow
+async def test_a_restored_cluster_changes_only_the_names_that_are_handed_over_again(provider):
+    """A rehearsal of a recovery must not take the names away from production."""
+    names = (DnsName(f"rehearsal.{ZONE}"), DnsName(NAME))
+    zone = DnsZoneRecord(ZONE, "cloudflare", provider.url, names, TOKEN.encode())
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await made.write(Put(keys.dns_zone_key(ZONE), encode(zone)))
+        await record_instance(made.writer, is_new=True)
+        await decide(made, "10.0.0.1")
+        keeper = made.first.app.get(DnsKeeper)
+        assert not keeper.describe_wait(["10.0.0.9"])
+        await client.add_dns_names(names[:1])
+        async with run_in_background(keeper.run(FENCE)):
+            await wait_for_status(made, lambda item: item.addresses == ("10.0.0.1",))
+        (symptom,) = list_dns_symptoms(made.first.mirror.snapshot)
+        assert f"dns add {NAME}" in symptom.problem.message
+    assert [item["content"] for item in provider.records if item["name"] == NAME] == ["10.0.0.9"]

@@ -11,7 +11,8 @@ from dray.errors import AlreadyExists, InvalidRequest
 from dray.model import Availability, PublishedPort
 from dray.scheduler.features.ingress.entry.core.status import list_entry_symptoms
 from dray.scheduler.features.ingress.entry.loop import EntryLoop
-from dray.scheduler.store.interface import Compare, CompareField
+from dray.scheduler.store.core.keys import ENTRY_KEY
+from dray.scheduler.store.interface import Compare, CompareField, Put
 from tests.contract.client.rig import cluster, project_of, with_nodes
 from tests.support.builders import a_service
 
@@ -44,7 +45,7 @@ async def test_the_leader_stores_the_decision_only_while_something_follows_it():
         daemon = Mock(app=made.first.app, term=Mock(fence=fence))
 
         async def decide():
-            loop = EntryLoop(daemon, lambda _: False)  # each time as a new leader
+            loop = EntryLoop(daemon, lambda _: "")  # each time as a new leader
             await loop.step(made.first.leadership.held.observed)
             return [node.state for node in (await client.get_ingress()).entry_nodes]
 
@@ -60,4 +61,6 @@ async def test_the_leader_stores_the_decision_only_while_something_follows_it():
         await client.update_entry(health_port=0)
         assert await decide() == []
         assert not (await client.get_node("n1")).withdrawal_wait
+        await made.write(Put(ENTRY_KEY, b"\xff"))  # damaged settings do not stop the decision
+        assert await decide() == ["withdrawn", "entry"]
         daemon.streams.send_entry_config.assert_not_called()

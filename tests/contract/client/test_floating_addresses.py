@@ -7,7 +7,14 @@ import pytest
 from dray.errors import AlreadyExists, FailedPrecondition, InvalidRequest, NotFound
 from dray.model import NodeCondition
 from dray.scheduler.features.ingress.entry.core import floating
-from dray.views import FloatingAddress, FloatingProblem, FloatingReport, FloatingStatus
+from dray.views import (
+    EntryDecision,
+    EntryNode,
+    FloatingAddress,
+    FloatingProblem,
+    FloatingReport,
+    FloatingStatus,
+)
 from tests.contract.client.rig import cluster
 from tests.contract.client.running_tasks import two_running
 from tests.support.builders import node_id
@@ -78,3 +85,24 @@ async def test_status_problems_and_withdrawals_follow_the_connected_nodes_report
         )
         observe(made, 2, floating=FloatingReport())
         assert not (await client.get_ingress()).floating_addresses
+
+
+async def test_an_address_is_claimed_only_from_a_holder_that_is_withdrawn_and_cut_off():
+    """One that has merely lost its stream is still an entry node."""
+    async with cluster() as made, made.client() as client:
+        await two_running(made, client)
+        await add(made, client, [ADDRESS])
+
+        def list_claims(*numbers):
+            decision = EntryDecision(tuple(EntryNode(node_id(number)) for number in numbers))
+            snapshot = replace(made.first.mirror.snapshot, entry_decision=decision)
+            configs = floating.build_floating_configs(snapshot, made.observed)
+            return configs[node_id(2)].claimed_addresses
+
+        observe(made, 1, floating=HOLDER)
+        observe(made, 2, floating=STANDBY)
+        assert list_claims(1, 2) == list_claims(2) == ()
+        observe(made, 1, condition=NodeCondition.UNREACHABLE)
+        assert list_claims(1, 2) == ()
+        observe(made, 1, condition=NodeCondition.DOWN)
+        assert list_claims(2) == (ADDRESS,)

@@ -89,4 +89,4 @@ async def test_a_failed_move_does_not_release_the_old_holder():
     """The API accepts the request, and its action fails afterwards."""
     command = await move_to_second_node(Cloud(None, "error"))
     assert "no capacity" in command.error
-    assert node_id(1) in command.possible_holders
+    assert "dray status" in command.describe_wait(node_id(1))

@@ -13,7 +13,7 @@ from dray.scheduler.features.ingress.dns.core.jobs import Job, build_job
 from dray.scheduler.features.ingress.dns.core.tracking import NameTracker, list_statuses
 from dray.scheduler.features.ingress.dns.core.zones import RULES_BY_PROVIDER, get_zone_revision
 from dray.scheduler.features.ingress.dns.runner import run_jobs
-from dray.scheduler.state.core.entry import select_addresses
+from dray.scheduler.state.core.entry import list_managed_names, select_addresses
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.dns_records import DnsZoneStatus
 from dray.scheduler.store.core.keys import dns_status_key, dns_zone_key
@@ -34,16 +34,15 @@ class DnsKeeper:
         self._trackers: dict[str, NameTracker] = {}  # by name
         self._slots: dict[tuple[str, str], asyncio.Semaphore] = {}  # by provider and server
 
-    def may_lead_to(self, addresses: Collection[str]) -> bool:
-        """Return whether a resolver may still send clients to one of the addresses."""
-        now_s = self._environment.clock.monotonic_s()
-        trackers = (
-            self._trackers.get(item.name)
-            for zone in self._environment.mirror.snapshot.dns_zones.values()
-            for item in zone.names
-            if not item.is_certificate_only
-        )
-        return any(tracker is None or tracker.may_lead_to(addresses, now_s) for tracker in trackers)
+    def describe_wait(self, addresses: Collection[str]) -> str:
+        """Return why a resolver may still send clients to one of the addresses; empty: none may."""
+        now_s, trackers = self._environment.clock.monotonic_s(), self._trackers
+        names = list_managed_names(self._environment.mirror.snapshot)
+        if not names <= trackers.keys():
+            return "the DNS records have not been read yet"
+        failing_first = sorted(names, key=lambda name: (not trackers[name].status.problem, name))
+        waits = (trackers[name].describe_wait(addresses, now_s) for name in failing_first)
+        return next(filter(None, waits), "")
 
     async def run(self, fence: Compare) -> None:
         """Keep the records until cancelled; `fence` holds while this scheduler leads."""
@@ -133,6 +132,8 @@ class DnsKeeper:
 
 
 def _list_jobs(snapshot: Snapshot, zone: str) -> dict[str, Job]:
-    names = snapshot.dns_zones[zone].names if zone in snapshot.dns_zones else ()
+    if (record := snapshot.dns_zones.get(zone)) is None:
+        return {}
+    names = (item for item in record.names if item.name not in record.paused_names)
     jobs = {item.name: build_job(item, select_addresses(snapshot, item.name)) for item in names}
     return {name: job for name, job in jobs.items() if job is not None}

@@ -41,6 +41,17 @@ class HolderCommand:
         if self.confirmed:
             self.possible_holders.add(self.confirmed)
 
+    def describe_wait(self, node_id: NodeId) -> str:
+        """Return why a withdrawn node may still have the address; empty: it does not."""
+        if node_id not in self.possible_holders:
+            return ""
+        if not self.error:
+            return "the command on_entry_change has not moved the address yet"
+        return (
+            "the command on_entry_change fails: fix the cause that `dray status` shows, or move "
+            "the address yourself and restart the schedulers without that setting"
+        )
+
     async def run(self) -> None:
         """Follow the stored decision until cancelled."""
         done: NodeId | None = None

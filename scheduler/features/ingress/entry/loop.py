@@ -41,9 +41,9 @@ class EntryLoop:
     """Keeps the decision current during one term."""
 
     def __init__(
-        self, daemon: LeadingDaemon, may_dns_lead_to: Callable[[Collection[str]], bool]
+        self, daemon: LeadingDaemon, describe_dns_wait: Callable[[Collection[str]], str]
     ) -> None:
-        self._may_dns_lead_to = may_dns_lead_to
+        self._describe_dns_wait = describe_dns_wait
         self._daemon = daemon
         self._environment = daemon.app.environment
         self._planner = EntryPlanner()
@@ -69,14 +69,13 @@ class EntryLoop:
                         await wait_for_first(reported, mirror.wait_update())
 
     def _is_needed(self, snapshot: Snapshot) -> bool:
-        return self._command is not None or is_entry_configured(snapshot)
+        is_unknown = ENTRY_KEY in snapshot.damaged
+        return self._command is not None or is_unknown or is_entry_configured(snapshot)
 
     async def step(self, observed: ObservedState) -> None:
         """Decide once. Nodes learn only of a decision that is stored."""
         mirror = self._environment.mirror
         snapshot, decision = mirror.snapshot, None
-        if ENTRY_KEY in snapshot.damaged:  # unreadable settings are not empty ones
-            return
         if self._is_needed(snapshot):
             decision = self._decide(observed)
         if decision == snapshot.entry_decision or await self._store(snapshot, decision):
@@ -102,11 +101,11 @@ class EntryLoop:
         """Return what still sends clients to a withdrawn node; empty: nothing does."""
         # Nodes behind one router share a public address, which stays in the records.
         own = set(leaving.addresses).difference(*(other.addresses for other in decision.nodes))
-        if self._may_dns_lead_to(own):
-            return "DNS records or caches may still lead to it; see `dray ingress dns ls`"
+        if wait := self._describe_dns_wait(own):
+            return wait
         node = observed.nodes.get(leaving.node_id)
-        if self._command and leaving.node_id in self._command.possible_holders:
-            return "the command on_entry_change has not moved the address yet"
+        if self._command and (wait := self._command.describe_wait(leaving.node_id)):
+            return wait
         if node is not None and node.condition is NodeCondition.DOWN:
             return ""
         if node is None or node.condition is NodeCondition.UNKNOWN:
@@ -132,6 +131,8 @@ class EntryLoop:
         return bool(revision)
 
     def _send_configs(self, snapshot: Snapshot, observed: ObservedState) -> None:
+        if ENTRY_KEY in snapshot.damaged:  # unreadable settings are not empty ones
+            return
         entry_ids = {node.node_id for node in (snapshot.entry_decision or EntryDecision()).nodes}
         visited, floating = list_visited_nodes(snapshot), build_floating_configs(snapshot, observed)
         port = snapshot.entry.health_port if snapshot.entry else 0

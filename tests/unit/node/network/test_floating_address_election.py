@@ -32,6 +32,16 @@ def test_only_a_better_standing_takes_an_address_from_its_holder():
         assert min(better) > max(worse)
 
 
+@pytest.mark.parametrize("has_leader", [True, False])
+@pytest.mark.parametrize("holder_has_leader", [True, False])
+def test_a_claim_outranks_only_a_holder_without_a_leader(has_leader, holder_has_leader):
+    """So an outdated claim moves nothing."""
+    claimant = Candidacy(Standing.SERVING, 1, has_leader=has_leader, is_claiming=True)
+    holder = Candidacy(Standing.SERVING, 2, has_leader=holder_has_leader)
+    wins = compute_priority(claimant, is_holder=False) > compute_priority(holder, is_holder=True)
+    assert wins == (has_leader and not holder_has_leader)
+
+
 def test_the_nodes_of_a_small_cluster_do_not_take_over_at_the_same_moment():
     """Ten steps of priority are 20 ms."""
     nodes = [Candidacy(Standing.SERVING, index) for index in range(1, 6)]

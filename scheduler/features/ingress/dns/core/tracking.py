@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import shlex
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
@@ -17,6 +18,7 @@ from dray.views import DnsNameStatus, Problem
 RECHECK_INTERVAL_S: Final = 600.0  # finds records that others have changed, and expired credentials
 RETRY_BACKOFF: Final = Backoff(first_s=2.0, max_s=120.0)
 PROBLEM_GRACE_S: Final = 30.0
+LONG_WAIT_S: Final = 120.0  # more than a TTL of 60 s causes at any provider
 
 
 class NameTracker:
@@ -61,12 +63,23 @@ class NameTracker:
         self._cached_until_s, self._published = cached, set(outcome.addresses) - last
         self.status = replace(self.status, addresses=tuple(outcome.addresses), ttl_s=outcome.ttl_s)
 
-    def may_lead_to(self, addresses: Collection[str], now_s: float) -> bool:
-        """Return whether a resolver may still return one of the addresses."""
-        return now_s < self._unknown_until_s or any(
-            address in self._published or now_s < self._cached_until_s.get(address, now_s)
-            for address in addresses
-        )
+    def describe_wait(self, addresses: Collection[str], now_s: float) -> str:
+        """Return why a resolver may still return one of the addresses; empty: none does."""
+        name = self.status.name
+        take_back = f"`dray ingress dns rm {shlex.quote(name)}`"
+        if not self._published.isdisjoint(addresses):
+            if not self._failures:
+                return f"the DNS records of {name} are being changed"
+            return (
+                f"the DNS provider of {name} fails: fix the cause that `dray ingress dns ls` "
+                f"shows, or change the records yourself and run {take_back}"
+            )
+        cached_until_s = (self._cached_until_s.get(address, now_s) for address in addresses)
+        remaining_s = max([self._unknown_until_s, *cached_until_s]) - now_s
+        if remaining_s <= 0:
+            return ""
+        wait = f"DNS caches of {name} expire within {math.ceil(remaining_s / 60)} min"
+        return f"{wait}; {take_back} ends the wait" if remaining_s > LONG_WAIT_S else wait
 
 
 def list_statuses(snapshot: Snapshot) -> Iterator[DnsNameStatus]:
@@ -76,8 +89,15 @@ def list_statuses(snapshot: Snapshot) -> Iterator[DnsNameStatus]:
             item.name: item for item in snapshot.dns_statuses.get(name, DnsZoneStatus()).names
         }
         for item in zone.names:
+            status = stored.get(item.name, DnsNameStatus(item.name))
+            if item.name in zone.paused_names:
+                problem = (
+                    "not kept since the cluster was restored from a backup; unless that was a "
+                    f"rehearsal, run `dray ingress dns add {shlex.quote(item.name)}`"
+                )
+                status = replace(status, problem=problem)
             yield replace(
-                stored.get(item.name, DnsNameStatus(item.name)),
+                status,
                 zone=name,
                 provider=zone.provider,
                 is_certificate_only=item.is_certificate_only,

@@ -75,7 +75,8 @@ def merge_zone(snapshot: Snapshot, given: DnsZoneRecord, sealer: Sealer) -> DnsZ
     if not given.names:
         raise InvalidRequest("no DNS name was given")
     name = normalize_name(given.zone) if given.zone else _infer_zone(snapshot, given.names[0].name)
-    zone = _merge_access(snapshot.dns_zones.get(name, DnsZoneRecord(name)), given, sealer)
+    old = snapshot.dns_zones.get(name, DnsZoneRecord(name))
+    zone = _merge_access(old, given, sealer)
     names = {item.name: item for item in zone.names}
     for item in given.names:
         _check_name(snapshot, zone, item)
@@ -87,7 +88,8 @@ def merge_zone(snapshot: Snapshot, given: DnsZoneRecord, sealer: Sealer) -> DnsZ
             f"dray keeps at most {NAMES_MAX} DNS names in {ZONES_MAX} zones",
             hint="make further names CNAMEs for one of them",
         )
-    return replace(zone, names=tuple(names[key] for key in sorted(names)))
+    paused = tuple(sorted(set(old.paused_names) - {item.name for item in given.names}))
+    return replace(zone, names=tuple(names[key] for key in sorted(names)), paused_names=paused)
 
 
 def draft_addition(

@@ -15,7 +15,14 @@ from dray.names import NodeId
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import FloatingAddress, FloatingConfig, FloatingReport, FloatingStatus, Problem
+from dray.views import (
+    EntryNode,
+    FloatingAddress,
+    FloatingConfig,
+    FloatingReport,
+    FloatingStatus,
+    Problem,
+)
 
 ADDRESSES_MAX: Final = 8  # each has its own keepalived on every node of its network
 PROBLEM_GRACE_S: Final = 45.0  # a holder without a daemon keeps the address for 30 s
@@ -76,9 +83,29 @@ def build_floating_configs(
         return {}
     entry_nodes = snapshot.entry_decision.nodes if snapshot.entry_decision else ()
     configs = dict.fromkeys(observed.nodes, FloatingConfig(addresses, is_withdrawn=True))
+    unheld = _list_unheld_addresses(addresses, entry_nodes, observed)
     for rank, node in enumerate(entry_nodes):
-        configs[node.node_id] = FloatingConfig(addresses, is_preferred=rank == 0)
+        claimed = unheld.intersection(_get_report(observed, node.node_id).standby_addresses)
+        unheld -= claimed
+        configs[node.node_id] = FloatingConfig(
+            addresses, is_preferred=rank == 0, claimed_addresses=tuple(sorted(claimed))
+        )
     return configs
+
+
+def _list_unheld_addresses(
+    addresses: Sequence[FloatingAddress], entry_nodes: Sequence[EntryNode], observed: ObservedState
+) -> set[str]:
+    """Return the addresses that neither an entry node nor another connected node has.
+
+    A holder that is cut off from the cluster's network does not learn that it is withdrawn. If the
+    address is on another network, its advertisements still keep the other nodes from taking it.
+    """
+    nodes = (observed.nodes.get(item.node_id) for item in entry_nodes)
+    if not all(node and node.condition in CONNECTED_CONDITIONS for node in nodes):
+        return set()
+    held = (_get_report(observed, node_id).held_addresses for node_id in observed.nodes)
+    return {item.address for item in addresses}.difference(*held)
 
 
 def _get_report(observed: ObservedState, node_id: NodeId) -> FloatingReport:

@@ -8,13 +8,16 @@ from types import SimpleNamespace
 import pytest
 
 from dray.errors import InvalidRequest, ResourceExhausted
+from dray.model import IngressRoute, ServiceExtensions
 from dray.scheduler.features.ingress.dns.core.jobs import Job, Outcome
 from dray.scheduler.features.ingress.dns.core.record_sets import RecordSet, plan_addresses
 from dray.scheduler.features.ingress.dns.core.tracking import NameTracker
 from dray.scheduler.features.ingress.dns.core.zones import merge_zone, normalize_name
+from dray.scheduler.state.core.entry import select_addresses
 from dray.scheduler.store.core.dns_records import DnsZoneRecord
 from dray.scheduler.store.core.sealing import NO_SEALER
-from dray.views import DnsName, DnsNameStatus
+from dray.views import DnsName, DnsNameStatus, EntryDecision, EntryNode, ProjectEntry
+from tests.support.builders import a_record, a_service, a_snapshot
 
 NAME, ONE, TWO, SIX = "shop.example.com", "192.0.2.1", "192.0.2.2", "2001:db8::1"
 STORED = DnsZoneRecord("example.com", "cloudflare", "", (DnsName(NAME),), b"stored-token")
@@ -82,11 +85,31 @@ def test_an_address_counts_until_its_removal_is_confirmed_and_every_ttl_has_pass
     tracker.finish(Job(NAME, both), 1, Outcome([ONE], 900, both, 60), 0)
     tracker.begin(failed := Job(NAME, [SIX]))
     tracker.finish(failed, 1, Outcome(error="refused"), 10)
-    assert tracker.may_lead_to([ONE], 9_999)
+    assert f"dray ingress dns rm {NAME}" in tracker.describe_wait([ONE], 9_999)
     assert tracker.get_due_s(second, 1) < 10 < tracker.get_due_s(failed, 1)
     tracker.finish(second, 1, Outcome(both, 60, [TWO], 60), 20)
-    assert [tracker.may_lead_to([SIX], now_s) for now_s in (84, 85)] == [True, False]
-    assert [tracker.may_lead_to([ONE], now_s) for now_s in (904, 905)] == [True, False]
+    assert [bool(tracker.describe_wait([SIX], now_s)) for now_s in (84, 85)] == [True, False]
+    assert [bool(tracker.describe_wait([ONE], now_s)) for now_s in (904, 905)] == [True, False]
+    assert "15 min" in tracker.describe_wait([ONE], 20)
     next_leader = NameTracker(tracker.status, 5, 100)
-    assert [next_leader.may_lead_to([SIX], now_s) for now_s in (164, 165)] == [True, False]
-    assert next_leader.may_lead_to([TWO], 9_999)
+    assert [bool(next_leader.describe_wait([SIX], now_s)) for now_s in (164, 165)] == [True, False]
+    assert next_leader.describe_wait([TWO], 9_999)
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "expected"),
+    [
+        ((ONE,), (TWO,), (ONE,)),
+        (("10.0.0.1",), (TWO,), (TWO,)),
+        (("10.0.0.1",), ("10.0.0.2",), ("10.0.0.1",)),
+        (("10.0.0.1", SIX), (TWO,), (TWO, SIX)),
+        ((ONE,), (TWO, SIX), (ONE, SIX)),
+    ],
+)
+def test_a_name_prefers_its_projects_node_for_each_kind_of_address(own, other, expected):
+    """Other nodes supply the public addresses that it lacks."""
+    spec = a_service(dray=ServiceExtensions(ingress=(IngressRoute(NAME, 80),)))
+    nodes = (EntryNode("other", other), EntryNode("own", own))
+    decision = EntryDecision(nodes, projects=(ProjectEntry("shop", ("own",)),))
+    snapshot = replace(a_snapshot([a_record(spec)]), entry_decision=decision)
+    assert select_addresses(snapshot, NAME) == expected
