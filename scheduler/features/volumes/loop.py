@@ -53,7 +53,7 @@ from dray.scheduler.planning.replication.groups import (
     list_registry_images,
 )
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.store.core.volume_records import VolumeOperation
+from dray.scheduler.store.core.volume_records import VolumeOperation, is_armed
 from dray.utils.backoff import Backoff
 
 POLL_INTERVAL_S: Final = 0.5
@@ -198,7 +198,7 @@ class ReplicationLoop:
         wants_lease = group.loss_max_s and not (
             explain_immovable(group) or explain_lost_quorum(view, group.node_id)
         )
-        if wants_lease and not all(leases.is_armed(v.state.leases) for v in group.volumes):
+        if wants_lease and not all(is_armed(v.state.leases) for v in group.volumes):
             health.unarmed_since_s = health.unarmed_since_s or now_s
         else:
             health.unarmed_since_s = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from dray.cluster.replication import WitnessAddress, WriteLease
@@ -219,3 +220,8 @@ class ProtectionRecord:
     """The defaults for data whose Compose file sets no keys: the cluster's, then by project."""
 
     defaults: tuple[ProtectionDefaults, ...] = ()
+
+
+def is_armed(leases: Sequence[WriteLease]) -> bool:
+    """Return whether witnesses can stop the node from writing."""
+    return any(lease.is_acquired for lease in leases) and all(lease.witnesses for lease in leases)

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.replication import WriteLease
 from dray.errors import FailedPrecondition
 from dray.model import (
     EventLevel,
@@ -226,21 +227,37 @@ def test_a_down_node_is_awaited_for_the_volume_loss_grace() -> None:
     assert reconcile(world.snapshot(), observed, early.wake_at_unix_s, world.ids).actions
 
 
-@pytest.mark.parametrize(("nodes", "starts_empty"), [(2, False), (3, True)])
-def test_with_two_nodes_a_volume_does_not_start_empty_beside_its_replica(nodes, starts_empty):
-    """No failover is tried there, so the replica has not had its chance."""
+@pytest.mark.parametrize(
+    ("nodes", "has_lease", "is_removed", "starts_empty"),
+    [
+        (2, False, False, False),
+        (3, False, False, False),
+        (3, True, True, False),
+        (3, True, False, True),
+    ],
+    ids=["two nodes", "a third joined too late", "removed", "the failover has failed"],
+)
+def test_a_volume_starts_empty_only_after_its_replica_had_a_chance(
+    nodes, has_lease, is_removed, starts_empty
+):
+    """Nothing fails over without a lease."""
     world = running(service(), nodes=nodes)
     (home,) = nodes_of(world)
     snapshot, observed = world.snapshot(), world.observed()
-    state = VolumeReplication(is_pooled=True, holders=(node_id(home % nodes + 1),))
+    holders = (node_id(home % nodes + 1),)
+    leases = (WriteLease(bytes(32), holders, is_acquired=True),) if has_lease else ()
+    state = VolumeReplication(is_pooled=True, holders=holders, leases=leases)
+    if is_removed:
+        others = {key: node for key, node in snapshot.nodes.items() if key != node_id(home)}
+        snapshot = replace(snapshot, nodes=others)
     pins = {DATA: replace(snapshot.volume_pins[DATA], replication=state)}
     down = replace(
         observed.nodes[node_id(home)], condition=DOWN, condition_since_unix_s=world.now_unix_s
     )
     observed = replace(observed, nodes={**observed.nodes, node_id(home): down})
-    later_s = world.now_unix_s + 2 * VOLUME_LOSS_GRACE_S
+    later_s = world.now_unix_s + 3 * VOLUME_LOSS_GRACE_S
     plan = reconcile(replace(snapshot, volume_pins=pins), observed, later_s, world.ids)
-    assert bool(plan.actions) == starts_empty
+    assert any(action.pinned_to != node_id(home) for action in plan.actions) == starts_empty
 
 
 def test_a_stopped_service_keeps_its_volume_through_a_node_outage() -> None:

@@ -19,7 +19,6 @@ from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.leases import (
     find_lease_duration_s,
-    is_armed,
     lacks_third_node,
     measure_stopped_s,
 )
@@ -43,6 +42,7 @@ from dray.scheduler.planning.replication.groups import (
 )
 from dray.scheduler.planning.replication.nodes import ReplicationView, count_needed_managers
 from dray.scheduler.store.core.events import EventDraft
+from dray.scheduler.store.core.volume_records import is_armed
 from dray.views import Replica, ReplicatedVolume
 
 GRACE_S: Final = 30.0  # a restart of a daemon, or a new lease, takes less

@@ -35,6 +35,7 @@ from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView, is_essential_manager
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import is_armed
 
 LEASES_MAX: Final = 8  # of one volume, and one more without witnesses
 WitnessReports = Mapping[NodeId, Mapping[str, LeaseState]]
@@ -136,11 +137,6 @@ def with_acquired(
             rest = (replace(lease, is_acquired=True), *leases[index + 1 :])
             return () if len(rest) == 1 and not lease.witnesses else rest
     return tuple(leases)
-
-
-def is_armed(leases: Sequence[WriteLease]) -> bool:
-    """Return whether witnesses can stop the node from writing."""
-    return any(lease.is_acquired for lease in leases) and all(lease.witnesses for lease in leases)
 
 
 def assume_revoked(

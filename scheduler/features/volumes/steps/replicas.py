@@ -43,6 +43,7 @@ from dray.scheduler.planning.replication.trial_placement import (
 )
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import is_armed
 
 CATCH_UP_ROUNDS_MAX: Final = 5
 CAUGHT_UP_ROUND_S: Final = 2.0  # after a round this short, the services stop for the last one
@@ -309,7 +310,7 @@ class Failover:
             return 0.0  # since when is unknown, so the whole age of the replica counts as lost
         if not term.view().is_lost(group.node_id):
             return f"{old} is up, and has no such volume"
-        if not all(leases.is_armed(volume.state.leases) for volume in group.volumes):
+        if not all(is_armed(volume.state.leases) for volume in group.volumes):
             return f"{old} has no write lease that could stop it"
         if not is_dry_run:
             await term.update(

@@ -59,7 +59,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.scheduler.store.core.volume_records import VolumeReplication
+from dray.scheduler.store.core.volume_records import VolumeReplication, is_armed
 from dray.templates.swarm import (
     PlaceholderValues,
     TemplateProblem,
@@ -309,11 +309,15 @@ def _may_abandon_lost_volume(
         return False
     if is_shared_place(context.snapshot, pin):
         return False
-    holders = pin.replication.holders if pin.replication else ()
-    if holders and context.snapshot.nodes.keys() <= {pin.node_id, holders[0]}:
-        return False  # with two nodes, it waits for a user to promote the replica
-    failover_unix_s = context.failover_due_unix_s(pin.node_id, service)
+    state = pin.replication or VolumeReplication()
     is_removed = not context.is_registered(pin.node_id)
+    # A replica gets its chance first. Without a lease only a user can promote it, and the removal
+    # of the node leaves no grace period for a failover.
+    if any(map(context.is_registered, state.holders)) and (
+        is_removed or not is_armed(state.leases)
+    ):
+        return False
+    failover_unix_s = context.failover_due_unix_s(pin.node_id, service)
     return is_removed or (
         failover_unix_s is not None
         and context.has_passed_else_wake_at(failover_unix_s + _find_loss_grace_s(pin))
@@ -614,7 +618,7 @@ def _find_failover_wait_s(
     state, node = pin.replication, context.node_observation(pin.node_id)
     if state is None or state.problem or node is None or node.is_host_up:
         return None
-    if not (state.holders and any(lease.is_acquired for lease in state.leases)):
+    if not (state.holders and is_armed(state.leases)):
         return None
     cluster = context.snapshot.cluster
     own_s = context.snapshot.services[service].spec.dray.failover_delay_s

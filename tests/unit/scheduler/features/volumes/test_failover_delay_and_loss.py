@@ -14,6 +14,7 @@ from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.extended_leases import remove_marker
 from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.volume_records import is_armed
 from tests.support.builders import an_info
 from tests.unit.scheduler.features.volumes.builders import (
     DATA,
@@ -73,7 +74,7 @@ def test_an_older_leader_cannot_fail_over_until_the_node_has_a_short_lease():
     assert remove_marker(stored) == pin
     known = tuple(replace(lease, extension_s=0.0) for lease in stored.replication.leases)
     rewritten = with_state(view, leases=known).snapshot.volume_pins[DATA]
-    assert not leases.is_armed(remove_marker(rewritten).replication.leases)
+    assert not is_armed(remove_marker(rewritten).replication.leases)
     assert leases.with_acquired(known, {LEASE.lease_id}) == (LEASE,)
 
 

@@ -18,7 +18,6 @@ from dray.scheduler.features.volumes.core.health import (
 )
 from dray.scheduler.features.volumes.core.leases import (
     choose_witnesses,
-    is_armed,
     measure_stopped_s,
 )
 from dray.scheduler.features.volumes.core.promotion import (
@@ -29,6 +28,7 @@ from dray.scheduler.features.volumes.core.promotion import (
 from dray.scheduler.planning.replication.drains import explain_immovable, list_movable_volumes
 from dray.scheduler.planning.replication.groups import list_group_images
 from dray.scheduler.planning.replication.remains import with_remains
+from dray.scheduler.store.core.volume_records import is_armed
 from tests.support.builders import a_record, node_id, reserving
 from tests.unit.scheduler.features.volumes.builders import (
     LEASE,

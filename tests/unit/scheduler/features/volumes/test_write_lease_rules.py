@@ -29,7 +29,6 @@ from dray.scheduler.features.volumes.core.leases import (
     assume_revoked,
     build_assignments,
     choose_witnesses,
-    is_armed,
     list_addresses,
     measure_stopped_s,
     with_acquired,
@@ -40,7 +39,7 @@ from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.core.volume_records import ReplicaPromotion, VolumeReplication
+from dray.scheduler.store.core.volume_records import ReplicaPromotion, VolumeReplication, is_armed
 from tests.support.builders import (
     a_container,
     a_node,
