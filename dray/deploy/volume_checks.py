@@ -113,8 +113,9 @@ async def check_protection(
             return [f"the replicas of project {project.name} are not confirmed: {cause}"]
         volumes = {key: next((v for v in listed if v.volume == key), None) for key in keys}
         gaps = {key: gap for key, volume in volumes.items() if (gap := _describe_gap(volume))}
-        is_final = waited_s >= STALE_PROBLEM_S and _have_problems(volumes[key] for key in gaps)
-        if not gaps or not wait or is_final:
+        awaited = [volumes[key] for key in gaps if not _lacks_only_a_node(volumes[key])]
+        is_final = waited_s >= STALE_PROBLEM_S and _have_problems(awaited)
+        if not awaited or not wait or is_final:
             break
     return [
         f"volume {project.name}/{key} is not protected as its file asks: {gap} "
@@ -139,6 +140,13 @@ def _have_problems(volumes: Iterable[ReplicatedVolume | None]) -> bool:
     return all(volume is not None and volume.problem for volume in volumes)
 
 
+def _lacks_only_a_node(volume: ReplicatedVolume | None) -> bool:
+    """Return whether a volume is as protected as two nodes allow, so that waiting is useless."""
+    if volume is None or volume.problem or not volume.needs_third_node:
+        return False
+    return any(replica.age_s is not None for replica in volume.replicas)
+
+
 def _describe_gap(volume: ReplicatedVolume | None) -> str:
     """Return what a volume lacks; empty: nothing."""
     if volume is None:
@@ -151,6 +159,8 @@ def _describe_gap(volume: ReplicatedVolume | None) -> str:
         cause = f"the first transfer to {', '.join(pending)} has not finished" if pending else ""
         cause = volume.activity or cause or "no node has been chosen for a replica yet"
         return f"it has {copies} of {volume.copies} copies so far: {cause}"
+    if volume.needs_third_node:
+        return "it is replicated, but an automatic failover needs a third node"
     if volume.failover_obstacle:
         return f"it would not fail over yet: {volume.failover_obstacle}"
     return ""

@@ -54,6 +54,7 @@ class ReplicatedVolume:
             would, or its services have no `volume_loss`.
         is_plain: It is not in its node's storage pool yet, so it moves like a volume without
             replicas.
+        needs_third_node: It has `volume_loss`, but the cluster is too small for a failover.
     """
 
     project: str = ""
@@ -67,6 +68,7 @@ class ReplicatedVolume:
     problem: str = ""
     failover_obstacle: str = ""
     is_plain: bool = False
+    needs_third_node: bool = False
 
 
 @dataclass(frozen=True, slots=True)

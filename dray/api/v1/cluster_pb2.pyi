@@ -11709,6 +11709,7 @@ class ReplicatedVolume(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     FAILOVER_OBSTACLE_FIELD_NUMBER: _builtins.int
     IS_PLAIN_FIELD_NUMBER: _builtins.int
+    NEEDS_THIRD_NODE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Its project."""
     volume: _builtins.str
@@ -11731,6 +11732,8 @@ class ReplicatedVolume(_message.Message):
     """
     is_plain: _builtins.bool
     """It is not in its node's storage pool yet, so it moves like a volume without replicas."""
+    needs_third_node: _builtins.bool
+    """It has `volume_loss`, but the cluster is too small for a failover."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Replica]:
         """The others."""
@@ -11749,10 +11752,11 @@ class ReplicatedVolume(_message.Message):
         problem: _builtins.str = ...,
         failover_obstacle: _builtins.str = ...,
         is_plain: _builtins.bool = ...,
+        needs_third_node: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["activity", b"activity", "copies", b"copies", "failover_obstacle", b"failover_obstacle", "is_failover_armed", b"is_failover_armed", "is_plain", b"is_plain", "name", b"name", "node", b"node", "problem", b"problem", "project", b"project", "replicas", b"replicas", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activity", b"activity", "copies", b"copies", "failover_obstacle", b"failover_obstacle", "is_failover_armed", b"is_failover_armed", "is_plain", b"is_plain", "name", b"name", "needs_third_node", b"needs_third_node", "node", b"node", "problem", b"problem", "project", b"project", "replicas", b"replicas", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

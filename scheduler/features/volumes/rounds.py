@@ -181,7 +181,10 @@ class _Round:
             replace(inspect, action=ReplicaAction.SNAPSHOT, snapshot_id=snapshot_id)
         )
         self._note_warning(report)
-        await self._send_files()
+        try:
+            await self._send_files(state)
+        finally:
+            state.awaited_files = ""
         # The holder's parent may be damaged. If it is merely full, the difference may still fit.
         is_full = state.holder_failures > 0 and state.holder_failures % 2 == 0
         for plan in plans:
@@ -196,7 +199,7 @@ class _Round:
         )
         return snapshot_id
 
-    async def _send_files(self) -> None:
+    async def _send_files(self, state: HolderHealth) -> None:
         """Wait until the holder has all files that the group's snapshot may refer to.
 
         It does not wait for their first copy, which may take hours or never fit.
@@ -214,7 +217,9 @@ class _Round:
             report = await self._holder.execute(ReplicaCommand(ReplicaAction.INSPECT, volumes))
             if find_replica(files.replicated, report) is None:
                 done.add(files.key)
+        state.waits_since_s = term.clock.monotonic_s()
         while remaining := list_remaining():
+            state.awaited_files = remaining[0].display_name
             lock = term.lock_round(remaining[0], holder_id)
             try:
                 async with asyncio.timeout(FILES_RECHECK_INTERVAL_S):

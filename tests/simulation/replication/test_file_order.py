@@ -12,7 +12,7 @@ from dray.errors import Unavailable
 from dray.model import VolumeSpec
 from dray.scheduler.features.volumes.attempt import Attempt
 from dray.scheduler.features.volumes.connection import NodePair
-from dray.scheduler.features.volumes.core import file_order
+from dray.scheduler.features.volumes.core import file_order, health
 from dray.scheduler.features.volumes.core.operations import Step
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -145,5 +145,23 @@ def test_a_stopped_database_does_not_wait_for_the_service_of_the_files_to_stop(m
         assert world.read_snapshot().volume_pins[VolumeKey(PROJECT, UPLOADS)].is_held
         last_write_s = source.pool.volumes[UPLOADS].writes[-1][1]
         assert find_last_write_s(holder, UPLOADS) == last_write_s
+
+    assert run_story(1, story, AppliedWorld).checker.violations == []
+
+
+def test_a_long_wait_for_the_files_is_reported(monkeypatch):
+    """No round fails meanwhile, although the database's replica gets older."""
+    monkeypatch.setattr(health, "FILES_WAIT_REPORTED_S", 10.0)
+
+    async def story(world):
+        def get_problem():
+            return world.checker.pins[DATABASE].replication.problem
+
+        await start_with_uploads(world)
+        with monkeypatch.context() as patch:
+            disturb_uploads(patch, world.checker.home, fails=False)
+            cause = "waits for the transfer of shop/uploads"
+            await world.wait_for(lambda: "not reported" * (cause not in get_problem()), 60.0)
+        await world.wait_for(get_problem, 60.0)
 
     assert run_story(1, story, AppliedWorld).checker.violations == []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.ports import LEASE_PORT
@@ -47,6 +47,7 @@ from dray.views import Replica, ReplicatedVolume
 
 GRACE_S: Final = 30.0  # a restart of a daemon, or a new lease, takes less
 FAILURES_UNTIL_REPORTED: Final = 2
+FILES_WAIT_REPORTED_S: Final = 300.0  # an ordinary large upload takes less
 _PROBLEM_CHARS_MAX: Final = 500
 _NO_FAILOVER: Final = "it would not fail over"
 _NO_IMAGE: Final = "its services may not start after a failover"
@@ -63,6 +64,8 @@ class HolderHealth:
         holder_failures: Those in which the holder refused a snapshot.
         error: Why the last one failed.
         due_at_s: When the next one starts.
+        awaited_files: The volume that the running round waits for; empty: none.
+        waits_since_s: When that wait began.
     """
 
     taken_at_s: float | None = None
@@ -71,6 +74,8 @@ class HolderHealth:
     holder_failures: int = 0
     error: str = ""
     due_at_s: float = 0.0
+    awaited_files: str = ""
+    waits_since_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +135,8 @@ def find_problem(
     view: ReplicationView, group: VolumeGroup, health: GroupHealth, now_s: float
 ) -> str | None:
     """Return a group's most important problem; empty: it has none. None: too early to say."""
+    if lacks_third_node(view.snapshot, group.node_id):
+        group = replace(group, loss_max_s=0.0)  # that it cannot fail over is only a warning
     if problem := next(_list_problems(view, group, health, now_s), ""):
         return problem[:_PROBLEM_CHARS_MAX]
     if not view.is_connected(group.node_id) or not group.replicated:
@@ -162,7 +169,7 @@ def _list_problems(
         for node_id in filter(view.is_connected, group.holders):
             if failure := health.image_checks.get(node_id, ImageCheck()).failure:
                 yield f"{_NO_IMAGE}: {view.name_of(node_id)} {failure}"
-    yield from _list_replica_problems(view, group, health)
+    yield from _list_replica_problems(view, group, health, now_s)
     if (
         view.is_drained(group.node_id)
         and group.holders
@@ -185,7 +192,7 @@ def _measure_ages_s(health: GroupHealth, now_s: float) -> dict[NodeId, float]:
 
 
 def _list_replica_problems(
-    view: ReplicationView, group: VolumeGroup, health: GroupHealth
+    view: ReplicationView, group: VolumeGroup, health: GroupHealth, now_s: float
 ) -> Iterator[str]:
     # With volume_loss, `_explain_lasting_obstacle` reports a lack of capacity.
     explain_unusable = view.explain_ineligible if group.loss_max_s else view.explain_misfit
@@ -195,6 +202,11 @@ def _list_replica_problems(
             yield f"its replica on {name} is not updated: the node does not respond"
         elif holder.failures >= FAILURES_UNTIL_REPORTED:
             yield f"its replica on {name} is not updated: {holder.error}"
+        elif holder.awaited_files and now_s - holder.waits_since_s > FILES_WAIT_REPORTED_S:
+            yield (
+                f"its replica on {name} is not updated: "
+                f"it waits for the transfer of {holder.awaited_files}"
+            )
         elif reason := explain_unusable(group, node_id):
             yield f"its replica could not be used: {reason}"
         elif holder.is_synced and holder.error:  # a warning of the volume's node
@@ -297,6 +309,7 @@ def describe_volumes(
             volume.state.problem,
             obstacle[:_PROBLEM_CHARS_MAX],
             is_plain=not volume.state.is_pooled,
+            needs_third_node=bool(obstacle) and lacks_third_node(view.snapshot, group.node_id),
         )
 
 

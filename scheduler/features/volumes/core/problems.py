@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
@@ -15,6 +16,7 @@ from dray.scheduler.features.volumes.core.backups.status import (
     find_status,
 )
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
+from dray.scheduler.features.volumes.core.leases import lacks_third_node
 from dray.scheduler.features.volumes.core.operations import Kind, describe
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
@@ -22,6 +24,7 @@ from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volu
 from dray.scheduler.planning.reconcile.data.database_servers import list_server_conflicts
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.users import list_tasks
+from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.scheduler.state.core.symptoms import Symptom, suggest
 from dray.scheduler.store.core.records import VolumePin
@@ -130,6 +133,27 @@ def list_replication_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
             nodes = tuple(snapshot.nodes[node].name for node in node_ids if node in snapshot.nodes)
             nodes += tuple(copy.node_name for copy in pin.stale_copies)  # it has failed over
             yield Symptom("replication", 0.0, problem, needed_nodes=nodes)
+    yield from _list_third_node_warnings(snapshot)
+
+
+def _list_third_node_warnings(snapshot: Snapshot) -> Iterator[Symptom]:
+    """Yield one warning for each project whose `volume_loss` has no effect on two nodes."""
+    if not any(lacks_third_node(snapshot, node_id) for node_id in snapshot.nodes):
+        return
+    action = suggest("dray node add HOST", "a small host that runs nothing is enough")
+    groups = (group for group in list_groups(snapshot) if group.loss_max_s and group.holders)
+    for project in sorted({group.key.project for group in groups}):
+        headline = f"the data of {project} does not fail over automatically without a third node"
+        problem = Problem(
+            "replication",
+            project,
+            project,
+            message=headline,
+            next_step=action.command,
+            headline=headline,
+            actions=(action,),
+        )
+        yield Symptom("no third node", math.inf, problem, is_warning=True)
 
 
 def _is_replication_wanted(snapshot: Snapshot, pin: VolumePin) -> bool:

@@ -311,6 +311,8 @@ class Failover:
         if not term.view().is_lost(group.node_id):
             return f"{old} is up, and has no such volume"
         if not all(is_armed(volume.state.leases) for volume in group.volumes):
+            if leases.lacks_third_node(term.view().snapshot, group.node_id):
+                return f"with only two nodes, nothing proves that {old} has stopped writing"
             return f"{old} has no write lease that could stop it"
         if not is_dry_run:
             await term.update(

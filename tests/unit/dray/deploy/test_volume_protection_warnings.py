@@ -70,6 +70,7 @@ async def test_the_wait_ends_as_soon_as_the_volume_is_protected(states) -> None:
         (replace(PROTECTED, replicas=(Replica("n2", None),)), "transfer to n2", VERDICT_TIMEOUT_S),
         (replace(PROTECTED, copies=3, activity="converting"), "2 of 3", VERDICT_TIMEOUT_S),
         (replace(PROTECTED, failover_obstacle="n2 is paused"), "n2 is paused", VERDICT_TIMEOUT_S),
+        (replace(PROTECTED, needs_third_node=True), "needs a third node", 0.0),
         (Unavailable("no leader"), "not confirmed: no leader", 0.0),
     ],
 )

@@ -20,6 +20,7 @@ from dray.scheduler.features.volumes.core.leases import (
     choose_witnesses,
     measure_stopped_s,
 )
+from dray.scheduler.features.volumes.core.problems import list_replication_symptoms
 from dray.scheduler.features.volumes.core.promotion import (
     Takeover,
     explain_excess_loss,
@@ -257,10 +258,6 @@ def test_anonymous_volumes_of_other_slots_do_not_block_failover(slot) -> None:
         (lose(protected(), N2), "does not respond"),
         (lose(protected(), N3), "its witness n3 does not respond"),
         (with_managers(protected(), N1), "n1 is the only manager"),
-        (
-            with_managers(remove(remove(with_state(protected(), leases=()), N3), N4), N2),
-            "two nodes cannot tell a lost node from a broken link; add a third one",
-        ),
         (with_managers(protected(), N1, N2), "no quorum without n1; add a third"),
         (lose(with_managers(protected(), N1, N2, N4), N4), "no quorum without n1; n4 does not"),
         (protected(service(sources=("data", "cache"))), "also need shop/cache"),
@@ -321,3 +318,20 @@ def test_failover_has_an_obstacle_until_the_replica_node_has_pulled_the_images()
         for checks in ({}, {N2: ImageCheck(images, "cannot pull db")}, {N2: ImageCheck(images)})
     ]
     assert obstacles == ["n2 has yet to pull the images", "n2 cannot pull db", ""]
+
+
+@pytest.mark.parametrize(
+    ("managers", "cause"),
+    [((N2,), "two nodes cannot tell"), ((N1,), "the only manager"), ((N1, N2), "no quorum")],
+)
+def test_two_healthy_nodes_have_a_warning_and_no_problem(managers, cause) -> None:
+    """Otherwise the verdict would be red for ever, and hide real problems."""
+    three = with_managers(remove(with_state(protected(), leases=()), N4), *managers)
+    view = remove(three, N3)
+    volume = describe(view)
+    assert (volume.is_failover_armed, volume.needs_third_node) == (False, True)
+    assert cause in volume.failover_obstacle
+    assert problem_of(view) == ""
+    assert "does not respond" in problem_of(lose(view, N2))
+    assert [item.is_warning for item in list_replication_symptoms(view.snapshot)] == [True]
+    assert not list(list_replication_symptoms(three.snapshot))
