@@ -213,6 +213,7 @@ def _rollout_status_of_slot(
         next(filter(None, map(_describe_failure, failed)), ""),
         any(attempt.state is AttemptState.REJECTED for attempt in failed),
         started_unix_s=min((a.started_unix_s for a in attempts if a.attempt == 1), default=0.0),
+        is_routine_restart=bool(failed) and all(map(_is_routine_restart, failed)),
         needs_repair=has_budget
         and not new
         and any(context.observed.is_task_broken(item.task.task_id) for item in live),
@@ -252,6 +253,12 @@ def _has_attempt_failed(attempt: AttemptReport, *, may_pause: bool) -> bool:
         is_over = attempt.state in TERMINAL_ATTEMPT_STATES and not attempt.next_attempt_unix_s
         has_ended = is_over or attempt.restarts > 0
     return has_ended or attempt.health is Health.UNHEALTHY
+
+
+def _is_routine_restart(attempt: AttemptReport) -> bool:
+    """Return whether a task restarts without a short run, as a worker that frees its memory."""
+    is_over = attempt.state in TERMINAL_ATTEMPT_STATES and not attempt.next_attempt_unix_s
+    return not (is_over or attempt.short_runs_s or attempt.health is Health.UNHEALTHY)
 
 
 def gather_canary_inputs(context: PlanningContext, record: ServiceRecord) -> CanaryInputs | None:

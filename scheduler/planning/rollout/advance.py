@@ -71,6 +71,7 @@ class SlotRolloutStatus:
         is_member: It belongs to a set, which the stop gate paces.
         is_primary: Its old task is the primary of that set; None: not known yet.
         started_unix_s: When its new task started; 0: unknown, or it has restarted since.
+        is_routine_restart: That failure is only a restart, after a reboot or a long enough run.
     """
 
     old_revision: ServiceRevision | None = None
@@ -85,6 +86,7 @@ class SlotRolloutStatus:
     is_member: bool = False
     is_primary: bool | None = False
     started_unix_s: float = 0.0
+    is_routine_restart: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,7 +198,7 @@ def _advance_rolling_update(
     may_roll_back = not is_rollback and policy.failure_action is FailureAction.PAUSE
     if may_roll_back and (is_stateless or verdict.canary is not None):
         policy = replace(policy, failure_action=FailureAction.ROLLBACK)
-    verdict = _with_failed_slots(verdict, slots)
+    verdict = _with_failed_slots(verdict, policy, slots, now_unix_s)
     failed_views = [slots[number] for number in verdict.failed_slots if number in slots]
     has_way_back = not is_rollback and not no_way_back
     is_refused = any(view.was_rejected_by_engine for view in failed_views)
@@ -551,10 +553,17 @@ def _is_batch_finished(
 
 
 def _with_failed_slots(
-    verdict: RolloutVerdict, slots: Mapping[int, SlotRolloutStatus]
+    verdict: RolloutVerdict,
+    policy: UpdatePolicy,
+    slots: Mapping[int, SlotRolloutStatus],
+    now_unix_s: float,
 ) -> RolloutVerdict:
     watched = {number for batch in verdict.batches for number in batch.slots}
     failed = {number for number in watched if number in slots and slots[number].has_failed}
+    if verdict.is_proven and len(verdict.batches) > 1 and policy.has_default_monitor:
+        first = verdict.batches[0]  # beyond `monitor_s`, it is watched only for crashes
+        if 0.0 < first.settled_unix_s <= now_unix_s - policy.monitor_s:
+            failed -= {n for n in failed.intersection(first.slots) if slots[n].is_routine_restart}
     failed |= slots.keys() & set(verdict.failed_slots)  # removed slots no longer count
     return replace(verdict, failed_slots=tuple(sorted(failed)))
 

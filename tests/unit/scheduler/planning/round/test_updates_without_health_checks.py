@@ -390,3 +390,16 @@ def test_a_crash_after_the_monitor_period_fails_an_update_that_still_runs():
         lambda task, age_s: listen_after(3)(task, age_s) if age_s < 12 else None, 30
     )
     assert state is RolloutState.ROLLED_BACK
+
+
+@pytest.mark.parametrize(
+    ("short_runs_s", "result"), [((), RolloutState.COMPLETED), ((12.0,), RolloutState.ROLLED_BACK)]
+)
+def test_after_the_monitor_period_only_a_crash_of_the_first_task_counts(short_runs_s, result):
+    """Its host may reboot during a long update, or it may be a worker that exits on purpose."""
+    service = PlainService(listen_after(0), 3)
+    assert service.deploy(listen_after(3), 12) is RolloutState.RUNNING
+    new = (service.states.get(t.task_id) for t in service.tasks() if t.service_revision == 2)
+    first = min(filter(None, new), key=lambda state: state.started_unix_s)
+    service.states[first.task_id] = replace(first, attempt=2, short_runs_s=short_runs_s)
+    assert service.run(18) is result
