@@ -39,7 +39,7 @@ def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
         node, name = state.node_view(record), record.name
         if node.condition is NodeCondition.READY:
             yield from _list_fault_symptoms(node, observed.get(record.node_id))
-        elif record.availability is Availability.DRAIN:
+        elif record.availability is Availability.DRAIN and not _was_lost_with_data(state, node):
             continue
         elif record.node_id in observed and (zone := observed[record.node_id].cut_off_zone):
             names_by_zone.setdefault(zone, []).append(name)
@@ -67,6 +67,20 @@ def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
         yield Symptom(
             "zone-down", ZONE_GRACE_S, _describe_zone_outage(zone, names), absent_nodes=tuple(names)
         )
+
+
+def _was_lost_with_data(state: ClusterState, node: Node) -> bool:
+    """Return whether a node is down with replicated data, or with writes that only it has."""
+    if node.condition is not NodeCondition.DOWN:
+        return False
+    for pin in state.snapshot.volume_pins.values():
+        if pin.replication is None or not pin.replication.is_pooled or pin.is_removed:
+            continue
+        losses = (loss for loss in pin.replication.lost_writes if not loss.kept_volume)
+        has_lost_writes = any(loss.node_name == node.record.name for loss in losses)
+        if has_lost_writes or pin.node_id == node.record.node_id:
+            return True
+    return False
 
 
 def _describe_absence(node: Node, *, is_host_up: bool) -> Problem:

@@ -14,6 +14,7 @@ from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.model import (
     AttemptReport,
     AttemptState,
+    Availability,
     BackupPolicy,
     Dependency,
     Mount,
@@ -279,3 +280,18 @@ def test_errors_stand_below_the_dead_host_or_the_paused_update_that_explains_the
         diagnosis = diagnose_with_errors(given)
         assert [item.caused_by for item in diagnosis.problems if item.kind == "route"] == [cause]
         assert not diagnosis.warnings
+
+
+def test_a_drained_host_that_is_lost_before_its_data_has_left_is_one_problem():
+    """Without that data, it may be switched off."""
+    state = build_shop(condition=DOWN)
+    drained = replace(state.snapshot.nodes[node_id(2)], availability=Availability.DRAIN)
+
+    def find_causes(**changes):
+        nodes = {**state.snapshot.nodes, node_id(2): drained}
+        snapshot = replace(state.snapshot, nodes=nodes, **changes)
+        changed = ClusterState(snapshot, TaskIndex(snapshot), state.leader_state, NOW_S)
+        return list_causes(run_diagnosis(changed, ETCD))
+
+    assert find_causes() == ["n2"]
+    assert "n2" not in find_causes(volume_pins={})
