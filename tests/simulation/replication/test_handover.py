@@ -163,3 +163,27 @@ def test_the_volumes_of_a_project_stop_together(monkeypatch):
         assert {pin.node_id for pin in pins} == {target.node_id}
 
     play(story)
+
+
+@pytest.mark.parametrize("after_s", [0.0, 3.0])
+def test_a_user_can_return_to_the_old_node_if_the_new_one_is_lost_before_its_first_round(after_s):
+    """The old node still has the snapshot that was moved, which beats a backup."""
+
+    async def story(world):
+        source, moved = world.checker.home, asyncio.Event()
+        world.checker.on_step = lambda _: world.checker.home is not source and moved.set()
+        world.set_drained(source, is_drained=True)
+        await asyncio.wait_for(moved.wait(), 60.0)
+        target, writes = world.checker.home, source.pool.volumes["shop_data"].writes
+        await asyncio.sleep(after_s)
+        target.power_off()
+        world.set_drained(source, is_drained=False)
+        await asyncio.sleep(45.0)
+        assert world.checker.home is target
+        world.leaders[-1].recover()
+        await world.wait_for(lambda: "not recovered" * (world.checker.home is not source), 30.0)
+        assert source.pool.volumes["shop_data"].writes[: len(writes)] == writes
+        target.power_on()
+        await world.settle()
+
+    play(story)

@@ -160,6 +160,8 @@ def choose_takeover(
     node_ids: Sequence[NodeId],
     reports: Mapping[NodeId, ReplicaReport],
     stopped_s: float | None,
+    *,
+    with_origin: bool = False,
 ) -> Takeover | str:
     """Return the newest replica on a node that can run the services, or why there is none.
 
@@ -177,7 +179,7 @@ def choose_takeover(
     unreachable_s = _measure_unreachable_s(view, group, stopped_s)
     takeovers, reasons = [], []
     for node_id, report in reports.items():
-        replica = find_replica(group.volumes, report)
+        replica = find_replica(group.volumes, report, with_origin=with_origin)
         if replica is None:
             reasons.append(f"{view.name_of(node_id)} has no complete replica")
         elif reason := view.explain_unsuitable(group, node_id, with_sidecars=False):

@@ -51,13 +51,19 @@ def find_in_report(report: ReplicaReport, name: str) -> PoolVolume:
     return next((item for item in report.volumes if item.name == name), PoolVolume(name))
 
 
-def find_replica(volumes: Sequence[GroupVolume], report: ReplicaReport) -> PoolSnapshot | None:
-    """Return the newest instant at which a node has the current copies of all these volumes."""
+def find_replica(
+    volumes: Sequence[GroupVolume], report: ReplicaReport, *, with_origin: bool = False
+) -> PoolSnapshot | None:
+    """Return the newest instant at which a node has the current copies of all these volumes.
+
+    With `with_origin`, the snapshot from which a move or a failover made them also counts.
+    """
     ages = [
         {
             snapshot.snapshot_id: snapshot.age_s
             for snapshot in find_in_report(report, volume.pin.volume).snapshots
             if snapshot.lineage == lineage_of(volume.pin)
+            or (with_origin and _is_origin(volume, snapshot))
         }
         for volume in volumes
     ]
@@ -67,6 +73,14 @@ def find_replica(volumes: Sequence[GroupVolume], report: ReplicaReport) -> PoolS
         if all(snapshot_id in age for age in ages)
     ]
     return min(complete, key=lambda snapshot: snapshot.age_s, default=None)
+
+
+def _is_origin(volume: GroupVolume, snapshot: PoolSnapshot) -> bool:
+    return any(
+        (last.snapshot_id, last.lineage) == (snapshot.snapshot_id, snapshot.lineage)
+        and last.generation + 1 == volume.pin.generation
+        for last in volume.state.promotions[-1:]
+    )
 
 
 def find_only_remnant(pin: VolumePin, stored: PoolVolume) -> PoolSnapshot | None:

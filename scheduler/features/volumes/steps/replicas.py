@@ -236,7 +236,9 @@ class Failover:
             NotFound: No replica can be used.
         """
         stopped_s = await self._stop_writers(group, is_dry_run=True)
-        return await self._choose(group, (node_id,) if node_id else group.holders, stopped_s)
+        return await self._choose(
+            group, (node_id,) if node_id else group.holders, stopped_s, is_manual=True
+        )
 
     async def take_over(self, attempt: Attempt) -> None:
         """Fence the old node, and promote the newest replica that can be promoted.
@@ -252,7 +254,9 @@ class Failover:
                 raise FailedPrecondition(stopped_s)
             candidates = [operation.node_id] if operation.node_id else list(group.holders)
             while True:
-                takeover = await self._choose(group, candidates, stopped_s)
+                takeover = await self._choose(
+                    group, candidates, stopped_s, is_manual=operation.kind != Kind.FAILOVER
+                )
                 candidates.remove(takeover.node_id)
                 try:
                     return await self._promote(attempt, group, takeover)
@@ -289,11 +293,19 @@ class Failover:
         await _switch(attempt, takeover, describe)
 
     async def _choose(
-        self, group: VolumeGroup, node_ids: Sequence[NodeId], stopped_s: float | str
+        self,
+        group: VolumeGroup,
+        node_ids: Sequence[NodeId],
+        stopped_s: float | str,
+        *,
+        is_manual: bool,
     ) -> Takeover:
+        """Only a user may return to the data of the last move: nothing keeps its files in order."""
         reports = await inspect_replicas(self._term, group, node_ids)
         proven_s = None if isinstance(stopped_s, str) else stopped_s
-        takeover = promotion.choose_takeover(self._term.view(), group, node_ids, reports, proven_s)
+        takeover = promotion.choose_takeover(
+            self._term.view(), group, node_ids, reports, proven_s, with_origin=is_manual
+        )
         if isinstance(takeover, str):
             raise NotFound(f"no replica of {group.display_name} can be used: {takeover}")
         return takeover
