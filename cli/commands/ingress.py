@@ -233,15 +233,20 @@ def _show_status(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.ingress import IngressView, describe_floating_address
 
     reply = context.call(lambda client: client.get_ingress())
+    has_leader = reply.header.is_observed
     context.print_result(IngressView(reply, context.unix_s()))
     if reply.entry_nodes and context.settings.output_format in (None, OutputFormat.TABLE):
         print(file=context.out)
         context.print_result(EntryNodesView(reply.entry_nodes, reply.health_port))
     for status in reply.floating_addresses if context.is_table else ():
-        print(describe_floating_address(status), file=context.out)
+        unknown = f"floating address {status.address}: its node is unknown"
+        print(describe_floating_address(status) if has_leader else unknown, file=context.out)
+    if reply.entry_nodes and not has_leader:
+        context.warn("no leader responds, so the nodes' states are those of its last decision")
     has_own_proxy = bool(reply.entry_nodes) and not reply.routes
     if not (reply.is_enabled or has_own_proxy):
-        context.warn("ingress is not enabled: run `dray ingress enable`")
+        exception = "" if reply.routes else ", unless a project has its own proxy"
+        context.warn(f"ingress is not enabled: run `dray ingress enable`{exception}")
     return ExitCode.CONVERGED
 
 

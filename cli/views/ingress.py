@@ -68,6 +68,7 @@ class IngressView:
         return {
             "enabled": self.reply.is_enabled,
             "entry_nodes": EntryNodesView(self.reply.entry_nodes).to_json(),
+            "is_observed": self.reply.header.is_observed,
             "health_port": self.reply.health_port or None,
             "routes": [
                 {

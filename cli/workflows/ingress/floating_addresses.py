@@ -49,5 +49,8 @@ async def remove_address(client: Client, context: Context, address: str) -> Exit
 
 async def _find_status(client: Client, address: str) -> FloatingStatus | None:
     normal = str(ipaddress.ip_address(address))
-    statuses = (await client.get_ingress()).floating_addresses
+    reply = await client.get_ingress()
+    if not reply.header.is_observed:
+        return FloatingStatus(normal, problems=("no leader responds",))
+    statuses = reply.floating_addresses
     return next((status for status in statuses if status.address == normal), None)

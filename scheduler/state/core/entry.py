@@ -52,6 +52,8 @@ def select_addresses(snapshot: Snapshot, name: str) -> tuple[str, ...] | None:
     if (decision := snapshot.entry_decision) is None:
         return None
     projects = _list_projects(snapshot, {name})
+    if not projects <= {item.project for item in decision.projects}:
+        return None  # the next decision has their nodes
     preferred = {
         node_id
         for item in decision.projects

@@ -15,6 +15,7 @@ from dray.views import (
     FloatingReport,
     FloatingStatus,
 )
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster
 from tests.contract.client.running_tasks import two_running
 from tests.support.builders import node_id
@@ -106,3 +107,12 @@ async def test_an_address_is_claimed_only_from_a_holder_that_is_withdrawn_and_cu
         assert list_claims(1, 2) == ()
         observe(made, 1, condition=NodeCondition.DOWN)
         assert list_claims(2) == (ADDRESS,)
+
+
+async def test_the_holder_is_unknown_without_a_leader():
+    """It may well have the address."""
+    async with cluster() as made, made.client() as client:
+        await two_running(made, client)
+        await add(made, client, [ADDRESS])
+        made.lead_nobody()
+        assert "its node is unknown" in (await run_command(made, "ingress", "status"))[1]

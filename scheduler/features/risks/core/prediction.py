@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
+from typing import Final
 
 from dray.addresses import is_public_address
+from dray.cluster.entry import has_web_port
 from dray.cluster.ingress import PROXY, is_public
 from dray.cluster.mesh import is_mesh_address, parse_address_label
-from dray.model import NodeCondition, ServiceModeKind
+from dray.model import NodeCondition, PublishMode, ServiceModeKind
 from dray.names import NodeId
 from dray.scheduler.features.risks.core.effects import (
     ASSUMPTION,
@@ -28,6 +30,10 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ProjectNodes, Risk
 from dray.views.text import join_truncated
 
+_ENTRY_FIX: Final = (
+    "let the name follow the nodes: dray ingress dns add, or dray ingress address add"
+)
+
 
 def list_failure_domains(snapshot: Snapshot) -> dict[str, frozenset[NodeId]]:
     """Return each node, and each zone that is neither one node nor the whole cluster, by name."""
@@ -43,7 +49,7 @@ def list_failure_domains(snapshot: Snapshot) -> dict[str, frozenset[NodeId]]:
 
 def predict_risks(base: Baseline) -> Steps[list[Risk]]:
     """Return the risks of losing each of the baseline's domains, worst first."""
-    risks = [*_describe_unknown_state(base)]
+    risks = [*_describe_unknown_state(base), *_describe_own_proxies(base)]
     for risk in _describe_host_names(base):
         risks.append(risk)
         yield
@@ -96,6 +102,18 @@ def _describe_unknown_state(base: Baseline) -> Iterator[Risk]:
         yield Risk("", UNKNOWN, "state", effect, "dray status", project)
 
 
+def _describe_own_proxies(base: Baseline) -> Iterator[Risk]:
+    """Yield the projects on port 80 or 443, whose names dray does not know."""
+    # A single server has no alternative, and the check of a drain has only one domain too.
+    if base.snapshot.entry_decision is not None or len(base.domains) < 2:
+        return
+    for key, record in base.snapshot.services.items():
+        is_site = any(has_web_port(record.spec.ports, mode) for mode in PublishMode)
+        if is_site and key != PROXY and not record.spec.is_stopped:
+            effect = f"{key.project}: its site's name leads to several nodes"
+            yield Risk("", ASSUMPTION, "host-name", effect, _ENTRY_FIX, key.project)
+
+
 def _list_floating_nodes(base: Baseline, addresses: set[str]) -> set[NodeId]:
     """Return the nodes that have one of these floating addresses, or could take it."""
     return {
@@ -126,7 +144,7 @@ def _describe_host_names(base: Baseline) -> Iterator[Risk]:
         # Nodes advertise IPv4 addresses, and not every client has IPv6.
         targets = {by_address.get(address) for address in addresses or () if ":" not in address}
         nodes = set(filter(None, targets))
-        fix = "let the name follow the nodes: dray ingress dns add, or dray ingress address add"
+        fix = _ENTRY_FIX
         proxy_fix = "run a proxy on another node: dray ingress enable"
         if host in managed:
             nodes = (eligible & public) or proxies

@@ -113,3 +113,5 @@ def test_a_name_prefers_its_projects_node_for_each_kind_of_address(own, other, e
     decision = EntryDecision(nodes, projects=(ProjectEntry("shop", ("own",)),))
     snapshot = replace(a_snapshot([a_record(spec)]), entry_decision=decision)
     assert select_addresses(snapshot, NAME) == expected
+    before_handover = replace(snapshot, entry_decision=EntryDecision(nodes))
+    assert select_addresses(before_handover, NAME) is None

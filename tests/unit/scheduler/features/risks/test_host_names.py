@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.cluster.ingress import PROXY
-from dray.model import IngressRoute, ServiceExtensions
+from dray.model import IngressRoute, PublishedPort, ServiceExtensions
 from dray.scheduler.store.core.dns_records import DnsZoneRecord
 from dray.views import DnsName, EntrySettings, FloatingAddress, FloatingReport
 from tests.unit.scheduler.features.risks.cluster import Cluster
@@ -50,3 +50,9 @@ def test_a_kept_name_with_one_public_node_is_a_risk():
     cluster.dns_zones["test"] = DnsZoneRecord("test", names=(DnsName("shop.test"),))
     cluster.public_addresses[2] = ""
     assert predict(cluster, {"203.0.113.1"}) == ["n1 outage host-name"]
+
+
+def test_the_name_of_a_projects_own_proxy_is_an_assumption():
+    """No route says which name it is."""
+    cluster = Cluster().run("web", 1, 2, ports=(PublishedPort(443, 443),))
+    assert "dray ingress dns add" in cluster.predict()["assumption host-name"]
