@@ -95,6 +95,7 @@ class Fault:
         message: For display.
         unpublished: The services, as PROJECT/SERVICE, whose ports it keeps from being published.
         is_only_unpublished: It is about nothing but those ports.
+        silent_peers: The addresses of the nodes that gossip reaches, but the tunnel does not.
     """
 
     kind: FaultKind
@@ -102,6 +103,7 @@ class Fault:
     message: str
     unpublished: tuple[str, ...] = ()
     is_only_unpublished: bool = False
+    silent_peers: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -46,6 +46,13 @@ class NetworkFaults:
         faults = self._faults_by_source["ports"]
         for text, name in service_by_message.items():
             faults[text] = replace(faults[text], unpublished=(name,), is_only_unpublished=True)
+
+    def replace_silent_peers(self, address_by_message: Mapping[str, str]) -> None:
+        """Replace the faults for the peers that do not respond through the tunnel."""
+        self.replace_faults("tunnel", address_by_message)
+        faults = self._faults_by_source["tunnel"]
+        for text, address in address_by_message.items():
+            faults[text] = replace(faults[text], silent_peers=(address,))
 
     def has_faults(self, source: str) -> bool:
         """Return whether a source has a fault."""

@@ -391,7 +391,7 @@ class OverlayNetwork:
         """Report peers that do not answer through the tunnel, or not to large packets."""
         mtus = self._peer_monitor.path_mtus_by_subnet
         await self._peer_monitor.probe_peers(config, self._alive_peers(), self._clock.monotonic_s())
-        self._faults.replace_faults("tunnel", self._peer_monitor.unreachable_messages)
+        self._faults.replace_silent_peers(self._peer_monitor.unreachable_messages)
         self._faults.replace_faults("size", self._peer_monitor.describe_mtu_problems(config))
         if mtus != self._peer_monitor.path_mtus_by_subnet:
             await self._ensure_wanted_config()

@@ -39,8 +39,8 @@ class PeerPathMonitor:
         """
         self.path_mtus_by_subnet: Mapping[str, int] = {}
         """Path MTUs below the tunnel's, by the peers' subnets; see `plan`."""
-        self.unreachable_messages: tuple[str, ...] = ()
-        """A sentence for every peer that did not answer in two tests in a row."""
+        self.unreachable_messages: Mapping[str, str] = {}
+        """A sentence for every peer that did not answer in two tests in a row, with its address."""
         self.next_probe_at_s = now_s + FIRST_PROBE_DELAY_S
         self._tunnel_mtu = 0  # 0: not known yet
         self._last_unreachable_messages: tuple[str, ...] = ()
@@ -76,13 +76,17 @@ class PeerPathMonitor:
             FailedPrecondition: The process may not ping.
         """
         sizes = await probe_peer_mtus(config, peers, self._tunnel_mtu)
-        silent = tuple(
-            _describe_unreachable(config, peer) for peer, size in sizes.items() if not size
-        )
-        self.unreachable_messages = tuple(
-            problem for problem in silent if problem in self._last_unreachable_messages
-        )
-        self._last_unreachable_messages = silent
+        silent = {
+            _describe_unreachable(config, peer): peer.address
+            for peer, size in sizes.items()
+            if not size
+        }
+        self.unreachable_messages = {
+            text: address
+            for text, address in silent.items()
+            if text in self._last_unreachable_messages
+        }
+        self._last_unreachable_messages = tuple(silent)
         self.next_probe_at_s = now_s + (RETRY_INTERVAL_S if silent else PROBE_INTERVAL_S)
         measured = {peer.subnet: size for peer, size in sizes.items() if size >= PROBE_BYTES_MIN}
         known = {**self.path_mtus_by_subnet, **measured}

@@ -65,6 +65,7 @@ class FaultRegistry:
                 text[:MESSAGE_CHARS_MAX],
                 tuple(sorted({*known.unpublished, *fault.unpublished})),
                 known.is_only_unpublished and fault.is_only_unpublished,
+                tuple(sorted({*known.silent_peers, *fault.silent_peers})),
             )
         self._store_and_log_changes(component, self._faults_by_component.get(component, {}), after)
 

@@ -1528,6 +1528,7 @@ class Fault(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     UNPUBLISHED_FIELD_NUMBER: _builtins.int
     IS_ONLY_UNPUBLISHED_FIELD_NUMBER: _builtins.int
+    SILENT_PEERS_FIELD_NUMBER: _builtins.int
     kind: Global___FaultKind.ValueType
     """What is wrong. Refused when absent."""
     since_unix_s: _builtins.float
@@ -1542,6 +1543,10 @@ class Fault(_message.Message):
         from older nodes.
         """
 
+    @_builtins.property
+    def silent_peers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The addresses of the nodes that gossip reaches, but the tunnel does not; at most 32."""
+
     def __init__(
         self,
         *,
@@ -1550,10 +1555,11 @@ class Fault(_message.Message):
         message: _builtins.str = ...,
         unpublished: _abc.Iterable[_builtins.str] | None = ...,
         is_only_unpublished: _builtins.bool = ...,
+        silent_peers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_only_unpublished", b"is_only_unpublished", "kind", b"kind", "message", b"message", "since_unix_s", b"since_unix_s", "unpublished", b"unpublished"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_only_unpublished", b"is_only_unpublished", "kind", b"kind", "message", b"message", "silent_peers", b"silent_peers", "since_unix_s", b"since_unix_s", "unpublished", b"unpublished"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from dray.node.interfaces import NetworkPeer
 from dray.node.network import peer_paths
+from dray.node.network.faults import NetworkFaults
 from dray.node.network.peer_paths import PeerPathMonitor
 from tests.unit.node.network.builders import node_id
 from tests.unit.node.network.sample_network import CONFIG, RIGHT
@@ -46,11 +49,14 @@ async def test_rate_limited_pings_do_not_give_a_tiny_mtu(
     """A firewall passes a small one and drops the rest: no route gets an MTU of 28 bytes."""
     paths = await tested(monkeypatch, before, 28, 28)
     assert paths.path_mtus_by_subnet.get(PEER.subnet) == mtu
-    assert paths.unreachable_messages == ()
+    assert paths.unreachable_messages == {}
 
 
 async def test_a_silent_peer_is_reported_after_two_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Once may be chance; it is reported after the second test."""
-    assert (await tested(monkeypatch, 0)).unreachable_messages == ()
-    (said,) = (await tested(monkeypatch, 0, 0)).unreachable_messages
-    assert said.startswith("192.0.2.2 does not respond through the tunnel")
+    assert (await tested(monkeypatch, 0)).unreachable_messages == {}
+    faults = NetworkFaults(Mock(), Mock())
+    faults.replace_silent_peers((await tested(monkeypatch, 0, 0)).unreachable_messages)
+    (fault,) = faults.list_faults()
+    assert fault.silent_peers == (PEER.address,)
+    assert fault.message.startswith("192.0.2.2 does not respond through the tunnel")

@@ -14,7 +14,11 @@ from dray.cluster.ingress import PROXY
 from dray.cluster.mesh import is_mesh_address, parse_address_label
 from dray.model import Availability, NodeCondition, NodeRecord, PublishMode, ServiceKey
 from dray.names import NodeId, TaskId
-from dray.scheduler.features.ingress.entry.core.defects import find_worse_nodes, has_shared_port
+from dray.scheduler.features.ingress.entry.core.defects import (
+    find_cut_off_nodes,
+    find_worse_nodes,
+    has_shared_port,
+)
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.state.core.cluster import ClusterState
@@ -89,7 +93,14 @@ def assess_nodes(state: ClusterState) -> dict[NodeId, Candidate]:
         for node_id, candidate in candidates.items()
         if candidate.serving is not Serving.NO and not candidate.is_going_down
     }
-    for node_id, reason in find_worse_nodes(state.snapshot, usable).items():
+    worse = find_worse_nodes(state.snapshot, usable)
+    # A node that has gone silent may be dead, and must not displace those that miss it.
+    ready = {
+        node_id: node
+        for node_id, node in usable.items()
+        if node_id not in worse and candidates[node_id].serving is Serving.YES
+    }
+    for node_id, reason in (worse | find_cut_off_nodes(state, ready)).items():
         candidates[node_id] = replace(candidates[node_id], serving=Serving.NO, reason=reason)
     return candidates
 

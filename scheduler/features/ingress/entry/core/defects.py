@@ -7,6 +7,7 @@ route or port would stop the failover of every site.
 from __future__ import annotations
 
 import statistics
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
@@ -14,6 +15,7 @@ from dray.cluster.entry import WEB_PORTS, has_web_port
 from dray.model import PublishMode, ServiceKey, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import NodeObservation
+from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views.text import join_truncated
 
@@ -71,6 +73,37 @@ def find_worse_nodes(
         elif len(own & other_ports) > other_count_max:
             worse[node_id] = _describe(own & other_ports)
     return worse
+
+
+def find_cut_off_nodes(
+    state: ClusterState, nodes: Mapping[NodeId, NodeObservation]
+) -> dict[NodeId, str]:
+    """Return the nodes whose tunnel reaches no task of some service, while others reach all."""
+    if not (silent := _map_silent_peers(nodes)):
+        return {}
+    cut_off: dict[NodeId, str] = {}
+    needed: set[NodeId] = set()  # they may be the only ones that can serve their own projects
+    for key in sorted(state.snapshot.services):
+        items = state.task_index.tasks_of_service(key)
+        hosts = {item.node_id for item in items if not item.task.stop}
+        for node_id, peers in silent.items():
+            if hosts and hosts <= peers:
+                cut_off[node_id] = f"its tunnel does not reach {key.project}/{key.service}"
+                needed |= hosts
+    is_split = not needed.isdisjoint(cut_off)  # each side has something that the other lacks
+    return {} if is_split else cut_off
+
+
+def _map_silent_peers(nodes: Mapping[NodeId, NodeObservation]) -> dict[NodeId, set[NodeId]]:
+    """Return whom each node cannot ping. Both ends count, although one reports it later."""
+    by_address = {node.info.advertise_address: key for key, node in nodes.items() if node.info}
+    silent = defaultdict[NodeId, set[NodeId]](set)
+    for node_id, node in nodes.items():
+        addresses = (address for fault in node.faults for address in fault.silent_peers)
+        for peer in filter(None, map(by_address.get, addresses)):
+            silent[node_id].add(peer)
+            silent[peer].add(node_id)
+    return silent
 
 
 def _list_refused_ports(snapshot: Snapshot, node: NodeObservation) -> Iterator[_Port]:

@@ -5,12 +5,22 @@ from dataclasses import replace
 import pytest
 
 from dray.cluster.port_reports import PortRefusal, ServicePorts
-from dray.model import AttemptReport, AttemptState, Confinement, NodeCondition
+from dray.model import AttemptReport, AttemptState, Confinement, Fault, FaultKind, NodeCondition
 from dray.scheduler.features.ingress.entry.core.candidates import assess_nodes
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
-from tests.support.builders import a_key, a_node, a_port, a_record, a_service, a_snapshot, a_task
+from tests.support.builders import (
+    a_key,
+    a_node,
+    a_port,
+    a_record,
+    a_service,
+    a_slot,
+    a_snapshot,
+    a_task,
+    an_info,
+)
 
 
 def report(*refused, condition=NodeCondition.READY, error=""):
@@ -24,12 +34,14 @@ BOOTED, OLD = replace(GOOD, service_ports={}), replace(GOOD, service_ports=None)
 REJECTING = report(error="a bad route")
 
 
-def assess(reports, ports=(25, 80, 587), confinement=None):
+def assess(reports, ports=(25, 80, 587), confinement=None, database_node=1):
     """Return whether each node serves a service whose task is on the first one."""
     spec = replace(a_service(), ports=tuple(a_port(port, port) for port in ports))
     nodes, task, index = [a_node(n + 1) for n in range(len(reports))], a_task(1), TaskIndex()
     record = replace(a_record(spec), confinement=confinement)
-    index.update(snapshot := a_snapshot([record], {1: [task]}, nodes=nodes))
+    tasks = {1: [task]}
+    tasks.setdefault(database_node, []).append(a_task(2, a_slot(1, "db")))
+    index.update(snapshot := a_snapshot([record, a_record(a_service("db"))], tasks, nodes=nodes))
     observed = ObservedState(
         {node.node_id: item for node, item in zip(nodes, reports, strict=True)},
         {task.task_id: AttemptReport(task.task_id, 1, AttemptState.RUNNING)},
@@ -77,3 +89,25 @@ def test_a_tenants_port_moves_no_visitors():
     """Ports 80 and 443 do, because they need an admin's allowance."""
     assert assess((GOOD, report(25), BOOTED), [25], Confinement()) == "YES YES YES"
     assert assess((GOOD, report(80)), [80], Confinement()) == "YES NO"
+
+
+@pytest.mark.parametrize(
+    ("silent", "database_node", "expected"),
+    [
+        ({1: [2, 3]}, 1, "YES NO NO"),
+        ({3: [1, 2]}, 2, "YES YES NO"),
+        ({2: [3]}, 1, "YES YES YES"),
+        ({1: [2, 3]}, 2, "YES YES YES"),
+        ({2: [1]}, 2, "YES YES YES"),
+    ],
+)
+def test_a_node_whose_tunnel_reaches_no_task_of_a_service_does_not_serve(
+    silent, database_node, expected
+):
+    """Nothing changes if both sides lack something."""
+    reports = []
+    for number in (1, 2, 3):
+        peers = tuple(an_info(peer).advertise_address for peer in silent.get(number, ()))
+        fault = Fault(FaultKind.NETWORK_BROKEN, 0, "", silent_peers=peers)
+        reports.append(replace(GOOD, info=an_info(number), faults=(fault,)))
+    assert assess(reports, database_node=database_node) == expected
