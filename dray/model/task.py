@@ -152,7 +152,8 @@ class TaskPorts:
         stalled_after_s: How long after its start it stopped answering; 0: it answers, or it is not
             watched.
         unanswered: Connections to its routed ports that have long waited for a first response;
-            0: none, or they are not counted.
+            0: none, or they are not counted. Without routes, all declared ports count, and the
+            connections that were served are subtracted.
     """
 
     listening: tuple[int, ...] = ()

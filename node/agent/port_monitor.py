@@ -178,7 +178,7 @@ class PortMonitor:
             used=frozenset(watch.used_at_s_by_port),
             stalled_s=watch.stall.stalled_s if watch.stall else 0.0,
             is_restarted=state.attempt > 1,
-            unanswered=table.count_unanswered(entry.route_ports) if table else 0,
+            unanswered=_count_unanswered(table, entry, declared) if table else 0,
         )
         check = check_ports(state.ports, entry, seen)
         self._record(watch, check)
@@ -260,6 +260,12 @@ async def _find_unaccepted_ports(
     unaccepted = ports - watch.accepted
     watch.table = table if unaccepted else SocketTable()
     return unaccepted
+
+
+def _count_unanswered(table: SocketTable, entry: TaskSpecEntry, declared: frozenset[int]) -> int:
+    if entry.route_ports:
+        return table.count_unanswered(entry.route_ports)
+    return table.count_unanswered_excess(declared)  # no proxy counts the responses
 
 
 def _cancel_poller(watch: _Watch) -> None:

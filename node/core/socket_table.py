@@ -68,6 +68,15 @@ class SocketTable:
             if item.port in ports and not item.is_from_loopback
         )
 
+    def count_unanswered_excess(self, ports: Collection[int]) -> int:
+        """Return by how many those clients outnumber the ones that were served lately."""
+        served = sum(
+            item.is_closed or item.sent_segments > 0
+            for item in self.connections.values()
+            if item.port in ports and not item.is_from_loopback
+        )
+        return max(0, self.count_unanswered(ports) - served)
+
 
 def is_same_listener(port: int, before: SocketTable, now: SocketTable) -> bool:
     """Return whether one socket has listened on a port in both tables."""

@@ -1,7 +1,7 @@
 """Counts the bad releases that replace a good one, and the good ones that are rolled back.
 
 `python -m benchmarks.cluster.releases [--rounds N] [--only NAME…]` (as root, with `caddy` and
-`mmdebstrap`) runs 23 projects side by side on one node, and prints JSON. Thirteen get one bad
+`mmdebstrap`) runs 24 projects side by side on one node, and prints JSON. Fourteen get one bad
 release, and ten get a good one in each round. No web server has a health check or `deploy`.
 """
 
@@ -46,6 +46,7 @@ class Scenario:
     replicas: int = 1
     requests_per_s: float = REQUESTS_PER_S
     patience_s: float = PATIENCE_S
+    published_port: int = 0  # in place of a route
 
 
 BAD: Final = {
@@ -54,6 +55,7 @@ BAD: Final = {
     "hangs-on-requests": Scenario("node", {"HANG": 1}),
     "hangs-patient-clients": Scenario("node", {"HANG": 1}, patience_s=60),
     "hangs-no-timeout": Scenario("node", {"HANG": 1}, requests_per_s=1, patience_s=3_600),
+    "hangs-without-route": Scenario("gunicorn", {"WORK_S": 100_000}, published_port=8081),
     "quiet-site-fails": Scenario("node", {"ERROR_PERCENT": 100}, requests_per_s=0.25),
     "wrong-password": Scenario(
         "gunicorn", {"PASSWORD": "wrong"}, {"PASSWORD": "secret", "QUERY": "select 1"}
@@ -67,7 +69,7 @@ BAD: Final = {
 }
 GOOD: Final = {
     "gunicorn": Scenario("gunicorn"),
-    "slow-load": Scenario("gunicorn", {"LOAD_S": 20}),
+    "slow-load": Scenario("gunicorn", {"LOAD_S": 20}, published_port=8082),
     "slow-listen": Scenario("node", {"LOAD_S": 20}, has_visitors=False),
     "warm-up": Scenario("gunicorn", {"WARM_UP_S": 10}),
     "busy-worker": Scenario("gunicorn", {"LOAD_S": 8}, {"WORK_S": 0.22}),
@@ -83,6 +85,8 @@ def deploy_release(sites: Sites, name: str, release: int) -> tuple[int, str]:
     """Deploy a scenario's first release, which is 0, or a changed one."""
     scenario = (BAD | GOOD)[name]
     environment = {"RELEASE": release, **scenario.common, **(scenario.change if release else {})}
+    if scenario.published_port:
+        sites.port_by_project[name] = scenario.published_port
     web = {**build_service(scenario.server, environment), "scale": scenario.replicas}
     return sites.deploy(name, web, **({"db": DATABASE} if "PASSWORD" in environment else {}))
 

@@ -7,7 +7,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -63,13 +63,21 @@ def build_service(server: str, environment: Mapping[str, object]) -> dict[str, A
 
 @dataclass(frozen=True, slots=True)
 class Sites:
-    """A cluster on which the service `web` of each project has the route PROJECT.test."""
+    """A cluster on which the service `web` of each project has the route PROJECT.test.
+
+    Attributes:
+        port_by_project: These projects publish a port instead.
+    """
 
     cluster: Cluster
+    port_by_project: dict[str, int] = field(default_factory=dict)
 
     def deploy(self, project: str, web: dict[str, Any], **others: Any) -> tuple[int, str]:
         """Run `dray up`, and return its exit status and its messages."""
-        web = {**web, "x-ports": [f"{project}.test:8000/http"]}
+        if port := self.port_by_project.get(project):
+            web = {**web, "ports": [f"{port}:8000"]}
+        else:
+            web = {**web, "x-ports": [f"{project}.test:8000/http"]}
         if "db" in others:
             web["depends_on"] = {"db": {"condition": "service_healthy"}}
         services = {"web": web, **others}
@@ -84,7 +92,8 @@ class Sites:
     def fetch(self, project: str) -> str:
         """Return a site's page, such as "release 1"; empty if it does not respond."""
         host = self.cluster.lab.host(1)
-        command = ["curl", "-s", "-m", "5", "-H", f"Host: {project}.test", host.address]
+        address = f"{host.address}:{self.port_by_project.get(project, 80)}"
+        command = ["curl", "-s", "-m", "5", "-H", f"Host: {project}.test", address]
         return host.exec(command, check=False).stdout
 
     @contextlib.contextmanager
@@ -93,7 +102,8 @@ class Sites:
     ) -> Iterator[None]:
         """Send a site requests during the block; a visitor gives up after `patience_s`."""
         host = self.cluster.lab.host(1)
-        targets = {project: ([host.address], 80, f"{project}.test")}
+        port = self.port_by_project.get(project, 80)
+        targets = {project: ([host.address], port, f"{project}.test")}
         command = [sys.executable, "-I", client.__file__, json.dumps([per_s, targets, patience_s])]
         visitors = host.popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         try:

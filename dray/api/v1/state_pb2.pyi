@@ -718,7 +718,8 @@ class TaskPorts(_message.Message):
     """How long after its start it stopped answering, seconds; 0: it answers, or is not watched."""
     unanswered: _builtins.int
     """Connections to its routed ports that have long waited for a first response; 0: none, or they
-    are not counted.
+    are not counted. Without routes, all declared ports count, and the connections that were
+    served are subtracted.
     """
     @_builtins.property
     def listening(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:

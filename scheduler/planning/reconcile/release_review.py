@@ -23,6 +23,7 @@ from dray.scheduler.planning.rollout.canary import POLL_INTERVAL_S, split_reques
 from dray.scheduler.planning.rollout.error_rates import (
     RevisionTraffic,
     advance_comparison,
+    advance_hang_check,
     begin_comparison,
 )
 from dray.scheduler.store.core.records import RolloutVerdict
@@ -66,8 +67,8 @@ def record_old_release(
         and (attempt.attempt == 1 or context.now_unix_s - attempt.started_unix_s > _STEADY_UPTIME_S)
         for attempt in _list_attempts(context, key)
     )
-    has_routes = bool(context.snapshot.services[key].spec.dray.ingress)
-    comparison = begin_comparison(_count_requests(context, verdict)) if has_routes else None
+    is_compared = was_steady or _has_routes(context, key)
+    comparison = begin_comparison(_count_requests(context, verdict)) if is_compared else None
     return replace(step, verdict=replace(verdict, was_steady=was_steady, comparison=comparison))
 
 
@@ -84,20 +85,21 @@ def review_release(
     if verdict.comparison is None:
         return ReleaseReview(verdict, slots)
     traffic = _count_requests(context, verdict)
-    step = advance_comparison(verdict.comparison, traffic, context.now_unix_s)
+    has_routes = _has_routes(context, verdict.service)
+    advance = advance_comparison if has_routes else advance_hang_check
+    step = advance(verdict.comparison, traffic, context.now_unix_s)
     is_suspected = bool(step.comparison.suspected_unix_s)
     # Only one of a slot's two tasks gets traffic, unless a share says otherwise.
-    is_one_shared_slot = len(slots) == 1 and traffic.is_old_serving
+    is_one_shared_slot = has_routes and len(slots) == 1 and traffic.is_old_serving
     percent = (50 if is_suspected else 100) if is_one_shared_slot else 0
     verdict = replace(verdict, comparison=replace(step.comparison, percent=percent))
     if step.is_pending:
         context.request_wakeup_at(context.now_unix_s + POLL_INTERVAL_S)
     if not step.failure:
         return ReleaseReview(verdict, slots, step.is_pending, _SUSPICION if is_suspected else "")
-    since_unix_s = step.comparison.sampled_unix_s
-    if not traffic.is_old_serving and _has_dependency_failed(
-        context, verdict.service, since_unix_s
-    ):
+    since_unix_s = step.comparison.sampled_unix_s or step.comparison.suspected_unix_s
+    has_old_traffic = has_routes and traffic.is_old_serving
+    if not has_old_traffic and _has_dependency_failed(context, verdict.service, since_unix_s):
         return ReleaseReview(replace(verdict, comparison=None), slots)
     updated = [number for number, view in slots.items() if view.has_new_task]
     return _fail_release(replace(verdict, comparison=None), slots, updated, step.failure)
@@ -121,6 +123,10 @@ def awaits_responses(context: PlanningContext, key: ServiceKey) -> bool:
         return False
     has_answered = _count_requests(context, verdict).new.requests > verdict.comparison.new_requests
     return bool(verdict.comparison.suspected_unix_s) or not has_answered
+
+
+def _has_routes(context: PlanningContext, key: ServiceKey) -> bool:
+    return bool(context.snapshot.services[key].spec.dray.ingress)
 
 
 def _is_reviewed(context: PlanningContext, verdict: RolloutVerdict | None) -> bool:

@@ -19,6 +19,7 @@ WARM_UP_S: Final = 30.0  # errors must last this long
 COMPARISON_TIMEOUT_S: Final = 90.0
 SILENCE_TIMEOUT_S: Final = 15.0  # without requests, there is nothing to wait for
 _QUIET_SITE_TIMEOUT_S: Final = 10.0  # for the first request, if the old revision has just had one
+_HANG_TIMEOUT_S: Final = 60.0  # longer than a warm-up, since no request tests the old revision
 _SAMPLE_MIN_S: Final = 6.0  # the counts arrive up to 3 s late
 _SAMPLE_REQUESTS_MIN: Final = 10
 _TOTAL_FAILURE_REQUESTS_MIN: Final = 5  # of each revision; by chance once in 1,000 at most
@@ -93,6 +94,24 @@ def advance_comparison(
     is_untried = old.requests > 0 and not new.requests
     awaits_visitor = is_untried and traffic.served_s < _QUIET_SITE_TIMEOUT_S
     return ComparisonStep(state, is_pending=may_hang or awaits_visitor)
+
+
+def advance_hang_check(
+    state: ErrorComparison, traffic: RevisionTraffic, now_unix_s: float
+) -> ComparisonStep:
+    """Return the next state for a service without routes, of which only the sockets are known."""
+    is_waiting_usual = traffic.old_unanswered > 0  # as with long polls, or a receiver of logs
+    may_hang = traffic.is_old_serving and traffic.new_unanswered > 0
+    has_recovered = bool(state.suspected_unix_s) and not may_hang
+    suspected_unix_s = state.suspected_unix_s or now_unix_s
+    has_lasted = now_unix_s - suspected_unix_s >= _HANG_TIMEOUT_S
+    are_few = has_lasted and traffic.new_unanswered < _UNANSWERED_MIN
+    if state.is_cleared or is_waiting_usual or has_recovered or are_few:
+        return ComparisonStep(ErrorComparison(is_cleared=True))
+    if not may_hang:
+        return ComparisonStep(state)
+    failure = f"its requests hang, and {traffic.new_unanswered} are waiting" if has_lasted else ""
+    return ComparisonStep(replace(state, suspected_unix_s=suspected_unix_s), True, failure)
 
 
 def _judge_sample(

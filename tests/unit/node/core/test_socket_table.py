@@ -67,3 +67,14 @@ def test_a_server_is_stalled_only_while_requests_pile_up_and_none_is_answered(
     assert bool(watch.stalled_s) is is_stalled
     answered = SocketTable({}, connections_at(30) | requests([100], 0, sent_segments=1))
     assert not advance_stall_watch(watch, answered, 30, was_stalled=True).stalled_s
+
+
+def test_served_clients_offset_those_that_wait():
+    """One was closed by a worker's timeout; a health check on loopback proves nothing."""
+    waiting = InboundSocket(80, is_queued=True, received_ago_s=5)
+    others = [InboundSocket(80, is_closed=True), InboundSocket(80, False, True, True)]
+    table = SocketTable(connections=dict(enumerate([*[waiting] * 4, *others])))
+    assert table.count_unanswered_excess({80}) == 3
+    answered = InboundSocket(80, received_segments=1, sent_segments=1)
+    table = SocketTable(connections=dict(enumerate([waiting, answered, answered])))
+    assert table.count_unanswered_excess({80}) == 0

@@ -57,7 +57,7 @@ class PlainService(Leader):
         self.node, self.now_s, self.states, self.programs = node or {}, 1_000.0, {}, {}
         self.checks, self.notes = None, []
         self.stalled_at_s, self.cpu_millis, self.error_rate, self.counts = None, 0, None, {}
-        self.random = random.Random(1)
+        self.random, self.unanswered = random.Random(1), None
         self.deploy(program, 40)
 
     def deploy(self, program, duration_s):
@@ -96,6 +96,8 @@ class PlainService(Leader):
             seen = PortObservation(Listeners(frozenset(ports)), frozenset({80}), age_s, age_s)
             if self.stalled_at_s and entry.expected_ports.has_slow_successor:
                 seen = replace(seen, stalled_s=max(0, self.now_s - self.stalled_at_s))
+            if self.unanswered and entry.expected_ports.counts_unanswered:
+                seen = replace(seen, unanswered=self.unanswered(task.service_revision, age_s))
             state = replace(state, ports=check_ports(state.ports, entry, seen))
         self.states[task.task_id] = state
         return build_attempt_report(state)
@@ -334,6 +336,26 @@ def test_a_release_whose_requests_fail_more_often_is_rolled_back(replicas, rate)
     before = set(service.tasks())
     assert service.deploy(listen_after(1), 70) is RolloutState.ROLLED_BACK
     assert len(before.intersection(service.tasks())) == max(1, replicas - 1)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "until_s", "state"),
+    [
+        pytest.param(0, 9, 99, "ROLLED_BACK", id="hangs"),
+        pytest.param(0, 9, 40, "COMPLETED", id="warms up"),
+        pytest.param(0, 2, 99, "COMPLETED", id="two exports"),
+        pytest.param(1, 9, 99, "COMPLETED", id="long polls"),
+    ],
+)
+def test_without_routes_a_release_fails_if_only_its_requests_hang(old, new, until_s, state):
+    """The old release's long polls end soon after the new one has got the traffic."""
+    service = PlainService(listen_after(0))
+    before = set(service.tasks())
+    service.unanswered = lambda revision, age_s: (
+        old * (age_s < 42) if revision == 1 else new * (4 < age_s < until_s)
+    )
+    assert service.deploy(listen_after(1), 75) is RolloutState[state]
+    assert (set(service.tasks()) == before) is (state == "ROLLED_BACK")
 
 
 @pytest.mark.parametrize(
