@@ -15,5 +15,7 @@ def test_a_pause_between_restarts_does_not_reset_the_crash_loop_timeout():
     for now_s, restarts, looping in ((0.0, 3, 1), (30.0, 3, 0), (CRASH_LOOP_TIMEOUT_S, 4, 0)):
         assert not tracker.has_crash_looped_too_long("web")
         count = SimpleNamespace(state=SlotState.UNHEALTHY, restarts=restarts, crash_looping=looping)
-        tracker.observe(SimpleNamespace(record=record, slots=[count]), now_s)
+        count.count = 1
+        service = SimpleNamespace(record=record, slots=[count], rollout=None, desired=1)
+        tracker.observe(service, now_s)
     assert tracker.has_crash_looped_too_long("web")
