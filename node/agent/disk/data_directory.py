@@ -31,6 +31,7 @@ from dray.node.system.files import lock_directory, make_directory, read_file
 from dray.utils.atomic_files import write_file
 
 _BOOT_ID_PATH: Final = Path("/proc/sys/kernel/random/boot_id")
+_RETURN_PATHS_FILE: Final = "return-paths"  # earlier releases reject new fields in network.json
 _Value = TypeVar("_Value")
 
 
@@ -101,12 +102,23 @@ class DataDirectory:
         """
         data = read_file(self.path / "network.json")
         with contextlib.suppress(FailedPrecondition):  # a missing or damaged file counts as none
-            return None if data is None else unpack_network(data)
+            return None if data is None else self._add_return_paths(unpack_network(data))
         return None
+
+    def _add_return_paths(self, config: NetworkConfig) -> NetworkConfig:
+        """Without them, clients would lose their addresses in the first seconds after a boot."""
+        ids = set((read_file(self.path / _RETURN_PATHS_FILE) or b"").split())
+        peers = (
+            replace(peer, has_return_path=peer.node_id.encode() in ids) for peer in config.peers
+        )
+        return replace(config, peers=tuple(peers))
 
     def write_network(self, config: NetworkConfig) -> None:
         """Store the network configuration, for `dray node doctor`."""
         write_file(self.path / "network.json", pack_network(config))
+        ids = " ".join(peer.node_id for peer in config.peers if peer.has_return_path).encode()
+        if ids != (read_file(self.path / _RETURN_PATHS_FILE) or b""):
+            write_file(self.path / _RETURN_PATHS_FILE, ids)
 
     def read_assignment(self) -> AssignedTasks | None:
         """Return the tasks assigned last; None: what the node should run is *unknown*."""

@@ -143,7 +143,7 @@ def pack_network(config: NetworkConfig) -> bytes:
     fields = dataclasses.asdict(dataclasses.replace(config, encryption=None))
     del fields["encryption"]
     for peer in fields["peers"]:
-        del peer["has_return_path"]  # the nftables table keeps it across a restart
+        del peer["has_return_path"]  # it has a file of its own
     for owner in (fields, *fields["peers"]):
         for name in _OPTIONAL_NETWORK_FIELDS & owner.keys():
             if not owner[name]:
