@@ -497,6 +497,10 @@ class OverlayNetwork:
         """Return the addresses that were contacted; see `NodeNetwork.pop_contacted_addresses`."""
         return await self._table_writer.take_addresses_with_new_connections()
 
+    def set_floating_addresses(self, addresses: frozenset[str]) -> None:
+        """Allow published ports on these addresses, also while another node has them."""
+        self._port_claims.floating_addresses = addresses
+
     def list_faults(self) -> tuple[Fault, ...]:
         """Return the current faults of the host's network."""
         return self._faults.list_faults()

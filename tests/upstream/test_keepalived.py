@@ -173,6 +173,21 @@ def test_a_partition_resets_connections_and_ends_with_the_holder_on_the_leaders_
         exchange(*lan.visit(kept))
 
 
+def test_a_node_that_reaches_no_site_returns_the_clients_to_the_holder(lan):
+    """The client reaches both sides of the partition."""
+    first, second, _ = lan.start()
+    lan.ip(
+        *(f"link set p{node.thread_id} type bridge_slave isolated on" for node in (first, second))
+    )
+    lan.wait_for_holders(first, second)
+    second.change(is_cut_off=True)
+    lan.wait_for_holders(first)
+    lan.expect_no_move(first)
+    exchange(*lan.visit(first))
+    second.change(is_cut_off=False)
+    assert second.update().is_standby
+
+
 def test_a_restart_of_the_daemon_moves_nothing_but_its_long_absence_does(lan, monkeypatch):
     """The address does not move back either."""
     first, second, _ = lan.start()

@@ -11,6 +11,7 @@ from dray.clock import sleep_in_step
 from dray.convert import from_bytes, to_bytes
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError, FailedPrecondition
+from dray.node.core.site_reachability import has_lost_all_sites
 from dray.node.daemon.node import Feature, Node
 from dray.node.network.core.table.return_path import derive_zone
 from dray.node.session.relays import Relay
@@ -80,10 +81,12 @@ class FloatingAddresses:
         with log_failure(self._node.log, "floating addresses not loaded", DrayError):
             if (data := read_file(self._path)) is not None:
                 self._config = self._stored = from_bytes(data, FloatingConfig)
+        self._node.network.set_floating_addresses(frozenset(self._list_wanted()))
 
     def set_config(self, config: EntryConfig) -> None:
         """Accept a configuration from the leader."""
         self._config = config.floating or FloatingConfig()
+        self._node.network.set_floating_addresses(frozenset(self._list_wanted()))
         self._config_changed.notify()
 
     async def run(self) -> None:
@@ -142,8 +145,9 @@ class FloatingAddresses:
             standing = Standing.SERVING
         index = derive_zone(node.config.record.subnet, node.config.cluster.range_cidr)
         has_leader = node.session.connection is not None
+        is_cut_off = not has_leader and has_lost_all_sites(node.gossip.view())
         is_claiming = address in config.claimed_addresses
-        return Candidacy(standing, index, config.is_preferred, has_leader, is_claiming)
+        return Candidacy(standing, index, config.is_preferred, has_leader, is_claiming, is_cut_off)
 
     async def send_reports(self, send: SendToLeader) -> None:
         """Report the addresses on one stream, until cancelled; nothing if there never was one."""

@@ -11,6 +11,7 @@ from dray.convert import from_bytes, to_bytes
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.model import AttemptState, Health
+from dray.node.core.site_reachability import has_lost_all_sites
 from dray.node.daemon.node import Feature, Node
 from dray.node.session.reports import SendToLeader
 from dray.node.system.files import read_file, write_file
@@ -20,6 +21,7 @@ from dray.views import EntryConfig, EntryReport
 
 POLL_INTERVAL_S: Final = 0.5
 WITHDRAWAL_TIMEOUT_S: Final = 90.0  # covers a TTL of 60 s; the host may soon lose its power
+GOSSIP_TIMEOUT_S: Final = 15.0  # after that, a new daemon takes itself for the only node
 LEADER_TIMEOUT_S: Final = 15.0  # an election takes less, and so do a load balancer's checks
 
 
@@ -30,6 +32,7 @@ class EntryState:
         self._node = node
         self._path = node.settings.data_dir / "entry.pb"
         self._config = self._stored = EntryConfig()
+        self._started_s = node.clock.monotonic_s()
         self._report = EntryReport()
         self._changed = ChangeSignal()
 
@@ -44,9 +47,15 @@ class EntryState:
 
     def is_serving(self) -> bool | None:
         """Return whether the node's proxy serves, if it has one; None: the daemon is starting."""
-        agent = self._node.agent
+        node, agent = self._node, self._node.agent
         if not agent.has_adopted_containers:
             return None
+        if node.session.connection is None:  # otherwise the leader judges what the node reaches
+            is_new = node.clock.monotonic_s() - self._started_s < GOSSIP_TIMEOUT_S
+            if is_new and not node.gossip.is_synchronized():
+                return None
+            if has_lost_all_sites(node.gossip.view()):
+                return False
         if (assigned := agent.assigned) is None:
             return True
         reports = [

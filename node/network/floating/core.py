@@ -56,6 +56,7 @@ class Candidacy:
         is_preferred: It is the first choice when an address has to move.
         has_leader: It is connected to the leader.
         is_claiming: The leader wants it to take the address from a holder that has no leader.
+        is_cut_off: It reaches no site. It leaves the election, since it may not hear the holder.
     """
 
     standing: Standing
@@ -63,6 +64,7 @@ class Candidacy:
     is_preferred: bool = False
     has_leader: bool = True
     is_claiming: bool = False
+    is_cut_off: bool = False
 
 
 def compute_priority(candidacy: Candidacy, *, is_holder: bool) -> int:

@@ -70,6 +70,9 @@ class AddressKeeper:
             if candidacy is None:
                 if not self.keepalived.is_running():
                     self._give_up_address()
+            elif candidacy.is_cut_off:
+                self._give_up_address()
+                self._next_check_s = -math.inf
             elif has_crashed or now_s >= self._next_check_s:
                 self._next_check_s, problem = now_s + CHECK_INTERVAL_S, ""
                 self._repair(candidacy)

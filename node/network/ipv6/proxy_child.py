@@ -238,6 +238,7 @@ def _listen(protocol: str, address: str, port: int) -> socket.socket:
         sock = stack.enter_context(socket.socket(socket.AF_INET6, kind))
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)  # for a floating address
         if protocol == "tcp":
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind((address, port))

@@ -22,10 +22,12 @@ from pathlib import Path
 from typing import Final
 
 from dray.cluster.port_ranges import SINGLE_PORTS_MAX
+from dray.node.network.core.ipam import normalize_host_ip
 
 CLAIMS_MAX: Final = SINGLE_PORTS_MAX
 _SERVER_STATES: Final = {"tcp": "0A", "udp": "07"}  # in /proc/net: listening; not connected
 _SOCKET_TYPES: Final = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
+_IP_FREEBIND: Final = 15
 _WILDCARD_ADDRESS: Final = "0.0.0.0"  # noqa: S104 - a published port answers on every address
 
 
@@ -65,6 +67,7 @@ class PortClaims:
         # Without a socket while another program still has a port that was taken over, and for IPv6.
         self._sockets_and_owners: dict[PortClaim, tuple[socket.socket | None, str]] = {}
         self._ranges: dict[PortClaim, _RangeClaim] = {}
+        self.floating_addresses: Collection[str] = ()  # their ports are claimed before they arrive
         self._lock = threading.RLock()
         self._refused: deque[PortClaim] = deque(maxlen=CLAIMS_MAX)  # because they were in use
 
@@ -89,7 +92,7 @@ class PortClaims:
         if claim in self._ranges:
             self._ranges[claim].takes_over = takes_over
             return ""
-        if not _find_free_port(claim.protocol, claim.host_ip):
+        if not (self._is_floating(claim) or _find_free_port(claim.protocol, claim.host_ip)):
             return f"this node does not have the address {claim.host_ip}"
         host_ports = self._find_host_ports(claim)
         if _is_mostly_taken(claim, host_ports) and not takes_over:
@@ -97,6 +100,9 @@ class PortClaims:
             return f"port {claim} is used by another program on the host"
         self._ranges[claim] = _RangeClaim(owner, takes_over, host_ports)
         return ""
+
+    def _is_floating(self, claim: PortClaim) -> bool:
+        return normalize_host_ip(claim.host_ip) in self.floating_addresses
 
     def _find_host_ports(self, claim: PortClaim) -> set[int]:
         own = {
@@ -142,7 +148,7 @@ class PortClaims:
             if claim in self._sockets_and_owners:
                 return False
             try:
-                _bind_port(claim).close()
+                _bind_port(claim, is_floating=self._is_floating(claim)).close()
             except OSError as error:
                 is_own = any(_do_overlap(claim, own) for own in self._sockets_and_owners)
                 return error.errno == errno.EADDRINUSE and not is_own
@@ -170,10 +176,10 @@ class PortClaims:
             return f"this node publishes {CLAIMS_MAX} ports already, which is the limit"
         bound_socket: socket.socket | None = None
         try:
-            if ":" in claim.host_ip:
+            if ":" not in claim.host_ip:
+                bound_socket = _bind_port(claim, is_floating=self._is_floating(claim))
+            elif not self._is_floating(claim):
                 _probe_free_port(claim.protocol, claim.host_ip)  # fails without that address
-            else:
-                bound_socket = _bind_port(claim)
         except OSError as error:
             if error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                 return f"this node does not have the address {claim.host_ip}"
@@ -242,11 +248,12 @@ def _do_overlap(one: PortClaim, other: PortClaim) -> bool:
     return len(addresses) == 1 or _WILDCARD_ADDRESS in addresses
 
 
-def _bind_port(claim: PortClaim) -> socket.socket:
+def _bind_port(claim: PortClaim, *, is_floating: bool) -> socket.socket:
     """Return a socket that holds the port."""
     for reuses_address in (False, True):
         sock = socket.socket(socket.AF_INET, _SOCKET_TYPES[claim.protocol])
         try:
+            sock.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, is_floating)
             if reuses_address:
                 # Connections in TIME_WAIT keep a port for a minute; a listening socket still makes
                 # the bind fail.

@@ -114,3 +114,12 @@ def test_a_port_that_was_taken_over_is_bound_when_it_is_free(claims: PortClaims)
     claims.bind_freed_ports()
     with socket.socket() as program, pytest.raises(OSError, match="in use"):
         program.bind((HOST, claim.port_number))
+
+
+@pytest.mark.parametrize("address", ["192.0.2.1", "2001:db8::1"])
+def test_a_port_of_a_floating_address_is_claimed_while_another_node_has_it(claims, address):
+    """So it responds as soon as the address arrives."""
+    claim = PortClaim("tcp", address, 0)
+    assert claims.claim_port(claim, "shop/web")
+    claims.floating_addresses = {address}
+    assert not claims.claim_port(claim, "shop/web")
