@@ -603,9 +603,9 @@ class AttemptReport(_message.Message):
     SHORT_RUNS_S_FIELD_NUMBER: _builtins.int
     INTERRUPTION_FIELD_NUMBER: _builtins.int
     AWAITS_SUCCESSOR_FIELD_NUMBER: _builtins.int
+    PORTS_FIELD_NUMBER: _builtins.int
     IS_REBOOTED_FIELD_NUMBER: _builtins.int
     HAS_HOOK_FAILED_FIELD_NUMBER: _builtins.int
-    PORTS_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task. Refused when absent."""
     attempt: _builtins.int
@@ -683,9 +683,9 @@ class AttemptReport(_message.Message):
         short_runs_s: _abc.Iterable[_builtins.float] | None = ...,
         interruption: _builtins.str = ...,
         awaits_successor: _builtins.bool = ...,
+        ports: Global___TaskPorts | None = ...,
         is_rebooted: _builtins.bool = ...,
         has_hook_failed: _builtins.bool = ...,
-        ports: Global___TaskPorts | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code", "ports", b"ports"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
