@@ -213,6 +213,8 @@ def has_started(task: Task, now_unix_s: float) -> bool:
 def describe_closed_port(port: int, tasks: Sequence[Task]) -> str:
     """Return why no task listens on a port, or where they listen instead."""
     if others := sorted({other for task in tasks for other in get_listening_ports(task)}):
+        if port in others:  # the node's port check has failed all the same
+            return f"port {port} is open, but the server accepts no connections on it"
         named = ", ".join(map(str, others[:_NAMED_PORTS_MAX]))
         return f"no container listens on port {port}; the service listens on {named}"
     if any(task.state in _STARTED_STATES for task in tasks):

@@ -24,7 +24,11 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.ingress.routes import ingress_targets
 from dray.scheduler.state.core.interfaces import LeaderState
-from dray.scheduler.state.core.route_failures import describe_failing_routes, list_route_symptoms
+from dray.scheduler.state.core.route_failures import (
+    describe_closed_port,
+    describe_failing_routes,
+    list_route_symptoms,
+)
 from dray.scheduler.state.core.traffic import TrafficAggregator
 from dray.scheduler.store.core.alert_records import ProblemLog
 from tests.support.builders import a_key, a_record, a_service, a_snapshot, a_task, node_id, task_id
@@ -93,6 +97,13 @@ def test_a_timed_out_request_to_a_closed_port_is_a_problem_until_the_port_opens(
     site.ports = (8081,)
     assert (site.run(120), site.target.wait_s) == ([], 40)
     assert len(site.snapshot.problem_log.problems) == 1
+
+
+def test_an_open_port_that_fails_its_check_is_not_called_closed():
+    """Gunicorn listens before it has loaded the application."""
+    state = Site((8081,)).observe()
+    tasks = [state.slot_view(slot, with_usage=True) for slot in state.slots_of(a_key())]
+    assert describe_closed_port(8081, tasks).startswith("port 8081 is open, but")
 
 
 def test_a_healthy_task_not_on_the_routes_port_is_a_problem_even_without_requests():
