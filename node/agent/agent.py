@@ -525,6 +525,10 @@ class Agent:
             if state.container_id and not state.has_attempt_ended
         )
 
+    def has_stopping_clients(self, work: AttemptSpec) -> bool:
+        """Return whether the last task of one of a server's clients is stopping on this node."""
+        return self._holder.has_stopping_clients(work, self.get_attempt_spec)
+
     async def hold_for_successor(self, state: TaskState) -> bool:
         """Make a stopping task's new connections wait, if a successor follows; return whether."""
         work = self.get_attempt_spec(state)

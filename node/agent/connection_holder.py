@@ -27,7 +27,7 @@ from dray.node.agent.core.held_connections import (
 )
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.task_table import TaskTable
-from dray.node.core.usable_endpoints import is_ready, is_service_ready
+from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint, is_ready
 from dray.node.interfaces import NodeNetwork, ViewSource
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal
@@ -69,17 +69,28 @@ class ConnectionHolder:
 
         Otherwise their last requests would wait for its successor, and use up their grace period.
         """
-
-        def is_awaited(state: TaskState) -> bool:
-            return (
-                state.state is AttemptState.STOPPING
-                and is_client_of(get_spec(state).spec_entry, work.spec_entry)
-                and not is_service_ready(self._gossip.view(), state.slot.service_key)
-            )
-
         async for _ in poll(self._clock, CLIENT_POLL_INTERVAL_S, CLIENT_STOP_TIMEOUT_S):
-            if not _is_held(work) or not any(map(is_awaited, self._tasks.states.values())):
+            if not self.has_stopping_clients(work, get_spec):
                 return
+
+    def has_stopping_clients(
+        self, work: AttemptSpec, get_spec: Callable[[TaskState], AttemptSpec]
+    ) -> bool:
+        """Return whether the last task of one of a server's clients is stopping on this node."""
+        return _is_held(work) and any(
+            state.state is AttemptState.STOPPING
+            and is_client_of(get_spec(state).spec_entry, work.spec_entry)
+            and not self._has_other_replica(state)
+            for state in self._tasks.states.values()
+        )
+
+    def _has_other_replica(self, state: TaskState) -> bool:
+        for other in self._gossip.view().endpoints(state.slot.service_key):
+            local = self._tasks.states.get(other.endpoint.task_id)  # gossip lags behind its stop
+            is_stopping = local is not None and local.state is AttemptState.STOPPING
+            if not is_stopping and classify_endpoint(other)[0] is EndpointStatus.READY:
+                return True
+        return False
 
     async def hold_before_stop(self, work: AttemptSpec, state: TaskState) -> bool:
         """Hold a stopping server's new connections if a successor follows; return whether."""

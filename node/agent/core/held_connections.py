@@ -55,10 +55,11 @@ def is_client_of(client: TaskSpecEntry, server: TaskSpecEntry) -> bool:
         return True
     # A guess about a server that needs other servers could make them all wait for each other.
     needs_only_jobs = all(d.condition is DependencyCondition.COMPLETED for d in server.depends_on)
-    return needs_only_jobs and _is_store(server) and not _is_store(client)
+    return needs_only_jobs and is_store(server) and not is_store(client)
 
 
-def _is_store(entry: TaskSpecEntry) -> bool:
+def is_store(entry: TaskSpecEntry) -> bool:
+    """Return whether a service is a known database, cache or broker."""
     container = entry.template.container
     return has_database_files(container) or is_store_or_broker(container, ())
 

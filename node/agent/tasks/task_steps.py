@@ -38,6 +38,7 @@ from dray.node.agent.core.container_request import (
     list_namespace_providers,
     resolve_non_cluster_network,
 )
+from dray.node.agent.core.held_connections import is_store
 from dray.node.agent.core.stop_gate import RestartRules, Stop, StopCause, decide_stop
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.core.task_events import (
@@ -190,6 +191,10 @@ class StepContext(Protocol):
 
     async def authorize_container_start(self, work: AttemptSpec) -> bool:
         """Return whether a container may start now; a singleton needs a lease."""
+        ...
+
+    def has_stopping_clients(self, work: AttemptSpec) -> bool:
+        """Return whether the last task of one of a server's clients is stopping on this node."""
         ...
 
     async def hold_for_successor(self, state: TaskState) -> bool:
@@ -788,12 +793,15 @@ class TaskStepExecutor:
             await self._recover_journals(container_id)
             return ContainerStopped()
         await self._track_journals(work, container_id)
+        # A blocked BLPOP looks like a running request. Waiting for it would prolong the pause.
+        are_clients_down = is_store(work.spec_entry) and self._context.has_stopping_clients(work)
         has_others = False
         if state.started_unix_s:
             has_others = await self._context.wait_for_endpoint_withdrawal(state)
         if state.address and decision.cause.is_graceful:
             with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
-                await self._drain(work, container.pid, has_others=has_others)
+                if has_others or not are_clients_down:
+                    await self._drain(work, container.pid, has_others=has_others)
             if not has_others and await self._context.hold_for_successor(state):
                 with contextlib.suppress(DrayError):  # it has exited, so no request runs
                     await self._finish_last_requests(container.pid)

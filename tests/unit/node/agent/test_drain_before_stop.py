@@ -188,3 +188,16 @@ async def test_the_stop_signal_waits_for_withdrawal_and_open_connections_up_to_g
     """Open connections are waited for, up to the grace period; of the last replica, busy ones."""
     took_s = await stopped_after_s(tmp_path, **case)  # type: ignore[arg-type]
     assert least_s <= took_s <= most_s
+
+
+@pytest.mark.parametrize("are_clients_down", [True, False])
+async def test_a_store_does_not_wait_for_requests_while_its_application_is_down(
+    tmp_path, monkeypatch, are_clients_down
+):
+    """A worker's blocking read would otherwise add the whole grace period to a handover."""
+    monkeypatch.setattr("dray.node.agent.tasks.task_steps.is_store", lambda _: True)
+    monkeypatch.setattr(
+        TaskContext, "has_stopping_clients", lambda *_: are_clients_down, raising=False
+    )
+    duration_s = await stopped_after_s(tmp_path, has_others=False, busy_s=60.0)
+    assert (duration_s < GRACE_S) is are_clients_down
