@@ -14,6 +14,7 @@ from tests.vms.machine import BOOT_ID, Machine
 from tests.vms.shared_steps import REFUSED, expect
 
 PAUSE_S = 0.2  # between a client's requests
+REQUEST_TIMEOUT_S = 4  # a failure must show before its machine is back, which takes about 10 s
 
 
 class Reboots(Durability):
@@ -93,9 +94,9 @@ class Reboots(Durability):
         expect(len({task["node"] for task in self._tasks("hello")}) == 3, "the spread is uneven")
 
     def _request_until(self, machine: Machine, done: threading.Event) -> list[bool]:
-        results = []
+        results, command = [], f"curl -fsS -m {REQUEST_TIMEOUT_S} http://{machine.address}:8080/"
         while not done.wait(PAUSE_S):
-            response = self._machines.outside(f"curl -fsS -m 10 http://{machine.address}:8080/")
+            response = self._machines.outside(command)
             results.append(response.returncode == 0)
             if response.returncode and results[-2:-1] != [False]:
                 self._out.write(f"{time.strftime('%T')} {machine.name}: {response.stdout}")
