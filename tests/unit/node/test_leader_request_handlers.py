@@ -17,6 +17,7 @@ from dray.errors import NotFound
 from dray.node import server
 from dray.node.features.volumes.feature import serve_backup_job, serve_replica_commands
 from dray.node.session.relays import Relay
+from dray.views import EntryConfig
 
 
 async def declare_features(directory):
@@ -37,7 +38,7 @@ async def test_every_relay_has_one_handler(tmp_path) -> None:
 async def test_ingress_config_rejoin_and_upgrade_messages_have_handlers(tmp_path) -> None:
     """Others are dropped without an error."""
     handled = {kind for feature in await declare_features(tmp_path) for kind in feature.messages}
-    assert handled == {IngressConfig, Rejoin, UpgradeOrder}
+    assert handled == {EntryConfig, IngressConfig, Rejoin, UpgradeOrder}
 
 
 class FakeCall:

@@ -47,7 +47,7 @@ def test_a_scheduler_starts_only_if_each_rpc_is_declared_once():
     """A forgotten RPC must not be open, and a second declaration must not replace a right."""
     assert set(RIGHT_BY_RPC) == RPCS
     others = [feature for feature in FEATURES if feature is not INGRESS]
-    with pytest.raises(AssertionError, match="a right for GetIngress, RenewIngressCertificates"):
+    with pytest.raises(AssertionError, match="a right for AddDnsNames, GetIngress, ListDnsNames"):
         add_cluster_service(Mock(), Mock(features=others))
     with pytest.raises(AssertionError, match="GetIngress is declared twice"):
         add_cluster_service(Mock(), Mock(features=[*FEATURES, INGRESS]))
