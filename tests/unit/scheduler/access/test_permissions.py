@@ -49,7 +49,7 @@ def test_a_scheduler_starts_only_if_each_rpc_is_declared_once():
     others = [feature for feature in FEATURES if feature is not INGRESS]
     with pytest.raises(AssertionError, match="a right for AddDnsNames, GetIngress, ListDnsNames"):
         add_cluster_service(Mock(), Mock(features=others))
-    with pytest.raises(AssertionError, match="GetIngress is declared twice"):
+    with pytest.raises(AssertionError, match="AddDnsNames is declared twice"):
         add_cluster_service(Mock(), Mock(features=[*FEATURES, INGRESS]))
 
 
