@@ -162,10 +162,11 @@ PAGE_TIMES: Final = Benchmark(
     "the machine, so only the ratios carry over.",
     tuple(
         Figure(
-            f"after {event_text}, through {node_text}",
+            f"a site's page after {event_text}, through {node_text}",
             "ms",
             pick_visits(f"page after {event}", key),
             pick_visits(f"page after {event}", "compose_ms"),
+            is_in_readme=event == "deployment",
         )
         for key, node_text in (("project_node_ms", "its node"), ("other_node_ms", "another node"))
         for event, event_text in (
@@ -514,7 +515,7 @@ YEAR_PROJECTS: Final = Benchmark(
     is_routine=False,
 )
 BENCHMARKS: Final = (
-    *(EVERYDAY, PAGE_TIMES, OUTAGES, FAILOVERS, PLAIN_UPDATES, COMMIT_RATE, REPLICATION_INTERVAL),
+    *(PAGE_TIMES, PLAIN_UPDATES, OUTAGES, FAILOVERS, EVERYDAY, COMMIT_RATE, REPLICATION_INTERVAL),
     *(ENCRYPTION, DNS),
     *(ONE_NAME, FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
     *(FAILURES, PROJECTS, UP_NOTICES, YEAR_PROJECTS),
