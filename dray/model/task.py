@@ -154,6 +154,7 @@ class TaskPorts:
         unanswered: Connections to its routed ports that have long waited for a first response;
             0: none, or they are not counted. Without routes, all declared ports count, and the
             connections that were served are subtracted.
+        queued: How many of those the server has not even accepted.
     """
 
     listening: tuple[int, ...] = ()
@@ -163,6 +164,7 @@ class TaskPorts:
     used: tuple[int, ...] = ()
     stalled_after_s: float = 0.0
     unanswered: int = 0
+    queued: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -179,6 +179,7 @@ class PortMonitor:
             stalled_s=watch.stall.stalled_s if watch.stall else 0.0,
             is_restarted=state.attempt > 1,
             unanswered=_count_unanswered(table, entry, declared) if table else 0,
+            queued=table.count_queued(declared) if table else 0,
         )
         check = check_ports(state.ports, entry, seen)
         self._record(watch, check)

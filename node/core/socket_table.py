@@ -60,6 +60,10 @@ class SocketTable:
         connections = self.connections.items()
         return {cookie for cookie, item in connections if item.is_queued and item.port == port}
 
+    def count_queued(self, ports: Collection[int]) -> int:
+        """Return how many connections to some ports the server has not accepted."""
+        return sum(queue.length for port, queue in self.queues.items() if port in ports)
+
     def count_unanswered(self, ports: Collection[int]) -> int:
         """Return how many clients of some ports have long waited for their first response."""
         return sum(

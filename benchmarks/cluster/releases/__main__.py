@@ -1,7 +1,7 @@
 """Counts the bad releases that replace a good one, and the good ones that are rolled back.
 
 `python -m benchmarks.cluster.releases [--rounds N] [--only NAME…]` (as root, with `caddy` and
-`mmdebstrap`) runs 24 projects side by side on one node, and prints JSON. Fourteen get one bad
+`mmdebstrap`) runs 25 projects side by side on one node, and prints JSON. Fifteen get one bad
 release, and ten get a good one in each round. No web server has a health check or `deploy`.
 """
 
@@ -47,6 +47,7 @@ class Scenario:
     requests_per_s: float = REQUESTS_PER_S
     patience_s: float = PATIENCE_S
     published_port: int = 0  # in place of a route
+    has_volume: bool = False  # it stops first and is not rolled back, so only the exit code counts
 
 
 BAD: Final = {
@@ -56,6 +57,9 @@ BAD: Final = {
     "hangs-patient-clients": Scenario("node", {"HANG": 1}, patience_s=60),
     "hangs-no-timeout": Scenario("node", {"HANG": 1}, requests_per_s=1, patience_s=3_600),
     "hangs-without-route": Scenario("gunicorn", {"WORK_S": 100_000}, published_port=8081),
+    "hangs-with-volume": Scenario(
+        "gunicorn", {"WORK_S": 100_000}, published_port=8083, has_volume=True
+    ),
     "quiet-site-fails": Scenario("node", {"ERROR_PERCENT": 100}, requests_per_s=0.25),
     "wrong-password": Scenario(
         "gunicorn", {"PASSWORD": "wrong"}, {"PASSWORD": "secret", "QUERY": "select 1"}
@@ -88,6 +92,8 @@ def deploy_release(sites: Sites, name: str, release: int) -> tuple[int, str]:
     if scenario.published_port:
         sites.port_by_project[name] = scenario.published_port
     web = {**build_service(scenario.server, environment), "scale": scenario.replicas}
+    if scenario.has_volume:
+        web["volumes"] = ["data:/data"]
     return sites.deploy(name, web, **({"db": DATABASE} if "PASSWORD" in environment else {}))
 
 
@@ -106,7 +112,8 @@ def run_scenario(sites: Sites, rounds: int, name: str) -> list[dict[str, Any]]:
             took_s = round(time.monotonic() - started_s, 1)
             time.sleep(_SETTLE_S)
             pages = {sites.fetch(name) for _ in range(_CHECKED_PAGES)}
-            is_right = bool(status) == is_bad and pages == {f"release {0 if is_bad else release}"}
+            is_served = pages == {f"release {0 if is_bad else release}"}
+            is_right = bool(status) == is_bad and (is_served or scenario.has_volume)
             results.append({"is_right": is_right, "status": status, "took_s": took_s})
             print(name, results[-1], pages, messages if status else "", file=sys.stderr)
     return results

@@ -84,7 +84,9 @@ class Sites:
         names = {name for service in services.values() for name in service.get("configs", ())}
         configs = {name: {"file": str(_APPS / name)} for name in names}
         path = self.cluster.lab.directory / f"{project}.yaml"
-        path.write_text(json.dumps({"name": project, "services": services, "configs": configs}))
+        volumes = {mount.partition(":")[0]: {} for mount in web.get("volumes", ())}
+        file = {"name": project, "services": services, "configs": configs, "volumes": volumes}
+        path.write_text(json.dumps(file))
         arguments = ("up", "-f", str(path), "--wait-timeout", str(UP_TIMEOUT_S))
         status, _, messages = self.cluster.try_dray(*arguments, limit_s=2 * UP_TIMEOUT_S)
         return status, messages

@@ -710,6 +710,7 @@ class TaskPorts(_message.Message):
     USED_FIELD_NUMBER: _builtins.int
     STALLED_AFTER_S_FIELD_NUMBER: _builtins.int
     UNANSWERED_FIELD_NUMBER: _builtins.int
+    QUEUED_FIELD_NUMBER: _builtins.int
     is_server: _builtins.bool
     """Whether it listens on a port of its routes, its file or its image, and none is missing."""
     startup_s: _builtins.float
@@ -721,6 +722,8 @@ class TaskPorts(_message.Message):
     are not counted. Without routes, all declared ports count, and the connections that were
     served are subtracted.
     """
+    queued: _builtins.int
+    """How many of those the server has not even accepted."""
     @_builtins.property
     def listening(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The ports that it opened while it started and still listens on, ascending; at most 64."""
@@ -743,10 +746,11 @@ class TaskPorts(_message.Message):
         used: _abc.Iterable[_builtins.int] | None = ...,
         stalled_after_s: _builtins.float = ...,
         unanswered: _builtins.int = ...,
+        queued: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_server", b"is_server", "listening", b"listening", "missing", b"missing", "stalled_after_s", b"stalled_after_s", "startup_s", b"startup_s", "unanswered", b"unanswered", "used", b"used"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_server", b"is_server", "listening", b"listening", "missing", b"missing", "queued", b"queued", "stalled_after_s", b"stalled_after_s", "startup_s", b"startup_s", "unanswered", b"unanswered", "used", b"used"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

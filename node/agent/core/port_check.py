@@ -114,6 +114,7 @@ class PortObservation:
         stalled_s: For how long it has answered no request; 0: it answers, or is not watched.
         is_restarted: It is not its task's first container.
         unanswered: As in `TaskPorts`.
+        queued: Connections in the queues of its declared ports, if `unanswered` is counted.
     """
 
     listeners: Listeners
@@ -126,6 +127,7 @@ class PortObservation:
     stalled_s: float = 0.0
     is_restarted: bool = False
     unanswered: int = 0
+    queued: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,6 +288,7 @@ def _report_open_ports(before: PortCheck, ports: _PortSets, seen: PortObservatio
         used=_limit_ports(listening & seen.used),
         stalled_after_s=stalled_after_s if seen.stalled_s else 0.0,
         unanswered=seen.unanswered,
+        queued=min(seen.queued, seen.unanswered),
     )
 
 

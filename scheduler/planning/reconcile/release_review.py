@@ -155,18 +155,21 @@ def _count_requests(context: PlanningContext, verdict: RolloutVerdict) -> Revisi
         counts, lambda number: context.are_revisions_equivalent(key, number, target)
     )
     settled = (batch.settled_unix_s for batch in verdict.batches if batch.settled_unix_s)
-    is_old_serving, old_unanswered, new_unanswered = False, 0, 0
+    is_old_serving, old_unanswered, new_unanswered, new_queued = False, 0, 0, 0
     slots = context.assigned_tasks.get(key, {}).values()
     for item in (item for items in slots for item in items if not item.task.stop):
         attempt = context.latest_attempt(item)
         unanswered = attempt.ports.unanswered if attempt and attempt.ports else 0
         if context.matches_revision(item, target):
             new_unanswered += unanswered
+            new_queued += attempt.ports.queued if attempt and attempt.ports else 0
         else:
             old_unanswered += unanswered
             is_old_serving = is_old_serving or context.is_task_serving(item)
     served_s = context.now_unix_s - min(settled, default=context.now_unix_s)
-    return RevisionTraffic(old, new, served_s, is_old_serving, old_unanswered, new_unanswered)
+    return RevisionTraffic(
+        old, new, served_s, is_old_serving, old_unanswered, new_unanswered, new_queued
+    )
 
 
 def _list_overlaps(

@@ -39,6 +39,7 @@ class RevisionTraffic:
         is_old_serving: The old one can still get requests.
         new_unanswered: Requests that have long waited for the new revision, by its nodes' sockets.
             The proxies count a request only when it ends.
+        new_queued: Those of them that it has not even accepted.
     """
 
     old: RequestCounts
@@ -47,6 +48,7 @@ class RevisionTraffic:
     is_old_serving: bool = False
     old_unanswered: int = 0
     new_unanswered: int = 0
+    new_queued: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,16 +103,18 @@ def advance_hang_check(
 ) -> ComparisonStep:
     """Return the next state for a service without routes, of which only the sockets are known."""
     is_waiting_usual = traffic.old_unanswered > 0  # as with long polls, or a receiver of logs
-    may_hang = traffic.is_old_serving and traffic.new_unanswered > 0
+    # If no old task shows what is usual, only a queue is evidence: every protocol must accept.
+    waiting = traffic.new_unanswered if traffic.is_old_serving else traffic.new_queued
+    may_hang = waiting > 0
     has_recovered = bool(state.suspected_unix_s) and not may_hang
     suspected_unix_s = state.suspected_unix_s or now_unix_s
     has_lasted = now_unix_s - suspected_unix_s >= _HANG_TIMEOUT_S
-    are_few = has_lasted and traffic.new_unanswered < _UNANSWERED_MIN
+    are_few = has_lasted and waiting < _UNANSWERED_MIN
     if state.is_cleared or is_waiting_usual or has_recovered or are_few:
         return ComparisonStep(ErrorComparison(is_cleared=True))
     if not may_hang:
         return ComparisonStep(state)
-    failure = f"its requests hang, and {traffic.new_unanswered} are waiting" if has_lasted else ""
+    failure = f"its requests hang, and {waiting} are waiting" if has_lasted else ""
     return ComparisonStep(replace(state, suspected_unix_s=suspected_unix_s), True, failure)
 
 

@@ -57,7 +57,7 @@ class PlainService(Leader):
         self.node, self.now_s, self.states, self.programs = node or {}, 1_000.0, {}, {}
         self.checks, self.notes = None, []
         self.stalled_at_s, self.cpu_millis, self.error_rate, self.counts = None, 0, None, {}
-        self.random, self.unanswered = random.Random(1), None
+        self.random, self.unanswered, self.queued = random.Random(1), None, 0
         self.deploy(program, 40)
 
     def deploy(self, program, duration_s):
@@ -97,7 +97,8 @@ class PlainService(Leader):
             if self.stalled_at_s and entry.expected_ports.has_slow_successor:
                 seen = replace(seen, stalled_s=max(0, self.now_s - self.stalled_at_s))
             if self.unanswered and entry.expected_ports.counts_unanswered:
-                seen = replace(seen, unanswered=self.unanswered(task.service_revision, age_s))
+                unanswered = self.unanswered(task.service_revision, age_s)
+                seen = replace(seen, unanswered=unanswered, queued=self.queued)
             state = replace(state, ports=check_ports(state.ports, entry, seen))
         self.states[task.task_id] = state
         return build_attempt_report(state)
@@ -356,6 +357,16 @@ def test_without_routes_a_release_fails_if_only_its_requests_hang(old, new, unti
     )
     assert service.deploy(listen_after(1), 75) is RolloutState[state]
     assert (set(service.tasks()) == before) is (state == "ROLLED_BACK")
+
+
+@pytest.mark.parametrize(("queued", "state"), [(8, "ROLLED_BACK"), (0, "COMPLETED")])
+def test_after_the_old_task_has_stopped_only_a_standing_queue_is_a_hang(queued, state):
+    """A receiver of logs accepts its clients, and never responds."""
+    update = replace(PLAIN, order=UpdateOrder.STOP_FIRST, has_default_order=False)
+    service = PlainService(listen_after(0), update=update)
+    service.queued = queued
+    service.unanswered = lambda revision, age_s: 9 * (revision == 2 and age_s > 4)
+    assert service.deploy(listen_after(1), 85) is RolloutState[state]
 
 
 @pytest.mark.parametrize(
