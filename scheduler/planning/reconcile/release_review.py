@@ -90,7 +90,7 @@ def review_release(
     step = advance(verdict.comparison, traffic, context.now_unix_s)
     is_suspected = bool(step.comparison.suspected_unix_s)
     # Only one of a slot's two tasks gets traffic, unless a share says otherwise.
-    is_one_shared_slot = has_routes and len(slots) == 1 and traffic.is_old_serving
+    is_one_shared_slot = len(slots) == 1 and traffic.is_old_serving
     percent = (50 if is_suspected else 100) if is_one_shared_slot else 0
     verdict = replace(verdict, comparison=replace(step.comparison, percent=percent))
     if step.is_pending:
@@ -102,7 +102,12 @@ def review_release(
     if not has_old_traffic and _has_dependency_failed(context, verdict.service, since_unix_s):
         return ReleaseReview(replace(verdict, comparison=None), slots)
     updated = [number for number, view in slots.items() if view.has_new_task]
-    return _fail_release(replace(verdict, comparison=None), slots, updated, step.failure)
+    return _fail_release(verdict, slots, updated, step.failure)
+
+
+def has_failed_requests(verdict: RolloutVerdict) -> bool:
+    """Return whether a failed update's requests went wrong, which no running task disproves."""
+    return verdict.comparison is not None and bool(verdict.comparison.suspected_unix_s)
 
 
 def has_slow_successor(context: PlanningContext, key: ServiceKey) -> bool:

@@ -69,7 +69,11 @@ from dray.scheduler.planning.reconcile.global_slots import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.listening_ports import update_ports_verdict
-from dray.scheduler.planning.reconcile.release_review import record_old_release, review_release
+from dray.scheduler.planning.reconcile.release_review import (
+    has_failed_requests,
+    record_old_release,
+    review_release,
+)
 from dray.scheduler.planning.reconcile.slots import (
     DesiredSlot,
     UnchangedSlotCheck,
@@ -319,7 +323,7 @@ def _plan_long_running_service(
     key = base.key.service_key
     held = context.assigned_tasks.get(key, {})
     views = rollout_status_by_slot(context, key, target_revision(record, stored), wanted, stored)
-    if stored is not None and stored.state is RolloutState.PAUSED:
+    if stored and stored.state is RolloutState.PAUSED and not has_failed_requests(stored):
         stored = None if _has_paused_update_recovered(context, record, views, held) else stored
     is_update = _has_outdated_tasks(context, key, target_revision(record, stored), views)
     awaits = unmet_dependency_for_update(context, record) if is_update else None

@@ -355,14 +355,16 @@ def test_without_routes_a_release_fails_if_only_its_requests_hang(old, new, unti
     service.unanswered = lambda revision, age_s: (
         old * (age_s < 42) if revision == 1 else new * (4 < age_s < until_s)
     )
-    assert service.deploy(listen_after(1), 75) is RolloutState[state]
+    service.deploy(listen_after(1), 3)
+    assert service.rollout.traffic_percent == 100
+    assert service.run(72) is RolloutState[state]
     assert (set(service.tasks()) == before) is (state == "ROLLED_BACK")
 
 
-@pytest.mark.parametrize(("queued", "state"), [(8, "ROLLED_BACK"), (0, "COMPLETED")])
+@pytest.mark.parametrize(("queued", "state"), [(8, "PAUSED"), (0, "COMPLETED")])
 def test_after_the_old_task_has_stopped_only_a_standing_queue_is_a_hang(queued, state):
-    """A receiver of logs accepts its clients, and never responds."""
-    update = replace(PLAIN, order=UpdateOrder.STOP_FIRST, has_default_order=False)
+    """A receiver of logs accepts, and never responds. The pause lasts although the task runs."""
+    update = UpdatePolicy(order=UpdateOrder.STOP_FIRST)
     service = PlainService(listen_after(0), update=update)
     service.queued = queued
     service.unanswered = lambda revision, age_s: 9 * (revision == 2 and age_s > 4)
