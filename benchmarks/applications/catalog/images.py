@@ -77,6 +77,8 @@ class Image:
             "os": "linux",
             "created": "2000-01-01T00:00:00Z",
             "rootfs": {"type": "layers", "diff_ids": [f"sha256:{layer_digest}"]},
+            # Compose 1 looks here for the anonymous volumes that a new container inherits.
+            "container_config": {"Volumes": {path: {} for path in self.volumes}},
             "config": {
                 "Entrypoint": self.entrypoint.split() or None,
                 "Cmd": self.command.split() or None,
