@@ -18,7 +18,7 @@ from dray.scheduler.store.core.records import ErrorComparison
 WARM_UP_S: Final = 30.0  # errors must last this long
 COMPARISON_TIMEOUT_S: Final = 90.0
 SILENCE_TIMEOUT_S: Final = 15.0  # without requests, there is nothing to wait for
-_QUIET_SITE_TIMEOUT_S: Final = 10.0  # for the first request, if the old revision has just had one
+_QUIET_SITE_TIMEOUT_S: Final = 10.0  # for the first requests, if the old revision just had some
 _HANG_TIMEOUT_S: Final = 60.0  # longer than a warm-up, since no request tests the old revision
 _SAMPLE_MIN_S: Final = 6.0  # the counts arrive up to 3 s late
 _SAMPLE_REQUESTS_MIN: Final = 10
@@ -93,7 +93,8 @@ def advance_comparison(
     if may_hang and traffic.served_s >= SILENCE_TIMEOUT_S:
         # The sample will show whether the visitors are waiting or have left.
         return _begin_sample(replace(state, suspected_unix_s=now_unix_s), traffic, now_unix_s)
-    is_untried = old.requests > 0 and not new.requests
+    # The first counts may hold only a request or two, which a half-failing revision often passes.
+    is_untried = old.requests > 0 and new.requests < (_SAMPLE_REQUESTS_MIN if has_visitors else 1)
     awaits_visitor = is_untried and traffic.served_s < _QUIET_SITE_TIMEOUT_S
     return ComparisonStep(state, is_pending=may_hang or awaits_visitor)
 

@@ -126,3 +126,13 @@ def test_a_quiet_site_briefly_waits_for_its_next_visitor(old, new, served_s, is_
     state = begin_comparison(RevisionTraffic(RequestCounts(), RequestCounts()))
     traffic = RevisionTraffic(RequestCounts(old), RequestCounts(new), served_s, True)
     assert advance_comparison(state, traffic, served_s).is_pending is is_pending
+
+
+@pytest.mark.parametrize(
+    ("requests", "served_s", "is_pending"), [(2, 6, True), (10, 6, False), (2, 10, False)]
+)
+def test_a_visited_site_waits_briefly_for_ten_responses(requests, served_s, is_pending):
+    """Two good responses say little about a release that fails half of its requests."""
+    state = begin_comparison(RevisionTraffic(RequestCounts(), RequestCounts()))
+    traffic = RevisionTraffic(RequestCounts(8), RequestCounts(requests), served_s, True)
+    assert advance_comparison(state, traffic, served_s).is_pending is is_pending
