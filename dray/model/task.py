@@ -271,7 +271,7 @@ class TaskUsage:
     Attributes:
         task_id: The task.
         cpu_millis: Average over the last interval.
-        memory_bytes: Working set.
+        memory_bytes: Working set, plus what the kernel has moved to swap.
         network_rx_bytes: Counter of bytes received.
         network_tx_bytes: Counter of bytes sent.
         block_read_bytes: Counter of bytes read.

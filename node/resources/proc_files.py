@@ -21,6 +21,7 @@ from dray.node.resources.core.mounts import parse_network_mounts
 
 _PRESSURE_PATTERN = re.compile(r"some avg10=([0-9.]+)")
 _ZFS_PATTERN = re.compile(r"^(size|c_min) +\d+ +(\d+)$", re.MULTILINE)
+_SWAP_PATTERN = re.compile(r"^Swap(Total|Free|Cached): +(\d+) kB$", re.MULTILINE)
 _FILE_BYTES_MAX: Final = 65_536
 _MOUNTINFO_BYTES_MAX: Final = 4_194_304  # a container has several, of 300 B each
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
@@ -53,7 +54,14 @@ def read_host_counters(engine_data: str, at_s: float) -> HostReading:
         io_pressure_millis=_read_pressure("io"),
         etcd_disk_full=is_etcd_disk_full(),
         mounts=parse_network_mounts(_read_mountinfo()),
+        swapped_bytes=_read_host_swapped_bytes(),
     )
+
+
+def _read_host_swapped_bytes() -> int:
+    """Return the size of the pages that are only in swap; psutil also counts the cached ones."""
+    kib = {name: int(size) for name, size in _SWAP_PATTERN.findall(_read_text("/proc/meminfo"))}
+    return 1024 * max(0, kib.get("Total", 0) - kib.get("Free", 0) - kib.get("Cached", 0))
 
 
 def _read_zfs_cache_bytes() -> int:
@@ -192,12 +200,13 @@ def read_task_counters(group: CgroupFiles, at_s: float) -> TaskReading | None:
     except (OSError, ValueError):  # the container has exited
         return None
     unused = _parse_counter(stat, b"inactive_file" if group.is_v2 else b"total_inactive_file")
+    working_set_bytes = max(0, memory - unused)
     received, sent, sent_packets = _read_network_counters(group.pid)
     read, written = _read_block_io(group)
     return TaskReading(
         at_s,
         cpu_ns,
-        max(0, memory - unused),
+        working_set_bytes + _read_swapped_bytes(group, stat),
         int(_read_or_empty(group.pids) or 0),
         received,
         sent,
@@ -205,8 +214,17 @@ def read_task_counters(group: CgroupFiles, at_s: float) -> TaskReading | None:
         written,
         _read_accepted_connections(group.pid),
         sent_packets,
-        _compute_cache_bytes(stat, max(0, memory - unused), is_v2=group.is_v2),
+        _compute_cache_bytes(stat, working_set_bytes, is_v2=group.is_v2),
     )
+
+
+def _read_swapped_bytes(group: CgroupFiles, stat: bytes) -> int:
+    """Return the size of a container's pages that are only in swap; 0 without swap accounting."""
+    if not group.is_v2:
+        return _parse_counter(stat, b"total_swap")
+    # With cgroup v2, a page that is in both memory and swap counts for both.
+    swap_bytes = int(_read_or_empty(group.memory.with_name("memory.swap.current")) or 0)
+    return max(0, swap_bytes - _parse_counter(stat, b"swapcached"))
 
 
 def _compute_cache_bytes(stat: bytes, working_set_bytes: int, *, is_v2: bool) -> int:

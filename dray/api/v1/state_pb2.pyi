@@ -834,7 +834,7 @@ class TaskUsage(_message.Message):
     cpu_millis: _builtins.int
     """Average over the last interval."""
     memory_bytes: _builtins.int
-    """Working set."""
+    """Working set, plus what the kernel has moved to swap."""
     network_rx_bytes: _builtins.int
     """Counter of bytes received."""
     network_tx_bytes: _builtins.int

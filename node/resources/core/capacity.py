@@ -50,6 +50,7 @@ class HostReading:
         io_pressure_millis: The same for I/O.
         etcd_disk_full: The disk of /var/lib/etcd has no space for etcd's next log.
         mounts: Its network file systems.
+        swapped_bytes: Memory of tasks and other programs that the kernel has moved to swap.
     """
 
     at_s: float
@@ -65,6 +66,7 @@ class HostReading:
     io_pressure_millis: int = 0
     etcd_disk_full: bool = False
     mounts: tuple[NetworkMount, ...] = ()
+    swapped_bytes: int = 0
 
 
 def compute_system_reserve(

@@ -63,7 +63,8 @@ class PressureTracker:
         tasks: Sequence[TaskUsage],
     ) -> tuple[int, int]:
         cpu_millis = max(0, usage.cpu_millis - sum(task.cpu_millis for task in tasks))
-        memory_bytes = usage.memory_bytes - sum(task.needed_bytes for task in tasks)
+        used_bytes = usage.memory_bytes + host.swapped_bytes  # the tasks' usage includes swap too
+        memory_bytes = used_bytes - sum(task.needed_bytes for task in tasks)
         before_bytes, self._other_memory_bytes = self._other_memory_bytes, memory_bytes
         if self._last_at_s is not None:
             weight = min(1.0, (host.at_s - self._last_at_s) / _CPU_AVERAGE_S)

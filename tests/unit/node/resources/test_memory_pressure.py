@@ -1,5 +1,6 @@
 """A node's memory pressure, its kills for memory, and what it uses outside its tasks."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -29,11 +30,12 @@ class _Host:
     def monotonic_s(self):
         return self.now_s
 
-    def run(self, seconds, available, *, tasks=(), kills=(), stall=0):
+    def run(self, seconds, available, *, tasks=(), kills=(), stall=0, swapped=0):
         for _ in range(seconds // 5):
             self.now_s += 5
             disk = DiskReading("/", 0, 0)
             reading = HostReading(self.now_s, 2, 0, self.total, available, 1, 9, disk, 0, stall)
+            reading = replace(reading, swapped_bytes=swapped)
             usage, reserve = compute_node_usage(None, reading), SystemReserve(50, GIB)
             usage = self.tracker.update(usage, reading, reserve, tasks, kills)
         return usage
@@ -77,6 +79,36 @@ def test_non_task_memory_excludes_the_reserve_and_ignores_brief_changes():
     assert host.run(10, 4 * GIB + 20 * MIB, tasks=tasks).other_memory_bytes == 3 * GIB
     assert host.run(5, 4 * GIB).other_memory_bytes == 3 * GIB  # the task is not measured once
     assert host.run(5, 7 * GIB, tasks=tasks).other_memory_bytes == 0
+
+
+def test_swapping_does_not_change_the_usage_of_other_programs():
+    """The host's swap holds pages of both, and a task's usage includes its part."""
+    host, tasks = _Host(), [TaskUsage("t", memory_bytes=2 * GIB)]
+    assert host.run(10, 4 * GIB, tasks=tasks).other_memory_bytes == 3 * GIB
+    assert host.run(10, 7 * GIB, tasks=tasks, swapped=3 * GIB).other_memory_bytes == 3 * GIB
+
+
+def test_the_hosts_swap_excludes_pages_that_are_also_in_memory(monkeypatch):
+    meminfo = "SwapCached:  100 kB\nSwapTotal:  4000 kB\nSwapFree:  1000 kB\n"
+    monkeypatch.setattr(proc_files, "_read_text", lambda path: meminfo * (path == "/proc/meminfo"))
+    assert proc_files.read_host_counters("", 0).swapped_bytes == 2900 * 1024
+
+
+@pytest.mark.parametrize(
+    ("is_v2", "stat"),
+    [
+        (True, "anon 600\nswapcached 100\nactive_file 400\n"),
+        (False, "total_rss 600\nswap 7\ntotal_swap 4900\n"),
+    ],
+)
+def test_a_task_needs_the_memory_that_is_in_swap(tmp_path, is_v2, stat):
+    """Otherwise a service looks smaller the fuller its node is."""
+    files = {"cpu": "0", "memory": "1000", "stat": stat, "memory.swap.current": "5000\n"}
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    paths = (tmp_path / name for name in ("cpu", "memory", "stat", "pids", "io"))
+    reading = read_task_counters(CgroupFiles(0, *paths, is_v2), 0)
+    assert (reading.memory_bytes, reading.cache_bytes) == (5900, 400)
 
 
 @pytest.mark.parametrize(
