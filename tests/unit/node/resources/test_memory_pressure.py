@@ -89,6 +89,7 @@ def test_swapping_does_not_change_the_usage_of_other_programs():
 
 
 def test_the_hosts_swap_excludes_pages_that_are_also_in_memory(monkeypatch):
+    """They would count twice."""
     meminfo = "SwapCached:  100 kB\nSwapTotal:  4000 kB\nSwapFree:  1000 kB\n"
     monkeypatch.setattr(proc_files, "_read_text", lambda path: meminfo * (path == "/proc/meminfo"))
     assert proc_files.read_host_counters("", 0).swapped_bytes == 2900 * 1024
