@@ -177,8 +177,8 @@ def with_copy_generation(snapshot: Snapshot, node_id: NodeId, volume: StoredVolu
     if pin is None:
         return volume
     if pin.node_id == node_id:
-        # A move creates a new Docker volume, but the data keeps its age.
-        times = filter(None, (volume.created_unix_s, pin.first_pinned_unix_s))
+        # A move or a conversion creates a new Docker volume, but the data keeps its age.
+        times = filter(None, (volume.created_unix_s, pin.first_pinned_unix_s, pin.since_unix_s))
         return replace(volume, generation=pin.generation, created_unix_s=min(times, default=0.0))
     if (copy := stale_copy_on(snapshot, pin, node_id)) is not None:
         return replace(volume, generation=copy.generation, is_stale=True)

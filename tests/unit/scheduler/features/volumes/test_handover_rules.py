@@ -73,6 +73,7 @@ def test_a_volume_keeps_its_age_until_it_starts_empty():
     """It was first pinned at 5 s, and moves twice."""
     snapshot = protected().snapshot
     listed = StoredVolume("shop_data", "local", "shop", "data", created_unix_s=90.0)
+    assert with_copy_generation(snapshot, N1, listed).created_unix_s == 5.0  # moved into the pool
     for node, has_data, expected_s in ((N2, True, 5.0), (N3, True, 5.0), (N4, False, 90.0)):
         pin = pin_volume_to_node(snapshot, DATA, node, 90.0, is_made=has_data)
         snapshot = replace(snapshot, volume_pins={DATA: pin})
