@@ -26,6 +26,7 @@ __all__ = [
     "imported_reference",
     "is_copy",
     "is_digest",
+    "is_imported",
     "is_meant",
     "is_reference",
     "is_sent",
@@ -101,6 +102,11 @@ def compute_content_digest(inspection: Mapping[str, Any]) -> str:
 def is_sent(reference: str) -> bool:
     """Return whether a reference names an image that `dray up` uploaded."""
     return _UPLOADED_TAG_PATTERN.search(reference) is not None
+
+
+def is_imported(reference: str) -> bool:
+    """Return whether `imported_reference` has made a reference; `is_sent` then holds too."""
+    return is_sent(reference) and reference[:-12].endswith("-compose-dray-")
 
 
 def is_copy(reference: str) -> bool:

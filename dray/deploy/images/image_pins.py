@@ -14,6 +14,7 @@ from collections.abc import AsyncGenerator, Collection, Iterable, Mapping, Seque
 from typing import TYPE_CHECKING, Final, Protocol
 
 from dray.clock import Clock, SystemClock
+from dray.cluster.notices import Notice, NoticeKind
 from dray.deploy.images.pin_rules import (
     ImageLookupResults,
     PinDecision,
@@ -35,6 +36,7 @@ from dray.views import (
     ImageLookup,
     ImageQuery,
     ListNodesResponse,
+    ListRevisionsResponse,
     ListTasksResponse,
     SlotState,
 )
@@ -42,7 +44,6 @@ from dray.views import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dray.cluster.notices import Notice
     from dray.model import ImagePin, ProjectSpec, ServiceSpec
 
 
@@ -81,7 +82,7 @@ async def pin_images(
     now_unix_s = (clock or SystemClock()).unix_s()
     stored = await _fetch_stored_services(client, project.name)
     if pull != "always":
-        project = _with_imported_images(project, stored, recreated)
+        project = await _keep_imported_images(client, project, stored, recreated, warn)
     needs = {
         service.name: get_required_lookup(service, stored.get(service.name), pull, now_unix_s)
         for service in project.services
@@ -136,14 +137,47 @@ async def fetch_registry_digests(
     return {reference: info.digests for reference, info in images.items() if info.digests}
 
 
-def _with_imported_images(
-    project: ProjectSpec, stored: Mapping[str, ServiceSpec], recreated: Collection[str]
+async def _keep_imported_images(
+    client: ImageCalls,
+    project: ProjectSpec,
+    stored: Mapping[str, ServiceSpec],
+    recreated: Collection[str],
+    warn: Callable[[Notice], None],
 ) -> ProjectSpec:
-    services = (
-        spec if spec.name in recreated else keep_imported_image(spec, stored.get(spec.name))
+    """Return the project with the images that an import has found, unless they are gone."""
+    imported = {
+        spec.name: kept
         for spec in project.services
-    )
+        if spec.name not in recreated
+        and (kept := keep_imported_image(spec, stored.get(spec.name))) is not spec
+    }
+    for name in await _find_lost_images(client, project.name, imported):
+        reference = _get_image_reference(imported.pop(name))
+        text = f"no node has {reference} any more, so {name} gets the image that the file names"
+        warn(Notice(NoticeKind.STALE_IMAGE, reference, text))
+    services = (imported.get(spec.name, spec) for spec in project.services)
     return dataclasses.replace(project, services=tuple(services))
+
+
+async def _find_lost_images(
+    client: ImageCalls, project: str, services: Collection[str]
+) -> list[str]:
+    """Return the services whose image every node is known to lack, as after a restore."""
+    if not services:
+        return []
+    tasks = (await client.list_tasks(project, ())).tasks
+    in_use = {task.slot.service for task in tasks if task.state in _STATES_WITH_IMAGE}
+    if not (unused := sorted(set(services) - in_use)):
+        return []
+    # The scheduler does not ask a node that is down, which may return with the image.
+    if any(node.condition is NodeCondition.DOWN for node in (await client.list_nodes()).nodes):
+        return []
+    lost = []
+    for name in unused:
+        history = await client.list_revisions(project, name, with_image_check=True)
+        if history.revisions[0].revision in history.without_image:
+            lost.append(name)
+    return lost
 
 
 def _with_pins(project: ProjectSpec, pins: Mapping[str, ImagePin | None]) -> ProjectSpec:
@@ -333,6 +367,12 @@ class ImageCalls(Protocol):
 
     async def list_tasks(self, project: str, services: Sequence[str], /) -> ListTasksResponse:
         """Return the tasks of a project's services."""
+        ...
+
+    async def list_revisions(
+        self, project: str, service: str, /, *, with_image_check: bool
+    ) -> ListRevisionsResponse:
+        """Return a service's revisions, newest first."""
         ...
 
     def inspect_images(

@@ -18,6 +18,7 @@ from dray.images import (
     HELD_CHAINS_MAX,
     abbreviate_digests,
     has_same_content,
+    is_imported,
     is_sent,
     reference_for_copied_image,
     spare_image_name,
@@ -285,9 +286,12 @@ async def _stream_with_progress(
 
 def _describe_missing_build(image: ImageOptions, refused: Refused) -> Refused:
     """Replace the reason of a registry, which was never meant to have the image."""
-    text = f"{image.reference} was built by `dray up`, and was not found on a ready node"
-    hint = "start a node that has it, or deploy that build with `dray up` again"
-    return replace(refused, message=f"{text}: {hint}")
+    origin, remedy = "was built by `dray up`", "deploy that build with `dray up` again"
+    if is_imported(image.reference):
+        origin = "was imported from Compose"
+        remedy = "remove the lost nodes and run `dray up`, which then uses the file's image"
+    text = f"{image.reference} {origin}, and was not found on a ready node"
+    return replace(refused, message=f"{text}: start a node that has it, or {remedy}")
 
 
 def _add_image_name_to_refusal(image: ImageOptions, refused: Refused) -> Refused:

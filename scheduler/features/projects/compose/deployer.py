@@ -258,6 +258,16 @@ class SchedulerImageCalls:
             request, self.app.get(ProjectReadHandlers).list_tasks, views.ListTasksResponse, "tasks"
         )
 
+    async def list_revisions(
+        self, project: str, service: str, *, with_image_check: bool
+    ) -> views.ListRevisionsResponse:
+        """Return a service's revisions, newest first."""
+        request = cluster_pb2.ListRevisionsRequest(
+            header=self.header, project=project, service=service, with_image_check=with_image_check
+        )
+        handler = self.app.get(ProjectReadHandlers).list_revisions
+        return await self._list(request, handler, views.ListRevisionsResponse, "revisions")
+
     async def inspect_images(
         self, node: str, query: views.ImageQuery, *, project: str
     ) -> AsyncGenerator[views.ImageInfo, None]:

@@ -9,6 +9,7 @@ from typing import Final
 
 from dray.cluster.crash_loops import restart_count
 from dray.cluster.memory import format_memory
+from dray.images import is_imported
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -127,7 +128,7 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
         restart = suggest_for_service("restart", key, "replace its containers")
         return Cause("is unhealthy", text, (logs, restart), may_follow_dependency=True)
     if report.state is AttemptState.PULLING and report.reason:
-        return _blame_image(report.reason)
+        return _blame_image(report.reason, task.image)
     if failure := _find_last_failure(state, task, report):
         return _add_failing_dependency(state, key, _blame_attempt(state, key, task, failure))
     if task.is_crash_looping or task.state is SlotState.FAILED:  # a new leader has no history
@@ -158,7 +159,7 @@ def _blame_attempt(
     logs = suggest_for_service("logs", key, "read its output")
     if failure.state is AttemptState.REJECTED:
         if not failure.image_digest:
-            return _blame_image(text)
+            return _blame_image(text, task.image)
         return Cause("cannot start", text, (suggest("dray up", "after correcting the file"),))
     if failure.state is AttemptState.COMPLETED:
         return Cause("keeps exiting", CLEAN_EXIT_LOOP_WARNING, (logs,), count)
@@ -291,7 +292,10 @@ def _list_recovery_actions(loss: reasons.VolumeLost) -> Iterator[NextAction]:
         yield NextAction(purpose=f"{condition}`{failover}` gives up all its data, and starts empty")
 
 
-def _blame_image(text: str) -> Cause:
+def _blame_image(text: str, image: str = "") -> Cause:
+    if is_imported(image):  # no deployment chose it, so no revert helps
+        fix = suggest("dray up", "use the file's image, once lost nodes are removed")
+        return Cause("cannot get its image", text, (fix,), may_follow_update=False)
     fix = suggest("dray up", "after correcting the image, or `docker login`")
     return Cause("cannot get its image", text, (fix,))
 

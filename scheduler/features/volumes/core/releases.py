@@ -96,7 +96,7 @@ def find_release_snapshot(
         if not matches:
             raise FailedPrecondition(
                 f"{volume.display_name} on {view.name_of(node_id)} has no snapshot from before the "
-                "last `dray up`: it has moved, failed over or been replaced since, or was not "
+                "last `dray up`: it has moved, failed over or been restored since, or was not "
                 "replicated then",
                 hint=hint.format(project),
             )

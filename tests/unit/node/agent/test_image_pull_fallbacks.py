@@ -187,6 +187,9 @@ async def test_a_missing_built_image_is_reported_as_built_by_dray_up_not_as_pull
     refused = await images.ensure_image(work, lambda _: None)
     assert refused.message.startswith("web:dray-0123456789ab was built by `dray up`")
     assert refused.retryable
+    imported = an_entry(image=ImageOptions("web:1-compose-dray-0123456789ab"))
+    refused = await images.ensure_image(replace(work, spec_entry=imported), lambda _: None)
+    assert "was imported from Compose" in refused.message
 
 
 async def test_a_hanging_pull_falls_back_to_a_copy_from_a_peer(tmp_path: Path) -> None:
