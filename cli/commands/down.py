@@ -45,7 +45,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "-v",
         "--volumes",
         action="store_true",
-        help="also remove its volumes; their data is lost",
+        help="also delete its volumes, except adopted ones and local directories",
     )
     parser.add_argument(
         "--remove-orphans",

@@ -133,13 +133,13 @@ def check_platform(manifest: Manifest, machine: str, glibc: str, host: str = "th
             f"the bundle is for {manifest.architecture}, and {host} is {architecture or machine}",
             hint=f"use {archive_name(manifest.version, architecture)}"
             if architecture
-            else "there are bundles for amd64 and arm64; elsewhere install dray with pip",
+            else "there are bundles for amd64 and arm64; elsewhere use pip in a checkout of dray",
         )
     if _parse_numbers(glibc) < _parse_numbers(manifest.glibc):
         installed = f"glibc {glibc}" if glibc else "another C library, such as musl"
         raise FailedPrecondition(
             f"the bundle needs glibc {manifest.glibc} or later, and {host} has {installed}",
-            hint="use a distribution with a recent glibc, or install dray with pip",
+            hint="use a distribution with a recent glibc, or use pip in a checkout of dray",
         )
 
 

@@ -1,4 +1,4 @@
-"""What `pip install dray` puts on a machine, and that nothing of it collides."""
+"""What `pip install .` puts on a machine, and that nothing of it collides."""
 
 from __future__ import annotations
 
