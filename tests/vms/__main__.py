@@ -18,6 +18,7 @@ from tests.vms.cluster import Machines, build_bundle
 from tests.vms.durability import Durability
 from tests.vms.encryption import Encryption
 from tests.vms.installation import FromGit, FromWheel
+from tests.vms.kernel import Kernel
 from tests.vms.mtls_migration import Moves
 from tests.vms.network import NAME
 from tests.vms.reboots import Reboots
@@ -35,6 +36,7 @@ STORIES: Final = {
     "moves": Moves,
     "encryption": Encryption,
     "reboots": Reboots,
+    "kernel": Kernel,
 }
 TRANSCRIPT: Final = Path(f".dev/{NAME.removeprefix('dray-')}.txt")
 
@@ -80,8 +82,8 @@ def _parser() -> argparse.ArgumentParser:
         default="quickstart",
         help="the README's quick start, with databases and a power cut; every feature once; "
         "new machines that stay up; a cluster with an etcd of its own that gets "
-        "certificates, new addresses and a backup; encrypted traffic; or a rolling reboot "
-        "(default: quickstart)",
+        "certificates, new addresses and a backup; encrypted traffic; a rolling reboot; or what "
+        "depends on the kernel (default: quickstart)",
     )
     parser.add_argument(
         "--count", type=int, choices=(1, 2, 3), default=COUNT, help="of machines, for moves"

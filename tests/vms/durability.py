@@ -21,6 +21,7 @@ from tests.vms.shared_steps import Story, expect
 
 DATABASES: Final = Path(__file__).with_name("databases.yaml")
 PORTS: Final = {"moving": 5432, "waiting": 5433}
+ALL_PORTS: Final = {**PORTS, "legacy": 5434}  # with that of imported.yaml
 VARIABLES: Final = "PGPASSWORD=secret PGCONNECT_TIMEOUT=60"
 COMMITS: Final = 20  # in each batch
 CREATE: Final = "create table if not exists payments (id text)"
@@ -175,7 +176,7 @@ class Durability(Story):
     ) -> subprocess.CompletedProcess[str]:
         command = [
             *("chroot", str(build_root()), "/usr/lib/postgresql/15/bin/psql", "-XAtq", "-Ushop"),
-            *(f"-h{entry.address}", f"-p{PORTS[service]}", "-vON_ERROR_STOP=1"),
+            *(f"-h{entry.address}", f"-p{ALL_PORTS[service]}", "-vON_ERROR_STOP=1"),
             *(f"-c{statement}" for statement in statements),
         ]
         return self._machines.outside(f"{VARIABLES} timeout {timeout_s} {shlex.join(command)}")

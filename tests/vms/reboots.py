@@ -12,9 +12,11 @@ from concurrent.futures import ThreadPoolExecutor
 from tests.vms.durability import INSERT, PORTS, Durability
 from tests.vms.machine import BOOT_ID, Machine
 from tests.vms.shared_steps import REFUSED, expect
+from tests.vms.slow_motion_clock import SLOWNESS
 
 PAUSE_S = 0.2  # between a client's requests
 REQUEST_TIMEOUT_S = 4  # a failure must show before its machine is back, which takes about 10 s
+COMMIT_TIMEOUT_S = 5
 
 
 class Reboots(Durability):
@@ -44,6 +46,10 @@ class Reboots(Durability):
         self._outside("dray cluster allow && dray node ls")
 
     def _reboot_by_hand(self) -> None:
+        self._reboot_with_commits()
+        self._expect_moves(1)
+
+    def _reboot_with_commits(self) -> None:
         machine, done = self._victim, threading.Event()
         self._out.say(f"`systemctl reboot` on {machine.name}, which has the databases")
         self._outside("dray node ls")
@@ -57,7 +63,6 @@ class Reboots(Durability):
                 done.set()
         self._expect_commits(commits.result())
         self._wait("all nodes are ready", self._is_ready)
-        self._expect_moves(1)
 
     def _expect_commits(self, commits: Mapping[str, set[str]]) -> None:
         for service, rows in commits.items():
@@ -111,9 +116,10 @@ class Reboots(Durability):
 
     def _commit_until(self, done: threading.Event) -> dict[str, set[str]]:
         rows: dict[str, set[str]] = {service: set() for service in PORTS}
+        timeout_s = COMMIT_TIMEOUT_S * (1 if self._machines.is_contained else SLOWNESS)
         for machine, service in itertools.cycle(itertools.product(self._machines.all, PORTS)):
             if done.wait(PAUSE_S):
                 break
-            result = self._run_sql(machine, service, [INSERT], timeout_s=5)
+            result = self._run_sql(machine, service, [INSERT], timeout_s=timeout_s)
             rows[service].update(() if result.returncode else result.stdout.split())
         return rows

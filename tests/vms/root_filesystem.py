@@ -45,11 +45,11 @@ PIP_PACKAGES: Final = (
     *("python3-venv", "etcd-server", "etcd-client"),
     *("nftables", "iptables", "iproute2", "wireguard-tools"),
 )
-# In the local apt source: what dray installs, then what tests/upstream does.
+# In the local apt source: what dray installs, then what tests/upstream and the stories do.
 AVAILABLE_PACKAGES: Final = (
     *("docker.io", "docker-cli", "apparmor", "ca-certificates", "zstd", "curl"),
     *("nftables", "iproute2", "wireguard-tools", "wireguard-go", "btrfs-progs", "git"),
-    *("keepalived", "rclone", "sudo", "firewalld"),
+    *("keepalived", "rclone", "sudo", "firewalld", "docker-compose"),
 )
 APT_SOURCE: Final = "/srv/apt"
 # Packages are recompressed, since xz takes an emulated processor minutes. ufw is written in Python,

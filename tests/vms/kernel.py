@@ -1,0 +1,221 @@
+"""Checks what depends on cgroup v2, the kernel's WireGuard and systemd.
+
+Run it with `--emulate-from kernel`: the earlier steps only prepare the machines.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from tests.vms.durability import CREATE, WAIT
+from tests.vms.machine import Machine
+from tests.vms.network import OUTSIDE, address
+from tests.vms.reboots import Reboots
+from tests.vms.shared_steps import REFUSED, STILL_GOES_ON, WAYS, expect
+
+MEMORY: Final = Path(__file__).with_name("memory.yaml")
+IMPORTED: Final = Path(__file__).with_name("imported.yaml")
+FLOATING: Final = address(10)
+MIB: Final = 1 << 20
+STEADY_NEEDED_MIB: Final = range(195, 215)  # its buffer, and its page tables
+STEADY_CGROUP: Final = (
+    "/sys/fs/cgroup/system.slice/docker-$(docker ps -q --no-trunc -f label=dray.service=steady)"
+    ".scope"
+)
+DAEMON_PIDS: Final = "systemctl show -P MainPID dray-node dray-scheduler dray-etcd docker"
+SCHEDULER_KILLS: Final = (
+    "grep '^oom_kill ' /sys/fs/cgroup/system.slice/dray-scheduler.service/memory.events"
+)
+
+
+class Kernel(Reboots):
+    """Usage, kills for memory, an import, a power cut and a handover, behind a floating address."""
+
+    def steps(self) -> Mapping[str, Callable[[], None]]:
+        """Return all steps by name, in order; one that does not hold raises `LabError`."""
+        return {
+            **self._list_quick_start_steps(),
+            "databases": self._deploy_databases,
+            "projects": self._deploy_projects,
+            "compose": self._start_compose,
+            "kernel": self._check_kernel,
+            "client-address": self._check_client_address,
+            "usage": self._check_usage,
+            "swap": self._check_swap,
+            "memory-limit": self._exceed_limit,
+            "helper-kill": self._kill_helper,
+            "full-node": self._fill_node,
+            "import": self._import,
+            "power-cut": self._cut_power,
+            "failover": self._check_failover,
+            "floating-address": self._check_client_address,
+            "power-back": self._restore_power,
+            "commits": self._check_commits,
+            "handover": self._hand_over,
+            "client-address-again": self._check_client_address,
+        }
+
+    @property
+    def _memory_node(self) -> Machine:
+        return self._machines.all[1]
+
+    @property
+    def _compose_server(self) -> Machine:
+        return self._machines.all[2]
+
+    def _deploy_projects(self) -> None:
+        self._out.say("services with a known use of memory, a dashboard and a floating address")
+        for path in (WAYS, MEMORY):
+            self._outside(f"dray up -f {path}", may_end_with=STILL_GOES_ON)
+        self._outside("dray scale -p ways web=1 && dray web enable dray.test")
+        self._outside(f"dray ingress address add {FLOATING}")
+
+    def _start_compose(self) -> None:
+        self._out.say(f"Docker Compose runs PostgreSQL on {self._compose_server.name}")
+        self._type(
+            self._compose_server,
+            "apt-get install -qy --no-install-recommends docker-compose >/dev/null\n"
+            "mkdir -p /srv/legacy && cd /srv/legacy && echo secret >password\n"
+            f"echo {shlex.quote(IMPORTED.read_text())} >compose.yaml\n"
+            "docker compose up -d",
+        )
+        self._query("legacy", CREATE)
+
+    def _check_kernel(self) -> None:
+        self._out.say("the machines have cgroup v2 under systemd, and the kernel's WireGuard")
+        facts = "docker info -f '{{.CgroupDriver}} {{.CgroupVersion}}'; ip link show type wireguard"
+        for output in self._on_each(facts):
+            expect("systemd 2" in output and "dray-wg" in output, "use --emulate-from kernel")
+
+    # ---- addresses -------------------------------------------------------------------------------
+
+    def _check_client_address(self) -> None:
+        """The one replica is on another node for all but one of the nodes' addresses."""
+        self._wait("one machine has the floating address", lambda: len(self._list_holders()) == 1)
+        self._out.say(f"that is {self._list_holders()[0].name}")
+        nodes = [machine.address for machine in self._machines.all if machine.is_on()]
+        self._wait("the web server runs", lambda: self._is_running("ways", "web"))
+        for entry in (*nodes, FLOATING):
+            seen = self._outside(f"curl -fsS -m 120 http://{entry}:8080/cgi-bin/who").split()[-1]
+            expect(seen == address(OUTSIDE), f"through {entry}, the client appears as {seen}")
+        route = f"--cacert ca.pem --resolve hello.test:443:{FLOATING} https://hello.test"
+        self._outside(f"curl -fsS -m 240 {route}")
+        # A large response needs the path MTU of both tunnels.
+        self._outside("dray exec -T ways/web dd if=/dev/zero of=/www/large bs=1k count=300")
+        for entry in (*nodes, FLOATING):
+            self._outside(f"curl -fsS -m 120 -o /dev/null http://{entry}:8080/large")
+        self._outside("dray ingress status")
+
+    def _list_holders(self) -> list[Machine]:
+        return [
+            machine
+            for machine in self._machines.all
+            if machine.is_on() and machine.run(f"ip -o address show to {FLOATING}").stdout
+        ]
+
+    def _is_running(self, project: str, service: str) -> bool:
+        return [task["state"] for task in self._tasks(project, service)] == ["running"]
+
+    # ---- memory ----------------------------------------------------------------------------------
+
+    def _read_usage(self) -> dict[str, Any]:
+        """Return the usage of memory/steady, as the leader has it."""
+        script = (
+            "import dataclasses, json, dray\n"
+            "with dray.connect() as client:\n"
+            "    [task] = client.list_tasks('memory', ['steady']).tasks\n"
+            "    print(json.dumps(dataclasses.asdict(task.usage)))"
+        )
+        return json.loads(self._quietly(f"python -c {shlex.quote(script)}") or "{}")
+
+    def _expect_usage(self, what: str, has_cache: bool) -> None:
+        def is_measured() -> bool:
+            usage = self._read_usage()
+            memory, cache = (usage.get(key, 0) // MIB for key in ("memory_bytes", "cache_bytes"))
+            self._out.write(f"{memory} MiB, of which {cache} MiB are cache\n")
+            return memory - cache in STEADY_NEEDED_MIB and (cache >= 90) is has_cache
+
+        self._wait(what, is_measured)
+
+    def _check_usage(self) -> None:
+        self._expect_usage("it needs its buffer of 200 MiB, but not its cached file", True)
+        self._outside("dray top --once")
+
+    def _check_swap(self) -> None:
+        self._out.say("the kernel moves the buffer to swap")
+        resident = self._type(
+            self._memory_node,
+            "fallocate -l 300M /swap; chmod 600 /swap; mkswap -q /swap; swapon /swap\n"
+            f"echo 300M >{STEADY_CGROUP}/memory.reclaim || true\n"
+            f"cat {STEADY_CGROUP}/memory.swap.current {STEADY_CGROUP}/memory.current",
+        ).split()[-1]
+        expect(int(resident) < 100 * MIB, "it has stayed in memory")
+        self._expect_usage("it still needs 200 MiB", False)
+        self._type(self._memory_node, "swapoff /swap; rm /swap")
+
+    def _list_memory_faults(self) -> list[str]:
+        nodes = json.loads(self._quietly("dray node ls --format json") or "[]")
+        return [node["name"] for node in nodes if "memory_pressure" in node["faults"]]
+
+    def _grow_until_killed(self, service: str) -> str:
+        """Return what dray reports once the service runs again."""
+        self._outside(f"dray exec -T memory/{service} touch /grow")
+        self._wait(
+            "it was killed, and runs again",
+            lambda: any(
+                task["restarts"] and task["state"] == "running"
+                for task in self._tasks("memory", service)
+            ),
+        )
+        self._type(self._memory_node, "dmesg | grep -A 1 oom-kill: | tail -n 4")
+        return self._outside(f"dray ps -a memory/{service}; dray status", may_end_with=REFUSED)
+
+    def _exceed_limit(self) -> None:
+        self._out.say("a container exceeds its own limit")
+        report = self._grow_until_killed("limited")
+        expect("memory limit" in report, "dray does not name the limit")
+        expect(not self._list_memory_faults(), "a node is blamed for a container's limit")
+
+    def _kill_helper(self) -> None:
+        self._out.say("the kernel chooses a victim, which is the dashboard's server")
+        machine = self._memory_node
+        pids = self._type(machine, DAEMON_PIDS)
+        self._type(machine, "echo f >/proc/sysrq-trigger; sleep 3; dmesg | tail -n 2")
+        expect(self._type(machine, SCHEDULER_KILLS) == "oom_kill 1\n", "it chose another")
+        expect(self._type(machine, DAEMON_PIDS) == pids, "a daemon was restarted")
+
+    def _fill_node(self) -> None:
+        self._out.say("a container without a limit fills its node")
+        machine = self._memory_node
+        pids = self._type(machine, DAEMON_PIDS)
+        self._grow_until_killed("unlimited")
+        self._wait("the node reports that", lambda: self._list_memory_faults() == [machine.name])
+        self._outside("dray status; dray events --warnings", may_end_with=REFUSED)
+        expect(self._type(machine, DAEMON_PIDS) == pids, "a daemon was restarted")
+        [steady] = self._tasks("memory", "steady")
+        expect(not steady["restarts"], "the kernel has killed another task")
+        self._outside("dray down -p memory && dray web disable")
+
+    # ---- data ------------------------------------------------------------------------------------
+
+    def _import(self) -> None:
+        self._out.say("dray takes PostgreSQL over from Docker Compose")
+        rows = self._commit("legacy")
+        self._outside(f"dray import compose legacy --yes {WAIT}")
+        expect(rows <= self._read_rows("legacy"), "the import has lost commits")
+        running = self._type(self._compose_server, "docker ps -f name=legacy --format '{{.Names}}'")
+        expect("legacy-db-1\n" not in running, "Compose's container still runs")
+        self._outside(f"dray ps -p legacy && dray stop -p legacy {WAIT}")
+
+    def _hand_over(self) -> None:
+        self._wait(
+            "the database that has waited has a replica",
+            lambda: self._read_replica_age_s("waiting") is not None,
+        )
+        self._reboot_with_commits()
+        events = self._outside("dray events -p bank --tail 1000")
+        expect(events.count("volume bank/waiting moved from") == 1, "it has not moved once")
