@@ -286,6 +286,24 @@ PLAIN_UPDATES: Final = Benchmark(
     ),
     baseline="Docker Compose",
 )
+IDLE_MANAGER: Final = Benchmark(
+    "idle_manager",
+    "An idle manager",
+    "cluster.idle_manager",
+    6,
+    "Two clusters of three managers run side by side for three minutes, each with seven containers "
+    "and without encryption. The figures count dray's processes and etcd, but not Docker.",
+    tuple(
+        Figure(text, unit, pick("current", key), pick("baseline", key))
+        for text, unit, key in (
+            ("memory", "MiB", "memory_mib"),
+            ("CPU use", "% of a core", "cpu_percent"),
+        )
+    ),
+    baseline="commit 70e288b2",
+    subject="dray",
+    is_routine=False,
+)
 COMMIT_RATE: Final = Benchmark(
     "pool_commit_rate",
     "Commits on a replicated volume",
@@ -516,7 +534,7 @@ YEAR_PROJECTS: Final = Benchmark(
 )
 BENCHMARKS: Final = (
     *(PAGE_TIMES, PLAIN_UPDATES, OUTAGES, FAILOVERS, EVERYDAY, COMMIT_RATE, REPLICATION_INTERVAL),
-    *(ENCRYPTION, DNS),
+    *(IDLE_MANAGER, ENCRYPTION, DNS),
     *(ONE_NAME, FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
     *(FAILURES, PROJECTS, UP_NOTICES, YEAR_PROJECTS),
 )
