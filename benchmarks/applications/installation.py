@@ -24,7 +24,9 @@ from benchmarks.applications.hosts import Checkout, Hosts
 from tests.e2e.docker_compose import PROGRAM as COMPOSE
 from tests.lab import Host
 
-SERVER_DIRECTORY: Final = Path("/var/lib/sites")
+# On the file system of Docker's volumes, as on a server with one disk. Anywhere else on a lab host,
+# an import could not link a single file into a volume, and its service would never fail over.
+SERVER_DIRECTORY: Final = Path("/var/lib/docker/sites")
 WRITE_INTERVAL_S: Final = 2.0
 _WRITE_INTERVAL_MAX_S: Final = 10.0
 _PAUSE_PER_WRITE_TIME: Final = 10  # so that slow writes do not saturate the machine

@@ -141,8 +141,15 @@ class _NodePaths:
                 is_written = bind.path in written and not mount.read_only
                 key = (bind.service.name, mount.target)
                 mounts[key] = mark_as_imported(mount) if is_written else mount
+        unlinkable = set(map(self.locate, written))
         for path in sorted({mount.source for mount in mounts.values()}):
-            output.warn(f"warning: {path} stays a bind mount, which keeps its services on the node")
+            text = f"warning: {path} stays a bind mount, which keeps its services on the node"
+            if path in unlinkable:
+                text += (
+                    ": it is not on the file system of Docker's volumes. If they only read it, "
+                    "add `:ro`"
+                )
+            output.warn(text)
         return replace_bind_mounts(project, mounts)
 
     def _fetch(self, path: str) -> HostFile | None:

@@ -119,6 +119,12 @@ def _explain_no_replica(
     if (defaults.copies or 1) == 1:
         return ""
     if volume is None:
+        # An import marks a file that it could not link; its Compose file has a relative path.
+        if any(item.mount.bind and not item.mount.bind.create_host_path for item in data.mounts):
+            return (
+                "dray cannot replicate a bind mount; add `:ro` if its services only read it, or "
+                "move it into a directory that is a volume"
+            )
         return "dray cannot replicate a host path; use a named volume or a relative path"
     if volume.has_explicit_single_copy:
         return "its file has `copies: 1`"

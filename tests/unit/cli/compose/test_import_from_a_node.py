@@ -79,7 +79,7 @@ def write_files(directory, files):
     return str(directory)
 
 
-async def resolve(tmp_path, *, has_checkout, volumes_root, has_mirrors=False):
+async def resolve(tmp_path, *, has_checkout, volumes_root, has_mirrors=False, warn=len):
     """Return the server's directory, and what an import makes of the project."""
     there = await asyncio.to_thread(write_files, tmp_path / "server", SERVER)
     here = await asyncio.to_thread(write_files, tmp_path / "laptop", CHECKOUT)
@@ -93,7 +93,7 @@ async def resolve(tmp_path, *, has_checkout, volumes_root, has_mirrors=False):
         arguments = (running, node_files, FileSelection(), {"LEVEL": "of the laptop"})
         files = await asyncio.to_thread(ProjectFiles.on_node, *arguments)
     loaded = await asyncio.to_thread(files.load, running.services)
-    output = SimpleNamespace(warn=lambda _: None, err=io.StringIO(), is_color=False)
+    output = SimpleNamespace(warn=warn, err=io.StringIO(), is_color=False)
     checkout = here if has_checkout else None
     return there, await resolve_local_paths(client, output, loaded, checkout, running, node_files)
 
@@ -168,7 +168,9 @@ def find_mount(project, target):
 async def test_a_writable_mount_stays_writable_or_the_import_is_refused(tmp_path, can_be_linked):
     """The container writes to `./conf`, which the file mounts read-only: a difference."""
     root = str(tmp_path) if can_be_linked else "/proc"
-    there, paths = await resolve(tmp_path, has_checkout=False, volumes_root=root)
+    lines = []
+    there, paths = await resolve(tmp_path, has_checkout=False, volumes_root=root, warn=lines.append)
+    assert any("app.ini" in line and "file system" in line for line in lines) is not can_be_linked
     mounts = tuple(Mount(MountKind.BIND, f"{there}/{n}", f"/{n}") for n in ("app.ini", "conf"))
     setup = ComposeSetup("web", f"sha256:{'a' * 64}", mounts=mounts)
     container = ComposeContainer("id", "shop-web-1", "web", 1, True, True, setup=setup)
