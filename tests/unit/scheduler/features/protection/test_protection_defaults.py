@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dray.compose.mounts.imported_files import mark_as_imported
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import (
     BackupPolicy,
@@ -151,6 +152,14 @@ def test_a_default_that_does_not_suit_a_volume_is_skipped_with_a_reason(reason):
     data = preview(view)["data"]
     assert summarize(data) == expected
     assert reason in " ".join(data.gaps)
+
+
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_a_file_that_an_import_left_on_its_node_gets_advice_that_applies(is_imported):
+    """Its Compose file has a relative path already."""
+    mount = mark_as_imported(HOST_PATH) if is_imported else HOST_PATH
+    gaps = " ".join(preview(plain(also_mounting(DB, mount)))["/srv/files"].gaps)
+    assert ("`:ro`" in gaps, "relative path" in gaps) == (is_imported, not is_imported)
 
 
 @pytest.mark.parametrize("node", [N1, N2])
