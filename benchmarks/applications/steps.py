@@ -389,7 +389,12 @@ class Operator:
     def _back_up_and_restore(self, installation: Installation) -> None:
         """Back up all volumes, and write one more record, which alone the restore must undo."""
         listed = self._hosts.query("volume", "ls", "-p", installation.name) or ()
-        keys = {volume["key"] for volume in listed if volume["used_by"]}
+        keys = {
+            volume["key"]
+            for volume in listed
+            # dray does not keep an anonymous volume that is empty or has only logs.
+            if volume["used_by"] and (volume["generation"] or "@" not in volume["key"])
+        }
         volumes = [f"{installation.name}/{key}" for key in sorted(keys)]
         installation.run("stop")
         for volume in volumes:

@@ -154,6 +154,12 @@ def require_pin(volume: PolicyVolume) -> VolumePin:
     Raises:
         DrayError: It has no data, or not on a node.
     """
+    if volume.pin is None and parse_anonymous_key(volume.label):
+        raise NotFound(
+            f"{volume.display_name} has no data that dray keeps",
+            hint="an anonymous volume is not kept if it is empty, holds only caches or logs, or "
+            "belongs to one of several replicas; give it a name in the Compose file",
+        )
     if volume.pin is None:
         raise NotFound(
             f"{volume.display_name} has no data on any node", hint="see `dray volume ls`"

@@ -159,6 +159,8 @@ def test_backing_up_a_volume_without_data_or_on_nfs_is_refused():
     """A network file system is backed up on its server."""
     with pytest.raises(NotFound, match="shop/data has no data"):
         volumes.list_saved_together(EMPTY.snapshot, find("data", EMPTY))
+    with pytest.raises(NotFound, match="no data that dray keeps"):
+        volumes.require_pin(find("db.1.x7k2mq@/var/log", EMPTY))
     with pytest.raises(FailedPrecondition, match="network file system"):
         volumes.require_pin(find("data", with_pins(SHOP, on(1, "pg", export="nfs4 files:/"))))
 
