@@ -22,6 +22,7 @@ IMPORTED: Final = Path(__file__).with_name("imported.yaml")
 FLOATING: Final = address(10)
 MIB: Final = 1 << 20
 STEADY_NEEDED_MIB: Final = range(195, 215)  # its buffer, and its page tables
+REPORT_DELAY_S: Final = 30.0  # of the machines' time, until the leader has a new measurement
 STEADY_CGROUP: Final = (
     "/sys/fs/cgroup/system.slice/docker-$(docker ps -q --no-trunc -f label=dray.service=steady)"
     ".scope"
@@ -127,22 +128,24 @@ class Kernel(Reboots):
         script = (
             "import dataclasses, json, dray\n"
             "with dray.connect() as client:\n"
-            "    [task] = client.list_tasks('memory', ['steady']).tasks\n"
+            "    [task] = client.list_tasks('memory', ['steady'], with_usage=True).tasks\n"
             "    print(json.dumps(dataclasses.asdict(task.usage)))"
         )
         return json.loads(self._quietly(f"python -c {shlex.quote(script)}") or "{}")
 
-    def _expect_usage(self, what: str, has_cache: bool) -> None:
+    def _expect_usage(self, what: str) -> None:
         def is_measured() -> bool:
             usage = self._read_usage()
             memory, cache = (usage.get(key, 0) // MIB for key in ("memory_bytes", "cache_bytes"))
             self._out.write(f"{memory} MiB, of which {cache} MiB are cache\n")
-            return memory - cache in STEADY_NEEDED_MIB and (cache >= 90) is has_cache
+            return memory - cache in STEADY_NEEDED_MIB
 
         self._wait(what, is_measured)
 
     def _check_usage(self) -> None:
-        self._expect_usage("it needs its buffer of 200 MiB, but not its cached file", True)
+        cached = self._type(self._memory_node, f"grep '^file ' {STEADY_CGROUP}/memory.stat")
+        expect(int(cached.split()[1]) > 90 * MIB, "its file is not cached")
+        self._expect_usage("it needs its buffer of 200 MiB, but not its cached file")
         self._outside("dray top --once")
 
     def _check_swap(self) -> None:
@@ -154,7 +157,8 @@ class Kernel(Reboots):
             f"cat {STEADY_CGROUP}/memory.swap.current {STEADY_CGROUP}/memory.current",
         ).split()[-1]
         expect(int(resident) < 100 * MIB, "it has stayed in memory")
-        self._expect_usage("it still needs 200 MiB", False)
+        self._machines.pass_by(REPORT_DELAY_S)
+        self._expect_usage("it still needs 200 MiB")
         self._type(self._memory_node, "swapoff /swap; rm /swap")
 
     def _list_memory_faults(self) -> list[str]:
