@@ -41,7 +41,7 @@ LIST_ITEMS_MAX: Final = 2_000  # of each list in a request; they are decoded on 
 _DRY_RUN_TIMEOUT_S: Final = 15.0
 _PULL_TIMEOUT_S: Final = 300.0  # then the rollout starts anyway; clients allow 400 s for the call
 
-_V = TypeVar("_V", views.ListNodesResponse, views.ListTasksResponse)
+_V = TypeVar("_V", views.ListNodesResponse, views.ListTasksResponse, views.ListRevisionsResponse)
 
 
 class ComposeDeployer(Handlers):
