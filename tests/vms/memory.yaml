@@ -10,7 +10,9 @@ x-service: &service
     update_config: {monitor: 0s}
 
 services:
-  steady: # dd blocks with its buffer full, because nothing reads the pipe
+  # dd blocks with its buffer full, because nothing reads the pipe. The kernel would free pages of
+  # zeros instead of swapping them.
+  steady:
     <<: *service
     command:
       - sh
@@ -19,7 +21,7 @@ services:
         dd if=/dev/zero of=/file bs=1M count=100 conv=fsync
         cat /file /file /file >/dev/null
         busybox mkfifo /pipe
-        exec dd if=/dev/zero bs=200M 1<>/pipe
+        exec dd if=/dev/urandom bs=200M iflag=fullblock 1<>/pipe
   limited:
     <<: *service
     mem_limit: 64m
