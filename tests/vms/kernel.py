@@ -28,8 +28,8 @@ STEADY_CGROUP: Final = (
     ".scope"
 )
 DAEMON_PIDS: Final = "systemctl show -P MainPID dray-node dray-scheduler dray-etcd docker"
-SCHEDULER_KILLS: Final = (
-    "grep '^oom_kill ' /sys/fs/cgroup/system.slice/dray-scheduler.service/memory.events"
+NODE_UNIT_KILLS: Final = (
+    "grep '^oom_kill ' /sys/fs/cgroup/system.slice/dray-node.service/memory.events"
 )
 
 
@@ -181,15 +181,16 @@ class Kernel(Reboots):
     def _exceed_limit(self) -> None:
         self._out.say("a container exceeds its own limit")
         report = self._grow_until_killed("limited")
-        expect("memory limit" in report, "dray does not name the limit")
+        expect("over its limit" in report, "dray does not name the limit")
         expect(not self._list_memory_faults(), "a node is blamed for a container's limit")
 
     def _kill_helper(self) -> None:
         self._out.say("the kernel chooses a victim, which is the dashboard's server")
+        self._outside(f"dray stop memory/steady {WAIT}")  # a large new container would go first
         machine = self._memory_node
         pids = self._type(machine, DAEMON_PIDS)
-        self._type(machine, "echo f >/proc/sysrq-trigger; sleep 3; dmesg | tail -n 2")
-        expect(self._type(machine, SCHEDULER_KILLS) == "oom_kill 1\n", "it chose another")
+        self._type(machine, "echo f >/proc/sysrq-trigger; sleep 2; dmesg | grep Killed | tail -n 1")
+        expect(self._type(machine, NODE_UNIT_KILLS) == "oom_kill 1\n", "it chose another")
         expect(self._type(machine, DAEMON_PIDS) == pids, "a daemon was restarted")
 
     def _fill_node(self) -> None:
@@ -200,8 +201,8 @@ class Kernel(Reboots):
         self._wait("the node reports that", lambda: self._list_memory_faults() == [machine.name])
         self._outside("dray status; dray events --warnings", may_end_with=REFUSED)
         expect(self._type(machine, DAEMON_PIDS) == pids, "a daemon was restarted")
-        [steady] = self._tasks("memory", "steady")
-        expect(not steady["restarts"], "the kernel has killed another task")
+        others = self._tasks("hello") + self._tasks("ways")
+        expect(not any(task["restarts"] for task in others), "the kernel has killed another task")
         self._outside("dray down -p memory && dray web disable")
 
     # ---- data ------------------------------------------------------------------------------------
