@@ -65,8 +65,12 @@ class Handover:
                 await self._engine.set_restart_policy(container.container_id, "no")
         for stage in reversed(_group_by_stage(self._containers)):
             await _run_all(stage, lambda c: self._engine.stop(c.container_id, c.stop_grace_s))
-        if running := await self._check_unchanged():
-            raise FailedPrecondition(f"container {running[0]} was started again by another program")
+        for container in await self._check_unchanged():
+            # The engine's list can still show a container as running when its stop has returned.
+            details = await self._engine.inspect(container.container_id)
+            if details is not None and details["State"].get("Running"):
+                text = f"container {container.name} was started again by another program"
+                raise FailedPrecondition(text)
         await self._for_journals(self._node.journals.recover)
 
     async def resume(self) -> None:
@@ -102,16 +106,17 @@ class Handover:
             except DrayError as error:
                 raise FailedPrecondition(error.message) from error
 
-    async def _check_unchanged(self) -> list[str]:
-        """Refuse containers that the takeover does not know; return those that run."""
+    async def _check_unchanged(self) -> list[ComposeContainer]:
+        """Refuse containers that the takeover does not know; return those listed as running."""
         entries = await self._engine.list_containers(f"{LABEL_COMPOSE_PROJECT}={self._project}")
-        known = {container.container_id for container in self._containers}
+        known = {container.container_id: container for container in self._containers}
         running = []
         for entry in entries:
             if get_project_name(entry) and is_listed_as_running(entry):
-                running.append(entry["Names"][0].lstrip("/"))
                 if entry["Id"] not in known:
-                    raise FailedPrecondition(f"Compose has started {running[-1]} during the import")
+                    name = entry["Names"][0].lstrip("/")
+                    raise FailedPrecondition(f"Compose has started {name} during the import")
+                running.append(known[entry["Id"]])
         return running
 
     async def _adopt_volumes(self, container: ComposeContainer) -> None:

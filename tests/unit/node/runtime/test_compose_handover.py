@@ -141,6 +141,13 @@ def test_a_stop_fails_if_a_container_runs_afterwards(server):
         server.execute("stop")
 
 
+def test_a_stopped_container_that_is_still_listed_as_running_fails_no_import(server):
+    """A slow engine updates its list only after the stop has returned."""
+    server.list_containers = AsyncMock(return_value=asyncio.run(server.list_containers()))
+    server.execute("stop")
+    assert server.calls[-2:] == ["stop web", "stop db"]
+
+
 @pytest.mark.parametrize("evidence", ["unknown", "task", "container"])
 def test_compose_does_not_resume_while_a_task_may_run(server, evidence):
     """The leader may have given this node up."""
