@@ -167,17 +167,20 @@ async def _find_lost_images(
         return []
     tasks = (await client.list_tasks(project, ())).tasks
     in_use = {task.slot.service for task in tasks if task.state in _STATES_WITH_IMAGE}
-    if not (unused := sorted(set(services) - in_use)):
-        return []
-    # The scheduler does not ask a node that is down, which may return with the image.
-    if any(node.condition is NodeCondition.DOWN for node in (await client.list_nodes()).nodes):
+    unused = sorted(set(services) - in_use)
+    if not unused or await _is_any_node_down(client):
         return []
     lost = []
     for name in unused:
         history = await client.list_revisions(project, name, with_image_check=True)
         if history.revisions[0].revision in history.without_image:
             lost.append(name)
-    return lost
+    return [] if lost and await _is_any_node_down(client) else lost
+
+
+async def _is_any_node_down(client: ImageCalls) -> bool:
+    """The scheduler's search skips such a node, which may return with the image."""
+    return any(node.condition is NodeCondition.DOWN for node in (await client.list_nodes()).nodes)
 
 
 def _with_pins(project: ProjectSpec, pins: Mapping[str, ImagePin | None]) -> ProjectSpec:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from unittest.mock import AsyncMock
@@ -234,8 +235,14 @@ async def test_a_deployment_gives_up_an_imported_image_only_if_every_node_lacks_
 
         listed = await client.list_nodes()
         down = replace(listed, nodes=(replace(listed.nodes[0], condition=NodeCondition.DOWN),))
-        with monkeypatch.context() as patch:
-            patch.setattr(type(client), "list_nodes", AsyncMock(return_value=down))
-            assert await deploy() == imported
+        for lists_before_outage in ([], [listed]):  # the second fails during the search
+            with monkeypatch.context() as patch:
+                lists = itertools.chain(lists_before_outage, itertools.repeat(down))
+                patch.setattr(type(client), "list_nodes", AsyncMock(side_effect=lists))
+                assert await deploy() == imported
         assert await deploy() == ("app:1" if is_gone else imported)
         assert any(imported in str(notice) for notice in notices) is is_gone
+
+        files = {"compose.yaml": "services: {web: {image: 'app:1'}}"}
+        response = await client.apply_compose(files, Write(dry_run=True), project="shop")
+        assert any(imported in warning for warning in response.header.warnings) is is_gone
