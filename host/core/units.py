@@ -14,6 +14,7 @@ _DYNAMIC_USER_LINE: Final = "DynamicUser=yes"
 _SAFE_ARGUMENT_PATTERN: Final = re.compile(r"[\w@%+=:,./-]+")
 _PYTHON_IN_UNIT: Final = re.compile(r'(?m)(?<=^ExecStart=)(?:"[^"\n]+"|/\S+)(?= -P -m dray\.cli)')
 _CONDITION_IN_UNIT: Final = re.compile(r"(?m)(?<=^ConditionFileIsExecutable=).*")
+_OOM_SCORE_IN_UNIT: Final = re.compile(r"(?m)^OOMScoreAdjust=.*")
 
 
 def render_unit_file(packaged: str, command: Sequence[str]) -> str:
@@ -35,11 +36,14 @@ def render_unit_file(packaged: str, command: Sequence[str]) -> str:
 def retarget_unit_file(installed: str, python: str) -> str:
     """Return an installed unit that starts dray with another Python; other lines are kept.
 
-    A unit whose command dray did not write is returned unchanged.
+    A unit of an earlier release also gets `OOMPolicy`, unless the administrator has set one. A unit
+    whose command dray did not write is returned unchanged.
     """
     updated, count = _PYTHON_IN_UNIT.subn(lambda _: _quote_systemd_argument(python), installed)
     if not count:
         return installed
+    if "OOMPolicy" not in updated:
+        updated = _OOM_SCORE_IN_UNIT.sub(r"\g<0>\nOOMPolicy=continue", updated)
     return _CONDITION_IN_UNIT.sub(lambda _: python.replace("%", "%%"), updated)
 
 

@@ -183,3 +183,13 @@ def test_etcdutl_is_used_only_if_its_version_fits_the_server_and_the_cluster(
         (tmp_path / name).chmod(0o755)
     monkeypatch.setattr(program, "list_bundled_etcd", lambda: {server[:3]: tmp_path / "etcd"})
     assert program.find_etcdutl(server[:3], cluster) == (tmp_path / "etcdutl" if is_used else None)
+
+
+@pytest.mark.parametrize(
+    ("installed", "expected"),
+    [("", "OOMPolicy=continue\n"), ("OOMPolicy=stop\n", "OOMPolicy=stop\n")],
+)
+def test_an_upgrade_adds_the_oom_policy_unless_the_unit_has_one(installed, expected) -> None:
+    """Without it, systemd stops a daemon when the kernel kills one of its helpers."""
+    unit = "[Service]\nExecStart=/python -P -m dray.cli node run\nOOMScoreAdjust=-900\n"
+    assert retarget_unit_file(unit + installed, "/python") == unit + expected
