@@ -23,6 +23,7 @@ FLOATING: Final = address(10)
 MIB: Final = 1 << 20
 STEADY_NEEDED_MIB: Final = range(195, 215)  # its buffer, and its page tables
 REPORT_DELAY_S: Final = 30.0  # of the machines' time, until the leader has a new measurement
+ELECTION_S: Final = 5.0  # of the machines' time, until one node holds the floating address
 STEADY_CGROUP: Final = (
     "/sys/fs/cgroup/system.slice/docker-$(docker ps -q --no-trunc -f label=dray.service=steady)"
     ".scope"
@@ -51,13 +52,15 @@ class Kernel(Reboots):
             "helper-kill": self._kill_helper,
             "full-node": self._fill_node,
             "import": self._import,
+            "holder": self._make_victim_holder,
             "power-cut": self._cut_power,
             "failover": self._check_failover,
-            "floating-address": self._check_client_address,
+            "floating-address": self._check_moved_address,
             "power-back": self._restore_power,
             "commits": self._check_commits,
+            "holder-again": self._make_victim_holder,
             "handover": self._hand_over,
-            "client-address-again": self._check_client_address,
+            "floating-address-again": self._check_moved_address,
         }
 
     @property
@@ -110,6 +113,24 @@ class Kernel(Reboots):
         for entry in (*nodes, FLOATING):
             self._outside(f"curl -fsS -m 120 -o /dev/null http://{entry}:8080/large")
         self._outside("dray ingress status")
+
+    def _make_victim_holder(self) -> None:
+        """No command chooses the holder, but a keepalived that restarts gives the address up."""
+
+        def is_holder() -> bool:
+            if self._list_holders() == [self._victim]:
+                return True
+            self._machines.each(
+                lambda machine: machine is self._victim or machine.run("kill $(pidof keepalived)")
+            )
+            self._machines.pass_by(ELECTION_S)
+            return False
+
+        self._wait(f"{self._victim.name} has the floating address", is_holder)
+
+    def _check_moved_address(self) -> None:
+        self._check_client_address()
+        expect(self._victim not in self._list_holders(), "the floating address has not moved")
 
     def _list_holders(self) -> list[Machine]:
         return [
