@@ -290,10 +290,10 @@ async def _find_volumes(
     """
     from dray.cli.core.storage_pruning import find_volumes_by_name
     from dray.cli.workflows.storage.external_volumes import explain_unlisted
-    from dray.cli.workflows.storage.inventory import search_volumes
+    from dray.cli.workflows.storage.inventory import fetch_inventory
     from dray.cli.workflows.storage.replicas import select_volume_copies
 
-    known = await search_volumes(client, names, nodes, with_sizes=with_sizes)
+    known = await fetch_inventory(client, nodes, with_sizes=with_sizes)
     volumes = []
     for name in names:
         copies = find_volumes_by_name(name, known.storage_by_node)

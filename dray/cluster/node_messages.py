@@ -796,7 +796,7 @@ class RebootOrder:
 
 @dataclass(frozen=True, slots=True)
 class OpenRelay:
-    """Asks the node to open a relay stream for one operation, within 5 s.
+    """Asks the node to open a relay stream for one operation, within 30 s.
 
     An unknown operation sets no field.
 

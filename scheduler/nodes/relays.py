@@ -23,6 +23,7 @@ from dray.cluster.replication import ReplicaCommand, ReplicaReport
 from dray.cluster.transfers import TransferReport, TransferRoute
 from dray.convert import error_from_proto, from_proto, to_proto
 from dray.errors import PermissionDenied, ResourceExhausted, Unavailable
+from dray.model import NodeCondition
 from dray.names import ID_BYTES, NodeId, id_text
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.state.core.interfaces import RelayInput, RelayOutput
@@ -42,7 +43,8 @@ from dray.views import (
 )
 
 RELAYS_MAX: Final = 512  # open at once on this scheduler
-RELAY_OPEN_TIMEOUT_S: Final = 5.0
+RELAY_OPEN_TIMEOUT_S: Final = 30.0  # a node that is short of CPU time needs long for the handshake
+READINESS_CHECK_INTERVAL_S: Final = 5.0  # the wait for a failed node ends at the next check
 # Half of the scheduler's and of a node's; backups and replication need relays too.
 TENANT_RELAYS_MAX: Final = 256
 TENANT_RELAYS_PER_NODE_MAX: Final = 32
@@ -228,14 +230,19 @@ class NodeRelayBroker:
             relay.close()
 
     async def _wait_until_open(self, relay: NodeRelay) -> None:
-        try:
-            async with asyncio.timeout(RELAY_OPEN_TIMEOUT_S):
-                await relay.wait_until_open()
-        except TimeoutError:
-            raise Unavailable(
-                f"node {relay.node_name} did not open the relay within {RELAY_OPEN_TIMEOUT_S:g} s",
-                hint="the node is busy or cannot reach this scheduler a second time; try again",
-            ) from None
+        waited_s, is_ready = 0.0, True
+        while is_ready and waited_s < RELAY_OPEN_TIMEOUT_S:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(READINESS_CHECK_INTERVAL_S):
+                    await relay.wait_until_open()
+                    return
+            waited_s += READINESS_CHECK_INTERVAL_S
+            condition = self._get_streams().observations.condition_of(relay.node_id)
+            is_ready = condition is NodeCondition.READY
+        raise Unavailable(
+            f"node {relay.node_name} did not open the relay within {waited_s:g} s",
+            hint="the node is busy or cannot reach this scheduler a second time; try again",
+        )
 
 
 def _decode_output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOutput | None:

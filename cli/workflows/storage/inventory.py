@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from dray.cli.base.exit_status import ExitCode, UsageError
-from dray.cli.core.storage_pruning import find_volumes_by_name
 from dray.errors import DrayError, ErrorCode
 from dray.model import NodeCondition
 
@@ -21,22 +20,15 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 CONCURRENT_REQUESTS_MAX: Final = 16
 _RECORDS_TIMEOUT_S: Final = 5.0
-# A node has 5 s to accept a request, but counts as ready until it has been silent for 20 s.
-_SEARCH_ATTEMPTS_MAX: Final = 4
 _REACHABLE_CONDITIONS: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
 
 
 @dataclass(frozen=True, slots=True)
 class StorageInventory:
-    """Each node's storage by node name, and a message for each node that was skipped.
-
-    Attributes:
-        has_slow_nodes: A skipped node is connected, and may respond to another request.
-    """
+    """Each node's storage by node name, and a message for each node that was skipped."""
 
     storage_by_node: dict[str, StorageAnswer]
     skipped_node_messages: tuple[str, ...] = ()
-    has_slow_nodes: bool = False
 
 
 async def fetch_inventory(
@@ -61,7 +53,6 @@ async def fetch_inventory(
     semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
     storage: dict[str, StorageAnswer] = {}
     missing: list[str] = []
-    errors: list[DrayError] = []
 
     async def fetch_node_storage(name: str) -> None:
         async with semaphore:
@@ -70,7 +61,6 @@ async def fetch_inventory(
                     storage[name] = await client.list_storage(name, with_sizes=with_sizes)
                 except DrayError as error:
                     reason = error.message
-                    errors.append(error)
                 else:
                     return
             # Without a leader every condition is unknown, and the call would only wait.
@@ -83,20 +73,7 @@ async def fetch_inventory(
     async with asyncio.TaskGroup() as group:
         for name in sorted(names or known):
             group.create_task(fetch_node_storage(name))
-    has_slow_nodes = any(error.code is ErrorCode.UNAVAILABLE for error in errors)
-    return StorageInventory(dict(sorted(storage.items())), tuple(sorted(missing)), has_slow_nodes)
-
-
-async def search_volumes(
-    client: Client, volumes: Collection[str], nodes: Collection[str], *, with_sizes: bool = False
-) -> StorageInventory:
-    """Fetch an inventory, and retry while a slow node may have one of these volumes."""
-    for _ in range(_SEARCH_ATTEMPTS_MAX):
-        inventory = await fetch_inventory(client, nodes, with_sizes=with_sizes)
-        is_complete = all(find_volumes_by_name(name, inventory.storage_by_node) for name in volumes)
-        if is_complete or not inventory.has_slow_nodes:
-            break
-    return inventory
+    return StorageInventory(dict(sorted(storage.items())), tuple(sorted(missing)))
 
 
 def _describe_unreachable(condition: NodeCondition) -> str:

@@ -2611,7 +2611,7 @@ Global___DaemonLogsQuery: _TypeAlias = DaemonLogsQuery  # noqa: Y015
 
 @_typing.final
 class OpenRelay(_message.Message):
-    """Asks the node to open a relay stream for one operation, within 5 s. An unknown operation sets no
+    """Asks the node to open a relay stream for one operation, within 30 s. An unknown operation sets no
     field.
     """
 

@@ -201,7 +201,7 @@ class RelayBroker(Protocol):
     """Opens relays to nodes; only the leader can."""
 
     def open(self, node_id: NodeId, request: OpenRelay) -> AbstractAsyncContextManager[Relay]:
-        """Ask a node for a relay and wait for it, at most 5 s.
+        """Ask a node for a relay and wait for it: up to 30 s while the node is ready, else 5 s.
 
         The request says what for; its `relay_id` is set here. A `TaskTarget` in it names a task by
         id.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -36,23 +35,6 @@ async def test_a_lookup_raises_unavailable_when_a_node_is_not_connected(conditio
     client = SimpleNamespace(list_nodes=list_nodes)
     with pytest.raises(Unavailable, match=f"did not respond: n1 is skipped: {reason}"):
         await volume._find_volumes(client, None, ["shop/pgdata"], ())
-
-
-@pytest.mark.parametrize("failures", [3, 4])
-async def test_a_lookup_waits_for_a_busy_node_that_may_have_the_volume(failures):
-    """Its containers are served meanwhile, so the command must not fail at the first timeout."""
-    stored = StoredVolume("shop_pgdata", project="shop", key="pgdata")
-    responses = [*[Unavailable("it is busy")] * failures, StorageAnswer(volumes=(stored,))]
-    nodes = SimpleNamespace(nodes=[Node(a_node(1), NodeCondition.READY)])
-    client = SimpleNamespace(
-        list_nodes=AsyncMock(return_value=nodes), list_storage=AsyncMock(side_effect=responses)
-    )
-    lookup = volume._find_volumes(client, None, ["shop/pgdata"], ())
-    if failures == 3:
-        assert await lookup == [("n1", stored)]
-    else:
-        with pytest.raises(Unavailable, match="n1 is skipped: it is busy"):
-            await lookup
 
 
 def test_per_replica_volumes_are_listed_and_found_by_their_slot_names():
