@@ -55,6 +55,7 @@ class _Usage:
     read_bytes: int = 0
     written_bytes: int = 0
     cpu_ticks: int = 0
+    is_runnable: bool = False  # a thread runs, or waits for a CPU
 
 
 def find_program(name: str) -> tuple[str, ...]:
@@ -140,7 +141,10 @@ async def _watch(process_id: int, child: _Child, command: Command, output: Outpu
             moved_bytes - previous_bytes >= _ACTIVE_BYTES_MIN
             or usage.cpu_ticks - previous.cpu_ticks >= _ACTIVE_CPU_TICKS_MIN
         )
-        idle_s = 0.0 if is_active else idle_s + POLL_INTERVAL_S
+        if is_active:
+            idle_s = 0.0
+        elif not usage.is_runnable:  # on a busy node, it waits for a CPU and not for the target
+            idle_s += POLL_INTERVAL_S
         previous, previous_bytes = usage, moved_bytes
         if command.on_written is not None:
             command.on_written(max(0, usage.written_bytes - child.printed_bytes))
@@ -177,7 +181,18 @@ async def _wait_for(event: asyncio.Event, timeout_s: float) -> bool:
 def _read_usage(process_id: int) -> _Usage | None:
     try:
         counters = Path(f"/proc/{process_id}/io").read_text().split()
-        status = Path(f"/proc/{process_id}/stat").read_text().rpartition(")")[2].split()
-        return _Usage(int(counters[1]), int(counters[3]), int(status[11]) + int(status[12]))
-    except (OSError, IndexError):  # the process has exited
+        status = _read_status(Path(f"/proc/{process_id}"))
+        threads = Path(f"/proc/{process_id}/task").iterdir()
+        return _Usage(
+            read_bytes=int(counters[1]),
+            written_bytes=int(counters[3]),
+            cpu_ticks=int(status[11]) + int(status[12]),
+            is_runnable=any(_read_status(thread)[0] == "R" for thread in threads),
+        )
+    except (OSError, IndexError):  # the process, or one of its threads, has exited
         return None
+
+
+def _read_status(directory: Path) -> list[str]:
+    """Return the fields of a process's or thread's `stat` file that follow its name."""
+    return (directory / "stat").read_text().rpartition(")")[2].split()

@@ -376,6 +376,17 @@ def test_a_server_that_never_responds_fails_as_unreachable(tmp_path, monkeypatch
         fail(open_repository(tmp_path, url, **S3_KEYS).list_snapshots([]), "unreachable")
 
 
+async def test_a_program_that_gets_little_cpu_time_is_not_taken_for_unreachable(monkeypatch):
+    """On a busy node, restic can need a minute to derive its key, and prints nothing meanwhile."""
+    monkeypatch.setattr(process, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(process, "CONNECT_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(process, "_ACTIVE_CPU_TICKS_MIN", 1_000)
+    script = "import time\nwhile time.process_time() < 0.8: pass"
+    command = process.Command((sys.executable, "-I", "-S", "-c", script), {})
+    result = output.Output()
+    assert (await process.run_command(command, result), result.abort) == (0, None)
+
+
 def test_a_stalled_restic_is_killed_with_its_children(tmp_path, monkeypatch, repository, volume):
     """Even if it ignores SIGINT."""
     for name in ("POLL_INTERVAL_S", "STALL_TIMEOUT_S", "STOP_TIMEOUT_S"):
