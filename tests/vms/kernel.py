@@ -188,7 +188,9 @@ class Kernel(Reboots):
 
     def _grow_until_killed(self, service: str) -> str:
         """Return what dray reports once the service runs again."""
-        self._outside(f"dray exec -T memory/{service} touch /grow")
+        # Not `dray exec`: its keepalive runs in real time, and gives up on a slow machine.
+        container = f"$(docker ps -qf label=dray.service={service})"
+        self._type(self._memory_node, f"docker exec {container} touch /grow")
         self._wait(
             "it was killed, and runs again",
             lambda: any(
