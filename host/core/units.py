@@ -15,6 +15,10 @@ _SAFE_ARGUMENT_PATTERN: Final = re.compile(r"[\w@%+=:,./-]+")
 _PYTHON_IN_UNIT: Final = re.compile(r'(?m)(?<=^ExecStart=)(?:"[^"\n]+"|/\S+)(?= -P -m dray\.cli)')
 _CONDITION_IN_UNIT: Final = re.compile(r"(?m)(?<=^ConditionFileIsExecutable=).*")
 _OOM_SCORE_IN_UNIT: Final = re.compile(r"(?m)^OOMScoreAdjust=.*")
+# What the packaged units have gained since the first release that installed them.
+_LATER_SETTINGS: Final = {"OOMPolicy": "continue", "MemoryMin": "160M"}
+SLICE_DROP_IN: Final = "system.slice.d/10-dray.conf"  # below the directory of the units
+_PROTECTED_BYTES_MAX: Final = 3 * 160 * 2**20  # the sum of a manager's units
 
 
 def render_unit_file(packaged: str, command: Sequence[str]) -> str:
@@ -36,15 +40,26 @@ def render_unit_file(packaged: str, command: Sequence[str]) -> str:
 def retarget_unit_file(installed: str, python: str) -> str:
     """Return an installed unit that starts dray with another Python; other lines are kept.
 
-    A unit of an earlier release also gets `OOMPolicy`, unless the administrator has set one. A unit
-    whose command dray did not write is returned unchanged.
+    A unit of an earlier release also gets the later settings, unless the administrator has set
+    them. A unit whose command dray did not write is returned unchanged.
     """
     updated, count = _PYTHON_IN_UNIT.subn(lambda _: _quote_systemd_argument(python), installed)
     if not count:
         return installed
-    if "OOMPolicy" not in updated:
-        updated = _OOM_SCORE_IN_UNIT.sub(r"\g<0>\nOOMPolicy=continue", updated)
+    missing = (f"\n{key}={value}" for key, value in _LATER_SETTINGS.items() if key not in installed)
+    updated = _OOM_SCORE_IN_UNIT.sub(r"\g<0>" + "".join(missing), updated)
     return _CONDITION_IN_UNIT.sub(lambda _: python.replace("%", "%%"), updated)
+
+
+def render_slice_drop_in(memory_bytes: int) -> str:
+    """Return the drop-in that lets the units' `MemoryMin` count, on a host with this much memory.
+
+    The kernel protects no more of a unit than of its slice. It never reclaims protected memory, so
+    a small host protects only a quarter of what it has.
+    """
+    protected_mib = min(_PROTECTED_BYTES_MAX, memory_bytes // 4) // 2**20
+    comment = "# Written by dray: the MemoryMin of its daemons counts only within this one."
+    return f"{comment}\n[Slice]\nMemoryMin={protected_mib}M\n"
 
 
 def render_trial_drop_in(installed: str, python: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -12,8 +13,10 @@ from typing import Final, Protocol
 from dray.errors import FailedPrecondition
 from dray.host.core.log_text import render_log
 from dray.host.core.units import (
+    SLICE_DROP_IN,
     UNIT_STATE_PROPERTIES,
     is_unit_running,
+    render_slice_drop_in,
     render_unit_file,
     retarget_unit_file,
 )
@@ -118,6 +121,8 @@ class SystemdServiceManager:
         files = [self._unit_directory / unit for unit in units]
         if await asyncio.to_thread(files[0].exists):
             await self._run_systemctl("disable", units[0])
+            if name == "node":
+                files.append(self._unit_directory / SLICE_DROP_IN)
             for file in files:
                 await asyncio.to_thread(file.unlink, missing_ok=True)
             await self._run_systemctl("daemon-reload")
@@ -182,7 +187,15 @@ class SystemdServiceManager:
                 has_units, text = True, file.read_text("utf-8")
                 if (updated := retarget_unit_file(text, daemon.resolve_command()[0])) != text:
                     write_file(file, updated.encode(), 0o644)
+                if name == "node":
+                    self._write_slice_drop_in()
         return has_units
+
+    def _write_slice_drop_in(self) -> None:
+        file = self._unit_directory / SLICE_DROP_IN
+        file.parent.mkdir(exist_ok=True)
+        memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+        write_file(file, render_slice_drop_in(memory_bytes).encode(), 0o644)
 
     def _install_units(self, daemon: Daemon) -> None:
         self._unit_directory.mkdir(parents=True, exist_ok=True)
@@ -195,6 +208,8 @@ class SystemdServiceManager:
         (self._unit_directory / name).write_text(
             render_unit_file(packaged.read_text("utf-8"), command), "utf-8"
         )
+        if daemon.name == "node":
+            self._write_slice_drop_in()
         for socket_unit in sockets:
             (packaged,) = PACKAGED_UNITS_DIRECTORY.rglob(socket_unit)
             (self._unit_directory / socket_unit).write_text(packaged.read_text("utf-8"), "utf-8")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -19,6 +20,7 @@ from dray.host.layout import HostLayout
 from dray.host.packaged import install_package, remove_package
 from dray.host.store import program
 from dray.host.supervision.daemons import list_daemons
+from dray.host.supervision.services import PACKAGED_UNITS_DIRECTORY
 from tests.support.bundles import FILES, write_bundle
 
 
@@ -185,11 +187,12 @@ def test_etcdutl_is_used_only_if_its_version_fits_the_server_and_the_cluster(
     assert program.find_etcdutl(server[:3], cluster) == (tmp_path / "etcdutl" if is_used else None)
 
 
-@pytest.mark.parametrize(
-    ("installed", "expected"),
-    [("", "OOMPolicy=continue\n"), ("OOMPolicy=stop\n", "OOMPolicy=stop\n")],
-)
-def test_an_upgrade_adds_the_oom_policy_unless_the_unit_has_one(installed, expected) -> None:
-    """Without it, systemd stops a daemon when the kernel kills one of its helpers."""
-    unit = "[Service]\nExecStart=/python -P -m dray.cli node run\nOOMScoreAdjust=-900\n"
-    assert retarget_unit_file(unit + installed, "/python") == unit + expected
+@pytest.mark.parametrize("name", ["dray-node.service", "dray-scheduler.service"])
+def test_an_upgrade_adds_the_settings_that_an_earlier_unit_lacks(name) -> None:
+    """It then has those of a new installation. A value of the administrator's is kept."""
+    packaged = (PACKAGED_UNITS_DIRECTORY / name).read_text()
+    new = render_unit_file(packaged, ("/python", "-P", "-m", "dray.cli"))
+    old = re.sub(r"(?m)^(OOMPolicy|MemoryMin)=.*\n", "", new)
+    assert sorted(retarget_unit_file(old, "/python").split("\n")) == sorted(new.split("\n"))
+    edited = new.replace("MemoryMin=160M", "MemoryMin=0")
+    assert retarget_unit_file(edited, "/python") == edited != new

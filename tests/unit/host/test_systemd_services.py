@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from dray.errors import FailedPrecondition
+from dray.host.core.units import SLICE_DROP_IN, render_slice_drop_in
 from dray.host.layout import HostLayout
 from dray.host.leaving import existing_dray_paths
 from dray.host.packaged import start_missing_docker_api
@@ -62,6 +63,24 @@ async def test_start_installs_and_enables_the_unit_and_stop_removes_it(tmp_path:
     await services.stop("scheduler")
     assert calls.made == [f"stop {unit}", f"disable {unit}", "daemon-reload"]
     assert not await asyncio.to_thread(file.exists)
+
+
+async def test_the_slice_protects_memory_for_as_long_as_the_node_is_installed(tmp_path) -> None:
+    """An upgrade adds the drop-in to an earlier installation."""
+    services = SystemdServiceManager(HostLayout(tmp_path), Calls().call)
+    file = tmp_path / "etc/systemd/system" / SLICE_DROP_IN
+    await services.start("node")
+    await asyncio.to_thread(file.unlink)
+    await services.update_definitions()
+    assert "[Slice]\nMemoryMin=" in await asyncio.to_thread(file.read_text)
+    await services.stop("node")
+    assert not await asyncio.to_thread(file.exists)
+
+
+@pytest.mark.parametrize(("host_mib", "protected_mib"), [(512, 128), (2_048, 480), (65_536, 480)])
+def test_at_most_a_quarter_of_a_hosts_memory_is_protected(host_mib, protected_mib) -> None:
+    """The kernel would kill a container rather than reclaim it."""
+    assert render_slice_drop_in(host_mib * 2**20).endswith(f"\nMemoryMin={protected_mib}M\n")
 
 
 async def test_the_docker_api_daemon_is_installed_with_a_socket_unit(tmp_path: Path) -> None:
