@@ -33,7 +33,9 @@ from dray.utils.timeouts import cancel_and_wait
 
 CONCURRENT_RELAYS_MAX: Final = 64  # relays of one node at once
 PROGRESS_INTERVAL_S: Final = 1.0
-CLOSE_TIMEOUT_S: Final = 5.0  # for the user's side to read the final message
+# For the user's side to read the final message. Hanging up discards what it has not read yet, and
+# its reader may be a pager or a slow disk.
+CLOSE_TIMEOUT_S: Final = 3_600.0
 _FIELD_BY_MESSAGE_NAME: Final = {
     field.message_type.name: field.name
     for field in node_pb2.RelayRequest.DESCRIPTOR.fields
@@ -195,10 +197,9 @@ class Relay:
         await self._call.write(node_pb2.RelayRequest(end=end))
         await self._call.done_writing()
         async with asyncio.timeout(CLOSE_TIMEOUT_S):
-            if self._read_task is None:
-                await self._discard_input()
-            else:
+            if self._read_task is not None:
                 await asyncio.wait({self._read_task})
+            await self._discard_input()
 
     @property
     def is_direct(self) -> bool:

@@ -1,0 +1,35 @@
+"""A reader that pauses, such as a pager, still gets the whole response of a node."""
+
+import asyncio
+
+from dray.cluster.node_messages import OpenRelay
+from dray.views import StorageQuery
+from tests.integration.node.transfer_cluster import cluster
+from tests.support.builders import node_id
+
+PIECES = [b"first", b"last"]
+PAUSE_S = 20
+
+
+async def test_a_node_keeps_a_finished_relay_open_until_the_leader_has_read_it(monkeypatch):
+    """The end of a response waits in the leader's buffers, and is lost if the node hangs up."""
+    loop, has_sent = asyncio.get_running_loop(), asyncio.Event()
+    read_time, request = loop.time, OpenRelay(storage=StorageQuery())
+
+    async def read_response():
+        async with rig.relays.open(node_id(1), request) as other:
+            return [piece async for piece in other.output()]
+
+    async def send(relay, _):
+        for piece in PIECES:
+            await relay.send_bytes(piece)
+        has_sent.set()
+
+    async with cluster(monkeypatch) as rig:
+        rig.servers[node_id(1)].handlers["storage"] = send
+        async with rig.relays.open(node_id(1), request) as relay:
+            await has_sent.wait()
+            assert await read_response() == PIECES  # by now the node waits for the first reader
+            monkeypatch.setattr(loop, "time", lambda: read_time() + PAUSE_S)
+            assert await read_response() == PIECES  # by now it would have hung up
+            assert [piece async for piece in relay.output()] == PIECES
