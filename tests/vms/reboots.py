@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -53,12 +54,19 @@ class Reboots(Durability):
         machine, done = self._victim, threading.Event()
         self._out.say(f"`systemctl reboot` on {machine.name}, which has the databases")
         self._outside("dray node ls")
-        has_booted = f"grep -qv {machine.boot_id()} {BOOT_ID}"
+        is_new_boot = f"grep -qv {machine.boot_id()} {BOOT_ID}"
+
+        def has_booted() -> bool:
+            try:
+                return machine.run(is_new_boot, 60).returncode == 0
+            except subprocess.TimeoutExpired:  # it went down during the login
+                return False
+
         with ThreadPoolExecutor(1) as pool:
             commits = pool.submit(self._commit_until, done)
             try:
                 machine.run("systemctl reboot")
-                self._wait("it is back", lambda: machine.run(has_booted, 60).returncode == 0)
+                self._wait("it is back", has_booted)
             finally:
                 done.set()
         self._expect_commits(commits.result())
