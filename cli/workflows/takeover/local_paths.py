@@ -146,7 +146,7 @@ class _NodePaths:
             text = f"warning: {path} stays a bind mount, which keeps its services on the node"
             if path in unlinkable:
                 text += (
-                    ": it is not on the file system of Docker's volumes. If they only read it, "
+                    ": it is not on the same mount as Docker's volumes. If they only read it, "
                     "add `:ro`"
                 )
             output.warn(text)
