@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Collection
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -150,15 +150,14 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
     line_counts: Counter[tuple[object, str]] = Counter()  # by slot and task
     declared = get_declared_services(args)
     stream = _LogStream(context, outlasts_stop=not declared)
-    batches = stream.read(query)
-    if not query.previous:
-        batches = _drop_one_offs(batches, context, query, declared)
-    async for lines in batches:
-        printer.widen_prefix(lines)
-        get_raw_stream(context.out).writelines(printer.format_line(line) for line in lines)
-        context.out.flush()
-        if has_defaults:
-            line_counts.update((line.slot, line.task_id) for line in lines)
+    async with contextlib.aclosing(stream.read(query)) as received:
+        batches = received if query.previous else _drop_one_offs(received, context, query, declared)
+        async for lines in batches:
+            printer.widen_prefix(lines)
+            get_raw_stream(context.out).writelines(printer.format_line(line) for line in lines)
+            context.out.flush()
+            if has_defaults:
+                line_counts.update((line.slot, line.task_id) for line in lines)
     if query.tail and max(line_counts.values(), default=0) >= query.tail:
         context.warn(f"note: these are the last {query.tail} lines; `--tail all` shows all")
     if len({slot for slot, _ in line_counts}) < len(line_counts):
@@ -255,13 +254,14 @@ async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitC
         else replace(proxy_query, tail=TAIL_LINES_MAX)
     )
     stream = _LogStream(context)
-    async for lines in stream.read(proxy_query):
-        texts = filter(None, map(printer.format_line, lines))
-        if query.follow:
-            context.out.writelines(texts)
-            context.out.flush()
-        else:
-            last.extend(texts)
+    async with contextlib.aclosing(stream.read(proxy_query)) as batches:
+        async for lines in batches:
+            texts = filter(None, map(printer.format_line, lines))
+            if query.follow:
+                context.out.writelines(texts)
+                context.out.flush()
+            else:
+                last.extend(texts)
     context.out.writelines(last)
     if not printer.has_seen_request and not stream.exit_code:
         context.warn("no request was logged: `dray ingress enable --access-log` has them logged")
@@ -281,19 +281,20 @@ class _LogStream:
         self._outlasts_stop = outlasts_stop
         self._next_host: HostPort | None = None
 
-    async def read(self, query: LogQuery) -> AsyncIterator[tuple[LogLine, ...]]:
-        """Yield log lines as they arrive."""
+    async def read(self, query: LogQuery) -> AsyncGenerator[tuple[LogLine, ...], None]:
+        """Yield log lines as they arrive. Close it, so that its connection is closed in order."""
         from dray.cli.workflows.logs.stream import stream_logs_with_resume
 
         waits_for_nodes = query.follow and not query.previous
-        async for reply in stream_logs_with_resume(query, self._connect):
-            yield reply.lines
-            for notice in reply.notices:
-                self._context.warn(notice.message)
-                if notice.node_id and not waits_for_nodes:
-                    self.exit_code = ExitCode.REFUSED
+        async with contextlib.aclosing(stream_logs_with_resume(query, self._connect)) as replies:
+            async for reply in replies:
+                yield reply.lines
+                for notice in reply.notices:
+                    self._context.warn(notice.message)
+                    if notice.node_id and not waits_for_nodes:
+                        self.exit_code = ExitCode.REFUSED
 
-    async def _connect(self, query: LogQuery) -> AsyncIterator[StreamLogsResponse]:
+    async def _connect(self, query: LogQuery) -> AsyncGenerator[StreamLogsResponse, None]:
         import asyncio
 
         from dray.cli.base.connection import open_client
@@ -309,8 +310,9 @@ class _LogStream:
                     if query.follow
                     else client.stream_logs(query)
                 )
-                async for reply in replies:
-                    yield reply
+                async with contextlib.aclosing(replies):
+                    async for reply in replies:
+                        yield reply
             finally:
                 self._next_host = client.channels.host
 

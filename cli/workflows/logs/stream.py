@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Literal
 
@@ -31,8 +31,8 @@ _UPDATING_STATES = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 
 
 async def stream_logs_with_resume(
-    query: LogQuery, stream: Callable[[LogQuery], AsyncIterator[StreamLogsResponse]]
-) -> AsyncIterator[StreamLogsResponse]:
+    query: LogQuery, stream: Callable[[LogQuery], AsyncGenerator[StreamLogsResponse, None]]
+) -> AsyncGenerator[StreamLogsResponse, None]:
     """Yield the responses to a query; when following, resume where the stream broke.
 
     Args:
@@ -45,11 +45,12 @@ async def stream_logs_with_resume(
     started_s, remaining_query, has_responded, has_lines = clock.unix_s(), query, False, False
     while True:
         try:
-            async for reply in stream(remaining_query):
-                has_responded = True
-                positions.note(reply.lines)
-                has_lines |= bool(reply.lines)
-                yield reply
+            async with contextlib.aclosing(stream(remaining_query)) as replies:
+                async for reply in replies:
+                    has_responded = True
+                    positions.note(reply.lines)
+                    has_lines |= bool(reply.lines)
+                    yield reply
             return
         except DrayError as error:
             # Once the cluster has responded, retry indefinitely.
@@ -63,7 +64,7 @@ async def stream_logs_with_resume(
 
 async def follow_until_exit(
     client: Client, query: LogQuery, *, outlasts_stop: bool = False
-) -> AsyncIterator[StreamLogsResponse]:
+) -> AsyncGenerator[StreamLogsResponse, None]:
     """Yield the responses to a followed query, until no container can add a line.
 
     Args:
