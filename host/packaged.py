@@ -86,6 +86,8 @@ def main(arguments: Sequence[str]) -> None:
             case ["remove"]:
                 remove_package(layout)
             case ["complete"]:
+                # The earlier release carries out an upgrade, so it has kept the units as they were.
+                asyncio.run(detect_service_manager(layout).update_definitions())
                 asyncio.run(start_missing_docker_api(layout))
             case ["restart"]:
                 asyncio.run(restart_daemons(layout))
