@@ -53,7 +53,8 @@ async def open_connection(
             yield client
         except Unavailable as error:
             if tls is None and not settings.insecure and not error.retryable:
-                error.hint = "; ".join(filter(None, (error.hint, f"to log in: {LOGIN_HINT}")))
+                login = f"you have no login, which a scheduler needs; to log in: {LOGIN_HINT}"
+                error.hint = "; ".join(filter(None, (login, error.hint)))
             if saved is None or tls is None or error.retryable:
                 raise
             error.hint = await _diagnose_connection(saved, client.channels.host, tls) or error.hint
