@@ -282,7 +282,8 @@ def _follow_data_move(
         return move if state is CopyState.COPYING else False
     if not move.has_data_arrived:
         return replace(move, has_data_arrived=True, since_unix_s=context.now_unix_s)
-    if replacements and not is_disrupted(context, replacements):
+    has_completed = move.slot in context.snapshot.job_verdicts  # it gets no replacement
+    if has_completed or (replacements and not is_disrupted(context, replacements)):
         return True
     is_late = context.now_unix_s - move.since_unix_s >= REPLACEMENT_READY_TIMEOUT_S
     has_failed = any(_has_replacement_failed(context, item) for item in replacements)

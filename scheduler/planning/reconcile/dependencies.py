@@ -24,6 +24,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.scheduler.planning.reasons import Awaited, DependencyWait
+from dray.scheduler.planning.reconcile.completed_slots import has_completed
 from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_member_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -254,7 +255,7 @@ def _find_unmet_condition(
     if any(_meets_condition(context, task, dependency.condition) for task in tasks):
         return None
     if dependency.condition is DependencyCondition.STARTED:
-        return Awaited.START
+        return None if has_completed(context, key) else Awaited.START
     if _lacks_health_check(context, tasks):
         return Awaited.HEALTH_WITHOUT_CHECK
     return Awaited.HEALTH
@@ -310,7 +311,7 @@ def _lacks_health_check(context: PlanningContext, tasks: list[AssignedTask]) -> 
 def _is_waiting_in_vain(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -> bool:
     """Return whether an optional dependency has failed, or has exited and is not restarted."""
     tasks = _live_tasks(context, key)
-    has_ended = bool(tasks) and all(
+    has_ended = (bool(tasks) or has_completed(context, key)) and all(
         context.matches_revision(task, record.revision) and context.has_reported_final_exit(task)
         for task in tasks
     )

@@ -13,7 +13,8 @@ Guarantees, whatever the input:
 - A slot's task is replaced by a new revision when the service's rollout allows it
   (`planning.rollout`); one that must move earlier keeps its revision.
 - A completed slot of a job never runs again for an equivalent revision: its verdict is stored
-  first, and its task is forgotten after that.
+  first, and its task is forgotten after that. Nor does a move run a service again that has exited
+  with 0 (`completed_slots`).
 - Data pins (`volumes`): no service starts on another node with empty volumes unless it accepts
   that, and none runs on a stale copy (`stale_guard`). Services that share volumes get one node
   (`colocation_groups`). No task starts on data that its predecessor still writes (`succession`).

@@ -34,6 +34,10 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictChange,
 )
 from dray.scheduler.planning.reconcile.budget import slots_over_budget
+from dray.scheduler.planning.reconcile.completed_slots import (
+    find_completed_slots,
+    withhold_new_tasks,
+)
 from dray.scheduler.planning.reconcile.data.anonymous_pins import (
     find_anonymous_database,
     list_awaited_nodes,
@@ -179,6 +183,12 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         is_open = pinning.is_node_undecided
         _plan_long_running_service(
             context, record, rollout, base, wanted, plan, before, is_open=is_open
+        )
+        is_updating = plan.has_unfinished_rollout or target_record.revision != record.revision
+        completed = find_completed_slots(context, record, wanted, is_updating=is_updating)
+        plan.verdicts += completed.changes
+        plan.stop_actions, plan.start_actions = withhold_new_tasks(
+            context, completed, plan.stop_actions, plan.start_actions
         )
     if per_slot:
         plan.start_actions = list(_with_per_slot_pins(plan.start_actions, per_slot))
@@ -930,8 +940,8 @@ def _plan_job(
     kept = set(wanted)
     if record.spec.mode.kind is ServiceModeKind.GLOBAL_JOB:  # the node may only be away
         kept |= node_slot_numbers(context)
-    for slot_key, verdict in context.snapshot.job_verdicts.items():
-        if slot_key.service_key == key and slot_key.slot not in kept:
+    for verdict in context.list_job_verdicts(key):
+        if verdict.slot.slot not in kept:
             plan.verdicts.append(DeleteVerdict(verdict, "slot no longer wanted"))
 
 

@@ -98,13 +98,17 @@ def list_slots(
     *,
     with_stopped: bool = False,
 ) -> Iterator[SlotKey]:
-    """Yield the slots of the replicated services among these; with `owners`, only those numbers."""
+    """Yield the slots of the replicated services among these; with `owners`, only those numbers.
+
+    A slot that has completed gets no new task, and so counts as stopped.
+    """
     for key in services:
         record = snapshot.services.get(key)
         if record and record.spec.mode.kind is ServiceModeKind.REPLICATED:
             count = record.spec.mode.replicas or (record.stopped_replicas if with_stopped else 0)
             numbers = (number for number in owners or range(1, count + 1) if number <= count)
-            yield from (SlotKey(key.project, key.service, number) for number in numbers)
+            slots = (SlotKey(key.project, key.service, number) for number in numbers)
+            yield from (slot for slot in slots if with_stopped or slot not in snapshot.job_verdicts)
 
 
 def list_sidecars(snapshot: Snapshot, services: Collection[ServiceKey]) -> list[ServiceKey]:

@@ -134,7 +134,9 @@ def _describe_fate(state: _State, dependency: Dependency, record: ServiceRecord)
 
 def _has_completed(task: Task, record: ServiceRecord) -> bool:
     report = task.observed
-    if report is None or report.next_attempt_unix_s or report.is_asleep:
+    if report is None:
+        return task.job_result is not None
+    if report.next_attempt_unix_s or report.is_asleep:
         return False
     is_restarted = record.spec.task.restart.always_restarts(is_success=True)
     return task.state is SlotState.COMPLETED and not is_restarted

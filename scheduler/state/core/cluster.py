@@ -355,11 +355,13 @@ class ClusterState:
         )
 
     def _job_verdict(self, slot: SlotKey) -> JobVerdict | None:
-        """Return how a slot of a job ended; None: it did not, or for an earlier version of it."""
+        """Return how a slot ended; None: it did not, or for an earlier version of its service."""
         verdict = self.snapshot.job_verdicts.get(slot)
         key = slot.service_key
         record = self.snapshot.services.get(key)
-        if verdict is None or record is None or record.spec.mode.kind not in JOB_KINDS:
+        if verdict is None or record is None:
+            return None
+        if verdict.exit_code and record.spec.mode.kind not in JOB_KINDS:  # it is a job no longer
             return None
         return verdict if self._is_up_to_date(key, verdict.service_revision) else None
 
@@ -655,7 +657,7 @@ class ClusterState:
         if len(slots) != len(set(slots)) or len(slots) != self._desired_count(key, tasks):
             return NEVER_UNIX_S
         for task in tasks:
-            if task.task_id is None or not _is_in_desired_state(task, record):
+            if not _is_in_desired_state(task, record):
                 return NEVER_UNIX_S
             if not self._is_up_to_date(key, task.service_revision):
                 return NEVER_UNIX_S

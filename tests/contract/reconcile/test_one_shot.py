@@ -115,7 +115,7 @@ def test_an_update_reruns_an_exited_service() -> None:
     world.services[a_key("setup")] = a_record(changed, revision=2)
     run(world, "setup")
     assert [(task.service_revision, task.stop) for task in world.all_tasks()] == [(2, False)]
-    assert world.stored == {}
+    assert [(v.service_revision, v.exit_code) for v in world.stored.values()] == [(2, 0)]
 
 
 def has_other_rule(before: str, after: str) -> set[tuple[str, int, int]]:

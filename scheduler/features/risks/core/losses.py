@@ -124,7 +124,8 @@ class Baseline:
                 held = context.assigned_tasks.get(key, {})
                 count = min(record.spec.mode.replicas, len(held) + _PENDING_SLOTS_MAX)
                 vacant = (number for number in range(1, count + 1) if number not in held)
-                pending.missing.update(SlotKey(key.project, key.service, n) for n in vacant)
+                slots = (SlotKey(key.project, key.service, number) for number in vacant)
+                pending.missing.update(s for s in slots if s not in self.snapshot.job_verdicts)
             yield
         yield from pending.settle()
         self.settled = context if pending.evicted else pending.build_context()

@@ -39,7 +39,7 @@ from dray.scheduler.planning.reconcile.inputs.observed import (
 )
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.reconcile.node_checks import NodeNeed
-from dray.scheduler.store.core.records import MovesRecord
+from dray.scheduler.store.core.records import JobVerdict, MovesRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 
 SINGLETON_FAILOVER_WAIT_S = (
@@ -288,6 +288,17 @@ class PlanningContext:
                         record
                     )
         return self._runs_by_job.get(job, [])
+
+    def list_job_verdicts(self, service: ServiceKey) -> list[JobVerdict]:
+        """Return the stored results of a service's slots."""
+        return self._job_verdicts_by_service.get(service, [])
+
+    @cached_property
+    def _job_verdicts_by_service(self) -> dict[ServiceKey, list[JobVerdict]]:
+        verdicts: dict[ServiceKey, list[JobVerdict]] = {}
+        for slot, verdict in self.snapshot.job_verdicts.items():
+            verdicts.setdefault(slot.service_key, []).append(verdict)
+        return verdicts
 
     def are_revisions_equivalent(
         self, service: ServiceKey, one: ServiceRevision, other: ServiceRevision
