@@ -46,7 +46,7 @@ class Cluster:
         self.tasks = {number: [] for number in self.zones}
         self.records, self.volumes, self.drained = [], [], []
         self.drains, self.usage, self.protection = {}, {}, None
-        self.databases = {}
+        self.databases, self.job_verdicts = {}, {}
         self.entry, self.floating, self.dns_zones = None, {}, {}
         self.public_addresses = {n: f"203.0.113.{n}" for n in self.zones}
         self.pins, self.attempts, self.conditions = {}, {}, {}
@@ -90,6 +90,7 @@ class Cluster:
             volume_pins=self.pins,
             projects={"shop": ProjectRecord(ProjectSpec("shop", volumes=tuple(self.volumes)))},
             drains=self.drains,
+            job_verdicts=self.job_verdicts,
             entry=self.entry,
             dns_zones=self.dns_zones,
             protection=self.protection,

@@ -26,6 +26,7 @@ from dray.scheduler.features.volumes.start_checks import find_start_obstacle
 from dray.scheduler.planning.placement.node import NodeClass, PlacementRules
 from dray.scheduler.planning.replication.drains import list_drain_moves
 from dray.scheduler.planning.replication.trial_placement import TrialPlacement
+from dray.scheduler.store.core.records import JobVerdict
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import (
     ReplicaPromotion,
@@ -204,3 +205,14 @@ def test_a_drain_waits_until_the_service_that_it_moved_serves(drain_revision, re
     moved.attempts = {key: replace(item, **report) for key, item in moved.attempts.items()}
     moved.drained.append(1)
     assert moved.judge(1) == verdict
+
+
+def test_a_drain_does_not_wait_for_a_service_that_has_completed():
+    """It gets no task on the new node."""
+    promotions = (ReplicaPromotion(drain_revision=1),)
+    state = VolumeReplication(is_pooled=True, holders=(N3,), promotions=promotions)
+    moved = risks.Cluster().run("seed", 2, data=True, replication=state)
+    moved.tasks[2], moved.drained = [], [1]
+    assert moved.judge(1) == "wait"
+    moved.job_verdicts[a_slot(1, "seed")] = JobVerdict(a_slot(1, "seed"), 1, 0)
+    assert moved.judge(1) == "safe"
