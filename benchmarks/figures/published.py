@@ -158,8 +158,7 @@ PAGE_TIMES: Final = Benchmark(
     6,
     "nginx, gunicorn, Redis and PostgreSQL run with one replica each on three managers, with "
     "encryption and two copies of each volume. Compose runs the same file on one of the hosts. A "
-    "page makes 25 queries. The figures are medians of interleaved requests. Another lab shared "
-    "the machine, so only the ratios carry over.",
+    "page makes 25 queries. The figures are medians of interleaved requests.",
     tuple(
         Figure(
             f"a site's page after {event_text}, through {node_text}",

@@ -49,7 +49,12 @@ class FakeCall:
         self.sent = []
         for message in inputs:
             self.inputs.put_nowait(node_pb2.RelayResponse(**message))
-        self.read = self.inputs.get
+
+    async def read(self):
+        """Return the next message. Like gRPC, repeat the end of the call."""
+        if (message := await self.inputs.get()) is grpc.aio.EOF:
+            self.inputs.put_nowait(message)
+        return message
 
     async def write(self, message):
         """Record a message of the node."""

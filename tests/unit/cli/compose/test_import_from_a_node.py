@@ -170,7 +170,7 @@ async def test_a_writable_mount_stays_writable_or_the_import_is_refused(tmp_path
     root = str(tmp_path) if can_be_linked else "/proc"
     lines = []
     there, paths = await resolve(tmp_path, has_checkout=False, volumes_root=root, warn=lines.append)
-    assert any("app.ini" in line and "file system" in line for line in lines) is not can_be_linked
+    assert any("app.ini" in line and "same mount" in line for line in lines) is not can_be_linked
     mounts = tuple(Mount(MountKind.BIND, f"{there}/{n}", f"/{n}") for n in ("app.ini", "conf"))
     setup = ComposeSetup("web", f"sha256:{'a' * 64}", mounts=mounts)
     container = ComposeContainer("id", "shop-web-1", "web", 1, True, True, setup=setup)
