@@ -31,7 +31,8 @@ from dray.node.transfer.channel import PIECE_BYTES_MAX, Channel
 from dray.node.transfer.transport import Transport
 from dray.utils.timeouts import cancel_and_wait
 
-CONCURRENT_RELAYS_MAX: Final = 64  # relays of one node at once
+CONCURRENT_RELAYS_MAX: Final = 64  # requests that one node works on at once
+PENDING_RELAYS_MAX: Final = 1_024  # twice what a leader requests at once
 PROGRESS_INTERVAL_S: Final = 1.0
 # For the user's side to read the final message. Hanging up discards what it has not read yet, and
 # its reader may be a pager or a slow disk.
@@ -75,12 +76,12 @@ class RelayServer:
         self._clock = clock
         self._log = log
         self._pending_relays: asyncio.Queue[tuple[node_pb2.OpenRelay, HostPort]] = asyncio.Queue(
-            CONCURRENT_RELAYS_MAX
+            PENDING_RELAYS_MAX
         )
         self._active_count = 0
 
     def open(self, message: node_pb2.OpenRelay, leader: HostPort) -> None:
-        """Queue a relay to be opened; beyond the limit it is dropped, and its user times out."""
+        """Queue a relay to be opened."""
         with contextlib.suppress(asyncio.QueueFull):  # its user times out
             self._pending_relays.put_nowait((message, leader))
 
@@ -93,10 +94,6 @@ class RelayServer:
                 group.create_task(clean_up(), name="relay clean-up")
             while True:
                 message, address = await self._pending_relays.get()
-                if self._active_count >= CONCURRENT_RELAYS_MAX:
-                    self._log.warning("too many relays", count=self._active_count)
-                    continue
-                self._active_count += 1
                 group.create_task(self._serve_relay(message, address), name="relay")
 
     async def _serve_relay(self, message: node_pb2.OpenRelay, address: HostPort) -> None:
@@ -112,11 +109,25 @@ class RelayServer:
             async with contextlib.AsyncExitStack() as stack:
                 stub = await stack.enter_async_context(self._settings.open_stub(address))
                 relay = Relay(stub.Relay(), self._clock.boottime_s())
-                await relay.run(hello, partial(self._dispatch, relay, message, stack))
+                await relay.run(hello, partial(self._dispatch_within_limit, relay, message, stack))
         except (
             grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError, TimeoutError
         ) as error:  # fmt: skip
             self._log.debug("relay lost", error=str(error) or "timed out waiting for the close")
+
+    async def _dispatch_within_limit(
+        self, relay: Relay, message: node_pb2.OpenRelay, stack: contextlib.AsyncExitStack
+    ) -> None:
+        """Serve a request or refuse it; one that only waits for its reader is not counted."""
+        if self._active_count >= CONCURRENT_RELAYS_MAX:
+            self._log.warning("too many relays", count=self._active_count)
+            raise Unavailable(
+                f"the node already serves {CONCURRENT_RELAYS_MAX} logs, commands and copies",
+                hint="close some of them",
+            )
+        self._active_count += 1
+        try:
+            await self._dispatch(relay, message, stack)
         finally:
             self._active_count -= 1
 

@@ -1,8 +1,12 @@
-"""A reader that pauses, such as a pager, still gets the whole response of a node."""
+"""A reader that pauses, such as a pager, gets the whole response and delays nobody else."""
 
 import asyncio
 
+import pytest
+
 from dray.cluster.node_messages import OpenRelay
+from dray.errors import Unavailable
+from dray.node.session import relays
 from dray.views import StorageQuery
 from tests.integration.node.transfer_cluster import cluster
 from tests.support.builders import node_id
@@ -33,3 +37,30 @@ async def test_a_node_keeps_a_finished_relay_open_until_the_leader_has_read_it(m
             monkeypatch.setattr(loop, "time", lambda: read_time() + PAUSE_S)
             assert await read_response() == PIECES  # by now it would have hung up
             assert [piece async for piece in relay.output()] == PIECES
+
+
+async def test_a_node_at_its_limit_refuses_at_once_but_counts_no_finished_relay(monkeypatch):
+    """Otherwise its user would wait for a timeout, and pagers could use up the limit."""
+    monkeypatch.setattr(relays, "CONCURRENT_RELAYS_MAX", 1)
+    has_begun, may_finish, has_finished = asyncio.Event(), asyncio.Event(), asyncio.Event()
+    request = OpenRelay(storage=StorageQuery())
+
+    async def read_response():
+        async with rig.relays.open(node_id(1), request) as other:
+            return [piece async for piece in other.output()]
+
+    async def send(relay, _):
+        has_begun.set()
+        await may_finish.wait()
+        await relay.send_bytes(b"all")
+        has_finished.set()
+
+    async with cluster(monkeypatch) as rig:
+        rig.servers[node_id(1)].handlers["storage"] = send
+        async with rig.relays.open(node_id(1), request):  # its response is never read
+            await has_begun.wait()
+            with pytest.raises(Unavailable, match="already serves 1 logs"):
+                await read_response()
+            may_finish.set()
+            await has_finished.wait()
+            assert await read_response() == [b"all"]
