@@ -16,9 +16,9 @@ from dray.errors import DrayError
 from tests.contract.client.rig import Cluster
 
 
-async def run_command(made: Cluster, *words: str) -> tuple[int, str, str]:
+async def run_command(made: Cluster, *words: str, out=None) -> tuple[int, str, str]:
     """Return the exit status and both outputs of a command."""
-    out, err = io.StringIO(), io.StringIO()
+    out, err = out or io.StringIO(), io.StringIO()
 
     def run() -> int:
         given = build_parser().parse_args(words)

@@ -206,3 +206,11 @@ async def test_scaling_after_a_rollback_succeeds(command: str) -> None:
         made.lead()
         status, _, err = await run_command(made, *command.split(), "--timeout", "30")
         assert (status, "it runs revision 1" in err) == (ExitCode.CONVERGED, True), err
+
+
+def test_without_a_login_the_hint_names_that_first(capsys) -> None:
+    """A scheduler that wants a certificate looks like one that is down."""
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        assert main(["ps"], {"DRAY_HOST": str(HostPort(*closed.getsockname()))}) == ExitCode.REFUSED
+    assert "(you have no login" in capsys.readouterr().err

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from dray.errors import FailedPrecondition
+from dray.host import packaged
 from dray.host.core.units import SLICE_DROP_IN, render_slice_drop_in
 from dray.host.layout import HostLayout
 from dray.host.leaving import existing_dray_paths
@@ -75,6 +76,19 @@ async def test_the_slice_protects_memory_for_as_long_as_the_node_is_installed(tm
     assert "[Slice]\nMemoryMin=" in await asyncio.to_thread(file.read_text)
     await services.stop("node")
     assert not await asyncio.to_thread(file.exists)
+
+
+def test_completing_an_upgrade_updates_the_units_of_an_earlier_build(tmp_path, monkeypatch) -> None:
+    """That build has carried out the upgrade, and knows no memory protection."""
+    layout = HostLayout(tmp_path)
+    services = SystemdServiceManager(layout, Calls().call)
+    monkeypatch.setattr(packaged, "HostLayout", lambda: layout)
+    monkeypatch.setattr(packaged, "detect_service_manager", lambda _: services)
+    asyncio.run(services.start("node"))
+    file = tmp_path / "etc/systemd/system" / SLICE_DROP_IN
+    file.unlink()
+    packaged.main(["complete"])
+    assert "MemoryMin=" in file.read_text()
 
 
 @pytest.mark.parametrize(("host_mib", "protected_mib"), [(512, 128), (2_048, 480), (65_536, 480)])

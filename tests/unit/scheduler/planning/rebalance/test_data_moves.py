@@ -22,6 +22,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import leaving_ta
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.records import (
+    JobVerdict,
     MovesRecord,
     ProjectRecord,
     RebalancingRecord,
@@ -148,3 +149,14 @@ def test_a_data_move_finishes_only_when_the_new_task_runs_or_fails(attempt, coun
     run = advance(snapshot, reports=reports).moves.run
     assert (run.moved, run.failed) == counts
     assert run.ended_unix_s
+
+
+def test_a_data_move_of_a_completed_service_awaits_no_new_task():
+    """It gets none, so the move would count as failed."""
+    snapshot = change_pin(advance(crowd_first_node()), node_id=node_id(2))
+    first, slot = snapshot.assignments[node_id(1)], a_slot(1, "a")
+    assignments = {node_id(1): replace(first, tasks=first.tasks[1:])}
+    results = {slot: JobVerdict(slot, 1, 0)}
+    snapshot = replace(snapshot, assignments=assignments, job_verdicts=results)
+    run = advance(advance(snapshot)).moves.run
+    assert (run.moved, run.failed) == (1, 0)
