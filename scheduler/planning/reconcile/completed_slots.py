@@ -17,10 +17,12 @@ from dray.model import (
     ServiceKey,
     ServiceModeKind,
     ServiceRecord,
+    ServiceRevision,
     SlotKey,
 )
 from dray.scheduler.planning.reconcile.actions import (
     Action,
+    CreateTask,
     DeleteVerdict,
     MoveTask,
     StoreVerdict,
@@ -29,82 +31,118 @@ from dray.scheduler.planning.reconcile.actions import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
+from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.store.core.records import JobVerdict
 
 _FINAL_SUCCESS_CONDITIONS: Final = (RestartCondition.NONE, RestartCondition.ON_FAILURE)
+_NOT_STARTED_EXIT_CODE: Final = 125  # Docker's own, for a container that could not be started
 
 
 @dataclass(slots=True)
 class CompletedSlots:
-    """The slots of a service that get no new task.
+    """The slots of a service that get no new task of its target revision.
 
     Attributes:
         stored: Those whose result is stored.
         new: Those whose result `changes` store. Their tasks stay until then.
     """
 
+    revision: ServiceRevision
     stored: set[SlotKey] = field(default_factory=set)
     new: set[SlotKey] = field(default_factory=set)
     changes: list[VerdictChange] = field(default_factory=list)
 
 
 def find_completed_slots(
-    context: PlanningContext, record: ServiceRecord, wanted: Collection[int], *, is_updating: bool
+    context: PlanningContext, target: ServiceRecord, wanted: Collection[int]
 ) -> CompletedSlots:
     """Return the completed slots of a service that is no job, and the changes of their results.
 
     Args:
-        is_updating: Its rollout is unfinished, or was rolled back. A rollout needs tasks.
+        target: The revision that its tasks are updated to; after a rollback, an earlier one.
     """
-    key, found = ServiceKey(record.project, record.spec.name), CompletedSlots()
+    key, found = ServiceKey(target.project, target.spec.name), CompletedSlots(target.revision)
     may_complete = (
-        not is_updating
-        and record.spec.mode.kind is ServiceModeKind.REPLICATED
-        and record.spec.task.restart.condition in _FINAL_SUCCESS_CONDITIONS
+        target.spec.mode.kind is ServiceModeKind.REPLICATED
+        and target.spec.task.restart.condition in _FINAL_SUCCESS_CONDITIONS
     )
     held = context.assigned_tasks.get(key, {})
+    completed = list_completed_slots(context, key, target.revision) if may_complete else set()
     for verdict in context.list_job_verdicts(key):
         number = verdict.slot.slot
         if (
-            may_complete
+            number in completed
             and number in wanted
-            and verdict.exit_code == 0
-            and context.are_revisions_equivalent(key, verdict.service_revision, record.revision)
             and not any(_is_reported_alive(context, item) for item in held.get(number, ()))
         ):
             found.stored.add(verdict.slot)
         else:
             found.changes.append(DeleteVerdict(verdict, "the slot runs again, or is not wanted"))
     for number, items in held.items() if may_complete else ():
-        result = _find_result(context, record, items[0]) if len(items) == 1 else None
+        result = _find_success(context, target, items[0]) if len(items) == 1 else None
         if result and number in wanted and result.slot not in context.snapshot.job_verdicts:
             found.new.add(result.slot)
             found.changes.append(StoreVerdict(result, "it has exited with 0"))
     return found
 
 
+def list_completed_slots(
+    context: PlanningContext, key: ServiceKey, revision: ServiceRevision
+) -> set[int]:
+    """Return the slots whose stored result is an exit with 0 of an equivalent revision."""
+    return {
+        verdict.slot.slot
+        for verdict in context.list_job_verdicts(key)
+        if verdict.exit_code == 0
+        and context.are_revisions_equivalent(key, verdict.service_revision, revision)
+    }
+
+
 def has_completed(context: PlanningContext, key: ServiceKey) -> bool:
     """Return whether a slot of a service has exited with 0, and so gets no new task."""
-    revision = context.snapshot.services[key].revision
-    return any(
-        verdict.exit_code == 0
-        and context.are_revisions_equivalent(key, verdict.service_revision, revision)
-        for verdict in context.list_job_verdicts(key)
-    )
+    target = target_revision(context.snapshot.services[key], context.snapshot.rollouts.get(key))
+    return bool(list_completed_slots(context, key, target))
+
+
+def read_result(
+    context: PlanningContext, revision: ServiceRevision, item: AssignedTask
+) -> JobVerdict | None:
+    """Return how a task has exited for good; None: it has not, or it was stopped."""
+    attempt = context.latest_attempt(item)
+    if attempt is None or not context.has_reported_final_exit(item):
+        return None
+    if attempt.state is AttemptState.STOPPED:
+        return None
+    exit_code, reason = attempt.exit_code or _NOT_STARTED_EXIT_CODE, attempt.reason
+    if attempt.state is AttemptState.COMPLETED:
+        exit_code, reason = 0, ""
+    dated = context.observed.wall_clock.with_dates(attempt)
+    times = (dated.started_unix_s, dated.since_unix_s)
+    source = (attempt.task_id, attempt.attempt)
+    return JobVerdict(item.task.slot, revision, exit_code, reason, item.node_id, *times, *source)
 
 
 def withhold_new_tasks(
     context: PlanningContext, completed: CompletedSlots, stops: list[Action], starts: list[Action]
 ) -> tuple[list[Action], list[Action]]:
-    """Return a service's actions without the new tasks of completed slots; a move only removes."""
+    """Return a service's actions without those that would repeat a run; a move only removes.
+
+    A slot of a paused update may still return to the revision that serves.
+    """
     stops = [action for action in stops if action.slot not in completed.new]
-    for move in starts:
-        if isinstance(move, MoveTask) and move.slot in completed.stored:
-            items = context.assigned_tasks[move.slot.service_key][move.slot.slot]
-            leaving = [item for item in items if item.task.task_id == move.old_task_id]
-            stops += stop_or_forget_tasks(context, leaving, move.reason)
-    withheld = completed.stored | completed.new
-    return stops, [action for action in starts if action.slot not in withheld]
+    allowed: list[Action] = []
+    for action in (action for action in starts if action.slot not in completed.new):
+        assert isinstance(action, CreateTask | MoveTask), action
+        key = action.slot.service_key
+        if action.slot not in completed.stored or not context.are_revisions_equivalent(
+            key, action.service_revision, completed.revision
+        ):
+            allowed.append(action)
+        elif isinstance(action, MoveTask):
+            items = context.assigned_tasks[key][action.slot.slot]
+            leaving = [item for item in items if item.task.task_id == action.old_task_id]
+            stops += stop_or_forget_tasks(context, leaving, action.reason)
+    return stops, allowed
 
 
 def _is_reported_alive(context: PlanningContext, item: AssignedTask) -> bool:
@@ -112,18 +150,13 @@ def _is_reported_alive(context: PlanningContext, item: AssignedTask) -> bool:
     return is_reported and not item.task.stop and not context.has_reported_final_exit(item)
 
 
-def _find_result(
-    context: PlanningContext, record: ServiceRecord, item: AssignedTask
+def _find_success(
+    context: PlanningContext, target: ServiceRecord, item: AssignedTask
 ) -> JobVerdict | None:
-    """Return the result of a task of the newest revision that has exited with 0 by itself."""
+    """Return the result of a task of the target revision that has exited with 0 by itself."""
     attempt = context.latest_attempt(item)
     if attempt is None or attempt.state is not AttemptState.COMPLETED:
         return None
-    if attempt.is_asleep or item.task.stop or not context.has_reported_final_exit(item):
+    if attempt.is_asleep or item.task.stop or not context.matches_revision(item, target.revision):
         return None
-    if not context.matches_revision(item, record.revision):
-        return None
-    dated = context.observed.wall_clock.with_dates(attempt)
-    times = (dated.started_unix_s, dated.since_unix_s)
-    source = (attempt.task_id, attempt.attempt)
-    return JobVerdict(item.task.slot, record.revision, 0, "", item.node_id, *times, *source)
+    return read_result(context, target.revision, item)

@@ -10,7 +10,6 @@ from typing import Final
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
-    AttemptState,
     ServiceKey,
     ServiceModeKind,
     ServiceRecord,
@@ -36,6 +35,7 @@ from dray.scheduler.planning.reconcile.actions import (
 from dray.scheduler.planning.reconcile.budget import slots_over_budget
 from dray.scheduler.planning.reconcile.completed_slots import (
     find_completed_slots,
+    read_result,
     withhold_new_tasks,
 )
 from dray.scheduler.planning.reconcile.data.anonymous_pins import (
@@ -110,9 +110,6 @@ from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
 from dray.views import RolloutState
 
 PAUSED_ROLLOUT_RECOVERY_S: Final = 60.0  # a paused update is over once its tasks have run this long
-_NOT_STARTED_EXIT_CODE: Final = (
-    125  # Docker's own exit code for a container that could not be started
-)
 
 
 @dataclass(slots=True)
@@ -184,8 +181,7 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         _plan_long_running_service(
             context, record, rollout, base, wanted, plan, before, is_open=is_open
         )
-        is_updating = plan.has_unfinished_rollout or target_record.revision != record.revision
-        completed = find_completed_slots(context, record, wanted, is_updating=is_updating)
+        completed = find_completed_slots(context, target_record, wanted)
         plan.verdicts += completed.changes
         plan.stop_actions, plan.start_actions = withhold_new_tasks(
             context, completed, plan.stop_actions, plan.start_actions
@@ -965,24 +961,11 @@ def _job_result(
     context: PlanningContext, record: ServiceRecord, slot: SlotKey, items: list[AssignedTask]
 ) -> JobVerdict | None:
     """Return the final result of a job's slot if it was reported; a success comes first."""
-    ends: list[JobVerdict] = []
-    for item in items:
-        attempt = context.latest_attempt(item)
-        is_current = context.are_revisions_equivalent(
+    results = (
+        read_result(context, record.revision, item)
+        for item in items
+        if context.are_revisions_equivalent(
             slot.service_key, item.task.service_revision, record.revision
         )
-        if attempt is None or not is_current or not context.has_reported_final_exit(item):
-            continue
-        if attempt.state is AttemptState.COMPLETED:
-            exit_code, reason = 0, ""
-        elif attempt.state is not AttemptState.STOPPED:
-            exit_code, reason = attempt.exit_code or _NOT_STARTED_EXIT_CODE, attempt.reason
-        else:
-            continue
-        dated = context.observed.wall_clock.with_dates(attempt)
-        times = (dated.started_unix_s, dated.since_unix_s)
-        source = (attempt.task_id, attempt.attempt)
-        ends.append(
-            JobVerdict(slot, record.revision, exit_code, reason, item.node_id, *times, *source)
-        )
-    return min(ends, key=lambda end: abs(end.exit_code), default=None)
+    )
+    return min(filter(None, results), key=lambda end: abs(end.exit_code), default=None)

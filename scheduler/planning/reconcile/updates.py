@@ -29,6 +29,7 @@ from dray.model import (
 )
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile.actions import StatusNote
+from dray.scheduler.planning.reconcile.completed_slots import list_completed_slots
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -77,17 +78,24 @@ def rollout_status_by_slot(
     is_long = stored is not None and stored.canary is not None and stored.canary.step > 0
     record = context.snapshot.service_revision(key, target)
     is_member = find_set(context.snapshot, key) is not None
+    runs_once = record is not None and _is_clean_exit_a_success(context, record, stored)
     status_of = partial(
         _rollout_status_of_slot,
         context,
         target,
         may_pause=is_long or (record is not None and record.spec_entry.sleeps),
-        runs_once=record is not None
-        and record.spec.task.restart.condition is RestartCondition.NONE,
+        runs_once=runs_once,
         has_budget=is_member
         or context.snapshot.services[key].spec.dray.unavailable_max is not None,
     )
     views = {number: status_of(held.get(number, [])) for number in wanted}
+    for number in list_completed_slots(context, key, target) & views.keys():
+        if (
+            not views[number].has_new_task and views[number].old_revision is None
+        ):  # its task is gone
+            views[number] = SlotRolloutStatus(
+                has_new_task=True, is_new_task_healthy=runs_once, has_failed=not runs_once
+            )
     is_paused = stored is not None and stored.state is RolloutState.PAUSED
     if is_member and not (is_paused and stored and stored.to_revision == target):
         views = {n: _with_role(context, view, held.get(n, [])) for n, view in views.items()}
@@ -99,6 +107,24 @@ def rollout_status_by_slot(
         ):
             return _fail_waiting_slots(views, f"{context.node_name(need.node_id)} {check.failure}")
     return views
+
+
+def _is_clean_exit_a_success(
+    context: PlanningContext, target: ServiceRecord, rollout: RolloutVerdict | None
+) -> bool:
+    """Return whether a new task that exits with 0 has done its work, like a migration.
+
+    The successor of a working server has not. `on-failure` is also common for workers, so there the
+    exit is a success only as the fix of a revision that has failed.
+    """
+    if rollout is not None and rollout.was_steady:
+        return False
+    condition = target.spec.task.restart.condition
+    if condition is not RestartCondition.ON_FAILURE:
+        return condition is RestartCondition.NONE
+    key = ServiceKey(target.project, target.spec.name)
+    before = context.snapshot.service_revision(key, ServiceRevision(target.revision - 1))
+    return before is not None and before.outcome is RevisionOutcome.FAILED
 
 
 def _with_role(

@@ -15,6 +15,8 @@ from dray.model import (
     NodeUsage,
     ProjectSpec,
     RequestCounts,
+    RestartCondition,
+    RestartPolicy,
     ServiceExtensions,
     TaskUsage,
     UpdateOrder,
@@ -55,7 +57,7 @@ class PlainService(Leader):
             a_service().scaled(replicas), **{"update": PLAIN, "rollback": PLAIN, **spec}
         )
         self.node, self.now_s, self.states, self.programs = node or {}, 1_000.0, {}, {}
-        self.checks, self.notes = None, []
+        self.checks, self.notes, self.exit_state = None, [], AttemptState.FAILED
         self.stalled_at_s, self.cpu_millis, self.error_rate, self.counts = None, 0, None, {}
         self.random, self.unanswered, self.queued = random.Random(1), None, 0
         self.deploy(program, 40)
@@ -90,7 +92,7 @@ class PlainService(Leader):
             self.snapshot, self.snapshot.service_revision(a_key(), task.service_revision).spec_entry
         )
         if task.stop or ports is None:
-            state = replace(state, state=AttemptState.STOPPED if task.stop else AttemptState.FAILED)
+            state = replace(state, state=AttemptState.STOPPED if task.stop else self.exit_state)
             state = replace(state, since_unix_s=state.since_unix_s or self.now_s)
         elif entry.expected_ports is not None:
             seen = PortObservation(Listeners(frozenset(ports)), frozenset({80}), age_s, age_s)
@@ -174,6 +176,17 @@ def test_a_release_on_the_wrong_port_is_rolled_back_without_stopping_an_old_task
     assert service.deploy(listen_after(1, 8080), 80) is RolloutState.ROLLED_BACK
     assert "it listens on port 8080" in service.rollout.message
     assert service.tasks() == before
+
+
+@pytest.mark.parametrize("exit_s", [0, 3])
+def test_a_server_without_a_restart_policy_is_rolled_back_if_its_release_exits_with_0(exit_s):
+    """It may have put itself into the background, or printed its usage."""
+    task = replace(a_service().task, restart=RestartPolicy(RestartCondition.NONE))
+    service = PlainService(listen_after(1), task=task)
+    service.exit_state = AttemptState.COMPLETED
+    state = service.deploy(lambda _, age_s: {80} if age_s < exit_s else None, 30)
+    assert state is RolloutState.ROLLED_BACK
+    assert min(service.server_counts) == 1
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
