@@ -202,6 +202,8 @@ async def _remove_project_and_wait(
     before = await try_fetch_inventory(client) if args.volumes and not args.detach else None
     holders = await find_unreachable_holders(client, project, before) if before else set()
     reply: RemoveProjectResponse | TearDownProjectResponse
+    for message in before.skipped_node_messages if before else ():
+        context.warn(f"note: the removal waits for the nodes that have the volumes; {message}")
     if selection is None:
         reply = await client.remove_project(project, write, remove_volumes=args.volumes)
     else:

@@ -180,3 +180,4 @@ async def test_down_with_volumes_fails_if_a_down_node_may_keep_a_copy(
         status, _, err = await down
     assert status == (ExitCode.TIMED_OUT if may_have_copy else ExitCode.CONVERGED)
     assert ("node n2 does not respond" in err) == may_have_copy
+    assert "waits for the nodes that have the volumes; n2 is skipped: it is down" in err
