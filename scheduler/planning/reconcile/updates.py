@@ -78,7 +78,7 @@ def rollout_status_by_slot(
     is_long = stored is not None and stored.canary is not None and stored.canary.step > 0
     record = context.snapshot.service_revision(key, target)
     is_member = find_set(context.snapshot, key) is not None
-    runs_once = record is not None and _is_clean_exit_a_success(context, record, stored)
+    runs_once = record is not None and _is_clean_exit_a_success(context, record)
     status_of = partial(
         _rollout_status_of_slot,
         context,
@@ -109,20 +109,18 @@ def rollout_status_by_slot(
     return views
 
 
-def _is_clean_exit_a_success(
-    context: PlanningContext, target: ServiceRecord, rollout: RolloutVerdict | None
-) -> bool:
+def _is_clean_exit_a_success(context: PlanningContext, target: ServiceRecord) -> bool:
     """Return whether a new task that exits with 0 has done its work, like a migration.
 
-    The successor of a working server has not. `on-failure` is also common for workers, so there the
-    exit is a success only as the fix of a revision that has failed.
+    It has not if the service is a server, whose earlier tasks have listened on a port. Workers
+    often have `on-failure`, so with that policy only the fix of a failed revision may exit.
     """
-    if rollout is not None and rollout.was_steady:
+    key = ServiceKey(target.project, target.spec.name)
+    if key in context.snapshot.port_verdicts:
         return False
     condition = target.spec.task.restart.condition
     if condition is not RestartCondition.ON_FAILURE:
         return condition is RestartCondition.NONE
-    key = ServiceKey(target.project, target.spec.name)
     before = context.snapshot.service_revision(key, ServiceRevision(target.revision - 1))
     return before is not None and before.outcome is RevisionOutcome.FAILED
 

@@ -189,6 +189,17 @@ def test_a_server_without_a_restart_policy_is_rolled_back_if_its_release_exits_w
     assert min(service.server_counts) == 1
 
 
+def test_the_retry_of_a_paused_release_that_exits_with_0_keeps_the_old_server_too():
+    """The exited task of the first try does not make the service a command."""
+    task = replace(a_service().task, restart=RestartPolicy(RestartCondition.NONE))
+    update = replace(PLAIN, prefers_rollback=False)
+    service = PlainService(listen_after(1), task=task, update=update)
+    service.exit_state = AttemptState.COMPLETED
+    for _ in range(2):
+        assert service.deploy(lambda *_: None, 30) is RolloutState.PAUSED
+        assert min(service.server_counts) == 1
+
+
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_a_restarted_leader_whose_clock_is_ahead_completes_no_crashing_release(replicas):
     """It has not seen the step, but the nodes report that the tasks are younger than the watch."""
