@@ -270,8 +270,8 @@ class LogMerger:
         while True:
             try:
                 async with self._open_relay(node_id, node_query) as relay:
-                    pause_s, is_disconnected = 0.0, False
                     async for message in relay.output():
+                        pause_s, is_disconnected = 0.0, False  # a busy node opens it to refuse
                         if isinstance(message, LogLines):
                             positions.note(message.lines)
                             has_begun = True
@@ -334,7 +334,7 @@ class LogMerger:
 
     def _delayed_lines_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
         node_name = self._node_name(node_id)
-        text = f"lines from node {node_name} will follow when it is back: {error.message}"
+        text = f"lines from node {node_name} will follow later: {error.message}"
         return LogNotice(None, node_id, text)
 
     def _node_name(self, node_id: NodeId) -> str:

@@ -244,12 +244,14 @@ async def test_followed_logs_resume_after_a_node_outage() -> None:
                 if notices and len(found) == 4:
                     asked = len(relays.opened)
                     while len(relays.opened) < asked + 2:
+                        if len(relays.opened) > asked:  # now it opens the relay only to refuse
+                            relays.scripts[node_id(1)] = [Unavailable("it is busy")]
                         await asyncio.sleep(0)
                     relays.scripts[node_id(1)] = [lines(1, 30)]
                 if "1@30" in found:
                     break
         assert sorted(found) == ["1@10", "1@20", "1@20", "1@30", "2@20"]
-        assert notices == ["lines from node n1 will follow when it is back: it broke"]
+        assert notices == ["lines from node n1 will follow later: it broke"]
         asked_again = [asked.logs for node, asked in relays.opened if node == node_id(1)][1:]
         query = as_nodes_get_it(made, query)
         rest = replace(query, tail=None, read_to=(LogPosition(task_id(1), 1, 20, 2),))
