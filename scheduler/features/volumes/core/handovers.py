@@ -12,7 +12,7 @@ from typing import Final
 
 from dray.errors import DrayError
 from dray.machine.core.capabilities import Use
-from dray.model import JOB_KINDS, AttemptState
+from dray.model import JOB_KINDS, AttemptReport, AttemptState
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.intents import list_destinations
 from dray.scheduler.features.volumes.core.operations import Kind
@@ -129,8 +129,13 @@ def have_services_arrived(
             is_serving = view.observed.is_task_serving(task_node_id, task.task_id)
             if task_node_id != node_id:
                 attempt = view.observed.attempts.get(task.task_id)
-                if is_serving or (attempt and attempt.state is AttemptState.COMPLETED):
+                if is_serving or (attempt and _has_exited_for_good(attempt)):
                     awaited.discard(task.slot)
             elif is_serving and follows_handover(snapshot, node_id, node, task.slot):
                 return False
     return not awaited
+
+
+def _has_exited_for_good(attempt: AttemptReport) -> bool:
+    has_failed = attempt.state is AttemptState.FAILED and not attempt.next_attempt_unix_s
+    return has_failed or attempt.state is AttemptState.COMPLETED

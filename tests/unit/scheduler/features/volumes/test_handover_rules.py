@@ -6,10 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import Availability
+from dray.model import AttemptReport, AttemptState, Availability
 from dray.scheduler.features.reboots.core.machine import RebootFacts, order_nodes
 from dray.scheduler.features.upgrades.core.facts import NodeFacts
-from dray.scheduler.features.volumes.core.handovers import choose_destinations
+from dray.scheduler.features.volumes.core.handovers import (
+    choose_destinations,
+    have_services_arrived,
+)
 from dray.scheduler.features.volumes.core.health import HolderHealth
 from dray.scheduler.features.volumes.core.leases import choose_witnesses
 from dray.scheduler.features.volumes.core.operations import Step, enter_step, with_operation
@@ -164,3 +167,15 @@ def test_a_new_replica_waits_briefly_for_the_services_to_start(now_s, is_due):
     """The volume was promoted at 5 s. A clock that was set back delays nothing."""
     view = replace(with_state(protected(), promotions=(ReplicaPromotion(),)), now_unix_s=now_s)
     assert (find_due_time(view, group_of(view), HolderHealth()) == 0) is is_due
+
+
+@pytest.mark.parametrize(("next_attempt_s", "has_arrived"), [(0.0, True), (NOW_S + 1, False)])
+def test_a_shutdown_does_not_wait_for_a_service_that_has_failed_for_good(
+    next_attempt_s, has_arrived
+):
+    """It will never serve, so the host would wait for the whole timeout."""
+    task = a_task(1, a_slot(1, "db"))
+    view = cluster(service(), tasks={2: [task]})
+    failed = AttemptReport(task.task_id, 1, AttemptState.FAILED, next_attempt_unix_s=next_attempt_s)
+    view = replace(view, observed=replace(view.observed, attempts={task.task_id: failed}))
+    assert have_services_arrived(view, [group_of(view)], N1) == has_arrived
