@@ -6,6 +6,7 @@ import datetime
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from typing import Final
 
 from dray.errors import NotFound
 from dray.names import check_project_name
@@ -20,6 +21,8 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import LostWrites
 from dray.views import DismissLostWritesResponse, Problem
+
+_NAMED_SERVICES_MAX: Final = 10  # in one problem
 
 
 def with_kept_volume(pin: VolumePin, generation: int, kept_keys: Sequence[str]) -> VolumePin:
@@ -67,7 +70,8 @@ def list_loss_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
     for pin, loss in sorted(losses, key=lambda item: (item[0].project, item[0].volume)):
         earlier = earlier_by_project.setdefault(pin.project, [])
         first = next((item.key for other, item in earlier if _is_same_failover(loss, other)), None)
-        problem = _describe_loss(pin.project, volume_display_name(snapshot, pin), loss)
+        redo = _list_completed_during(snapshot, pin.project, loss)
+        problem = _describe_loss(pin.project, volume_display_name(snapshot, pin), loss, redo)
         topic, nodes = (
             f"lost writes {loss.generation}",
             () if loss.kept_volume else (loss.node_name,),
@@ -75,6 +79,18 @@ def list_loss_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
         symptom = Symptom(topic, 0.0, problem, needed_nodes=nodes, shown_below=first)
         earlier.append((loss, symptom))
         yield symptom
+
+
+def _list_completed_during(snapshot: Snapshot, project: str, loss: LostWrites) -> list[str]:
+    """Return the services, such as migrations, that are done, but whose work may be lost."""
+    keys = {
+        slot.service_key
+        for slot, result in snapshot.job_verdicts.items()
+        if slot.project == project and result.exit_code == 0
+        if result.ended_unix_s >= loss.since_unix_s and result.started_unix_s <= loss.until_unix_s
+    }
+    records = (snapshot.services.get(key) for key in sorted(keys))
+    return [f"{project}/{r.spec.name}" for r in records if r and r.spec.dray.run is None]
 
 
 def _is_same_failover(loss: LostWrites, other: LostWrites) -> bool:
@@ -99,7 +115,7 @@ def _describe_span(loss: LostWrites) -> str:
     )
 
 
-def _describe_loss(project: str, name: str, loss: LostWrites) -> Problem:
+def _describe_loss(project: str, name: str, loss: LostWrites, completed: Sequence[str]) -> Problem:
     writes = f"what was written {_describe_span(loss)}"
     step = f"dray volume dismiss {name}"
     actions = [suggest(step, "stop reporting this; no data is removed")]
@@ -114,6 +130,9 @@ def _describe_loss(project: str, name: str, loss: LostWrites) -> Problem:
             f"{writes} is only on {loss.node_name}, which keeps it as volume "
             f"{name}.{name_diverged_suffix(loss.generation)} if it returns with its disk"
         )
+    if names := completed[:_NAMED_SERVICES_MAX]:
+        cause += f"; {', '.join(names)} completed in that time, and may have to run again"
+        actions.insert(0, suggest(f"dray restart {' '.join(names)}", "repeat work that was lost"))
     return Problem(
         "volume",
         name,

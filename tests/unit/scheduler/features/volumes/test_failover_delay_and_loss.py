@@ -13,9 +13,9 @@ from dray.scheduler.features.volumes.core.file_order import find_awaited_databas
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.extended_leases import remove_marker
-from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.records import JobVerdict, VolumePin
 from dray.scheduler.store.core.volume_records import is_armed
-from tests.support.builders import an_info
+from tests.support.builders import a_slot, an_info
 from tests.unit.scheduler.features.volumes.builders import (
     DATA,
     LEASE,
@@ -115,3 +115,15 @@ def test_lost_writes_are_a_problem_with_their_time_span_and_their_volume():
     assert "shop/data.diverged-1-2" in list_causes(kept)[0]
     assert lost_writes.with_kept_volume(kept, 1, []) == kept
     assert list_causes(lost_writes.with_kept_volume(promoted.pin, 1, [])) == []
+
+
+@pytest.mark.parametrize(("ended_s", "is_named"), [(950.0, False), (970.0, True), (999.0, False)])
+def test_lost_writes_name_a_service_that_completed_meanwhile(ended_s, is_named):
+    """It does not run again by itself, although the data lacks its work."""
+    view, slot = lose(protected()), a_slot(1, "db")
+    (promoted,) = promotion.promote_volumes(view, group_of(view), take_over(view, 10.0, n2=40.0))
+    result = JobVerdict(slot, 1, 0, started_unix_s=ended_s - 1, ended_unix_s=ended_s)
+    view = with_store(view, volume_pins={DATA: promoted.pin}, job_verdicts={slot: result})
+    (symptom,) = lost_writes.list_loss_symptoms(view.snapshot)
+    assert ("shop/db completed in that time" in symptom.problem.cause) == is_named
+    assert (symptom.problem.actions[0].command == "dray restart shop/db") == is_named
