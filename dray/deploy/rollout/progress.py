@@ -477,6 +477,8 @@ def _status_text(service: Service, *, with_total: bool = True) -> str:
     note = f"; {rollout.message}" if rollout is not None and rollout.message else ""
     if rollout is not None and rollout.to_revision < service.record.revision:
         note = ""  # an earlier update's failure would read as this change's
+    if service.is_converged and note and rollout and rollout.state is RolloutState.PAUSED:
+        return f"{counts}{note}"
     if service.is_converged:
         return f"done, {counts or _describe_idle(service)}{note}"
     if service.watched_until_unix_s and not any(count.restarts for count in service.slots):

@@ -31,7 +31,7 @@ from dray.scheduler.planning.reconcile.actions import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
-from dray.scheduler.planning.rollout import target_revision
+from dray.scheduler.planning.rollout import is_update_paused, target_revision
 from dray.scheduler.store.core.records import JobVerdict
 
 _FINAL_SUCCESS_CONDITIONS: Final = (RestartCondition.NONE, RestartCondition.ON_FAILURE)
@@ -40,26 +40,27 @@ _NOT_STARTED_EXIT_CODE: Final = 125  # Docker's own, for a container that could 
 
 @dataclass(slots=True)
 class CompletedSlots:
-    """The slots of a service that get no new task of its target revision.
+    """The slots of a service that get no new task of their last or its target revision.
 
     Attributes:
-        stored: Those whose result is stored.
+        stored: Those whose result is stored, with the revision that they ran.
         new: Those whose result `changes` store. Their tasks stay until then.
     """
 
-    revision: ServiceRevision
-    stored: set[SlotKey] = field(default_factory=set)
+    target: ServiceRevision
+    stored: dict[SlotKey, ServiceRevision] = field(default_factory=dict)
     new: set[SlotKey] = field(default_factory=set)
     changes: list[VerdictChange] = field(default_factory=list)
 
 
 def find_completed_slots(
-    context: PlanningContext, target: ServiceRecord, wanted: Collection[int]
+    context: PlanningContext, target: ServiceRecord, wanted: Collection[int], *, is_paused: bool
 ) -> CompletedSlots:
     """Return the completed slots of a service that is no job, and the changes of their results.
 
     Args:
         target: The revision that its tasks are updated to; after a rollback, an earlier one.
+        is_paused: Its update is paused, so slots keep their revisions, and their results too.
     """
     key, found = ServiceKey(target.project, target.spec.name), CompletedSlots(target.revision)
     may_complete = (
@@ -67,40 +68,47 @@ def find_completed_slots(
         and target.spec.task.restart.condition in _FINAL_SUCCESS_CONDITIONS
     )
     held = context.assigned_tasks.get(key, {})
-    completed = list_completed_slots(context, key, target.revision) if may_complete else set()
+    completed = list_completed_slots(context, key, None if is_paused else target.revision)
     for verdict in context.list_job_verdicts(key):
         number = verdict.slot.slot
         if (
-            number in completed
+            may_complete
+            and number in completed
             and number in wanted
             and not any(_is_reported_alive(context, item) for item in held.get(number, ()))
         ):
-            found.stored.add(verdict.slot)
+            found.stored[verdict.slot] = verdict.service_revision
         else:
             found.changes.append(DeleteVerdict(verdict, "the slot runs again, or is not wanted"))
     for number, items in held.items() if may_complete else ():
-        result = _find_success(context, target, items[0]) if len(items) == 1 else None
-        if result and number in wanted and result.slot not in context.snapshot.job_verdicts:
-            found.new.add(result.slot)
+        if len(items) != 1 or number not in wanted or not _has_succeeded(context, items[0]):
+            continue
+        task, is_target = items[0].task, context.matches_revision(items[0], target.revision)
+        revision = target.revision if is_target else task.service_revision
+        result = read_result(context, revision, items[0]) if is_target or is_paused else None
+        if result and task.slot not in context.snapshot.job_verdicts:
+            found.new.add(task.slot)
             found.changes.append(StoreVerdict(result, "it has exited with 0"))
     return found
 
 
 def list_completed_slots(
-    context: PlanningContext, key: ServiceKey, revision: ServiceRevision
+    context: PlanningContext, key: ServiceKey, revision: ServiceRevision | None
 ) -> set[int]:
-    """Return the slots whose stored result is an exit with 0 of an equivalent revision."""
+    """Return the slots whose stored result is an exit with 0 of a revision; None: of any."""
     return {
         verdict.slot.slot
         for verdict in context.list_job_verdicts(key)
         if verdict.exit_code == 0
-        and context.are_revisions_equivalent(key, verdict.service_revision, revision)
+        if revision is None
+        or context.are_revisions_equivalent(key, verdict.service_revision, revision)
     }
 
 
 def has_completed(context: PlanningContext, key: ServiceKey) -> bool:
     """Return whether a slot of a service has exited with 0, and so gets no new task."""
-    target = target_revision(context.snapshot.services[key], context.snapshot.rollouts.get(key))
+    record, rollout = context.snapshot.services[key], context.snapshot.rollouts.get(key)
+    target = None if is_update_paused(record, rollout) else target_revision(record, rollout)
     return bool(list_completed_slots(context, key, target))
 
 
@@ -133,9 +141,10 @@ def withhold_new_tasks(
     allowed: list[Action] = []
     for action in (action for action in starts if action.slot not in completed.new):
         assert isinstance(action, CreateTask | MoveTask), action
-        key = action.slot.service_key
-        if action.slot not in completed.stored or not context.are_revisions_equivalent(
-            key, action.service_revision, completed.revision
+        key, last = action.slot.service_key, completed.stored.get(action.slot)
+        if last is None or not any(
+            context.are_revisions_equivalent(key, action.service_revision, withheld)
+            for withheld in (last, completed.target)
         ):
             allowed.append(action)
         elif isinstance(action, MoveTask):
@@ -150,13 +159,9 @@ def _is_reported_alive(context: PlanningContext, item: AssignedTask) -> bool:
     return is_reported and not item.task.stop and not context.has_reported_final_exit(item)
 
 
-def _find_success(
-    context: PlanningContext, target: ServiceRecord, item: AssignedTask
-) -> JobVerdict | None:
-    """Return the result of a task of the target revision that has exited with 0 by itself."""
+def _has_succeeded(context: PlanningContext, item: AssignedTask) -> bool:
+    """Return whether a task has exited with 0 by itself."""
     attempt = context.latest_attempt(item)
-    if attempt is None or attempt.state is not AttemptState.COMPLETED:
-        return None
-    if attempt.is_asleep or item.task.stop or not context.matches_revision(item, target.revision):
-        return None
-    return read_result(context, target.revision, item)
+    if attempt is None or attempt.is_asleep or item.task.stop:
+        return False
+    return attempt.state is AttemptState.COMPLETED

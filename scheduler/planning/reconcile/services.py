@@ -104,6 +104,7 @@ from dray.scheduler.planning.rollout import (
     RolloutStep,
     SlotRolloutStatus,
     advance_rollout,
+    is_update_paused,
     target_revision,
 )
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
@@ -181,7 +182,8 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         _plan_long_running_service(
             context, record, rollout, base, wanted, plan, before, is_open=is_open
         )
-        completed = find_completed_slots(context, target_record, wanted)
+        is_paused = is_update_paused(record, rollout)
+        completed = find_completed_slots(context, target_record, wanted, is_paused=is_paused)
         plan.verdicts += completed.changes
         plan.stop_actions, plan.start_actions = withhold_new_tasks(
             context, completed, plan.stop_actions, plan.start_actions
@@ -822,12 +824,16 @@ def _has_paused_update_recovered(
     views: Mapping[int, SlotRolloutStatus],
     held: Mapping[int, list[AssignedTask]],
 ) -> bool:
-    """Return whether all tasks of a paused update are healthy, and have been for long."""
+    """Return whether all tasks of a paused update have long been healthy, or have completed."""
     if not views or any(
         view.old_revision is not None or not view.is_new_task_healthy for view in views.values()
     ):
         return False
-    return all(_has_run_stably(context, record, item) for items in held.values() for item in items)
+    return all(
+        context.has_reported_final_exit(item) or _has_run_stably(context, record, item)
+        for items in held.values()
+        for item in items
+    )
 
 
 def _rollback_blocker(context: PlanningContext, key: ServiceKey, rollout: RolloutVerdict) -> str:

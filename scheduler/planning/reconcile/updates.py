@@ -45,6 +45,7 @@ from dray.scheduler.planning.rollout import (
     CanaryInputs,
     RolloutStep,
     SlotRolloutStatus,
+    is_update_paused,
 )
 from dray.scheduler.planning.rollout.canary import CanaryTaskHealth, split_request_counts
 from dray.scheduler.store.core.records import RolloutVerdict
@@ -78,15 +79,19 @@ def rollout_status_by_slot(
     is_long = stored is not None and stored.canary is not None and stored.canary.step > 0
     record = context.snapshot.service_revision(key, target)
     is_member = find_set(context.snapshot, key) is not None
-    runs_once = record is not None and _is_clean_exit_a_success(context, record)
+    runs_once = record is not None and _may_run_once(context, record)
+    newest = context.snapshot.services[key]
+    is_under_way = is_open and stored is not None and stored.to_revision == newest.revision
+    if runs_once and not is_under_way and _is_looping_throughout(context, key):
+        return {}  # a failing migration is simply replaced: a rollback to it would not help
     status_of = partial(
         _rollout_status_of_slot,
         context,
         target,
         may_pause=is_long or (record is not None and record.spec_entry.sleeps),
         runs_once=runs_once,
-        has_budget=is_member
-        or context.snapshot.services[key].spec.dray.unavailable_max is not None,
+        counts_exited=_counts_exited_tasks(context, key, stored),
+        has_budget=is_member or newest.spec.dray.unavailable_max is not None,
     )
     views = {number: status_of(held.get(number, [])) for number in wanted}
     for number in list_completed_slots(context, key, target) & views.keys():
@@ -96,8 +101,7 @@ def rollout_status_by_slot(
             views[number] = SlotRolloutStatus(
                 has_new_task=True, is_new_task_healthy=runs_once, has_failed=not runs_once
             )
-    is_paused = stored is not None and stored.state is RolloutState.PAUSED
-    if is_member and not (is_paused and stored and stored.to_revision == target):
+    if is_member and not is_update_paused(newest, stored):
         views = {n: _with_role(context, view, held.get(n, [])) for n, view in views.items()}
     for need, check in (context.observed.node_checks or {}).items():
         if (
@@ -109,20 +113,42 @@ def rollout_status_by_slot(
     return views
 
 
-def _is_clean_exit_a_success(context: PlanningContext, target: ServiceRecord) -> bool:
-    """Return whether a new task that exits with 0 has done its work, like a migration.
+def _may_run_once(context: PlanningContext, target: ServiceRecord) -> bool:
+    """Return whether a task that exits with 0 has done its work, like a migration.
 
-    It has not if the service is a server, whose earlier tasks have listened on a port. Workers
-    often have `on-failure`, so with that policy only the fix of a failed revision may exit.
+    It has not if the service is a server, whose earlier tasks have listened on a port. Several
+    replicas with `on-failure` are workers.
     """
-    key = ServiceKey(target.project, target.spec.name)
-    if key in context.snapshot.port_verdicts:
+    if ServiceKey(target.project, target.spec.name) in context.snapshot.port_verdicts:
         return False
     condition = target.spec.task.restart.condition
-    if condition is not RestartCondition.ON_FAILURE:
-        return condition is RestartCondition.NONE
-    before = context.snapshot.service_revision(key, ServiceRevision(target.revision - 1))
-    return before is not None and before.outcome is RevisionOutcome.FAILED
+    if condition is RestartCondition.ON_FAILURE:
+        return target.spec.mode.replicas == 1
+    return condition is RestartCondition.NONE
+
+
+def _counts_exited_tasks(
+    context: PlanningContext, key: ServiceKey, stored: RolloutVerdict | None
+) -> bool:
+    """Return whether only a rollout may replace old tasks that have exited for good.
+
+    A paused update replaces nothing. Its retry must be monitored too if the service is a server, so
+    the tasks count until the retry's first batch, which may wait for a dependency.
+    """
+    if stored is None:
+        return False
+    if is_update_paused(context.snapshot.services[key], stored):
+        return True
+    has_not_begun = stored.state is RolloutState.RUNNING and not stored.batches
+    is_server = key in context.snapshot.port_verdicts
+    return is_server and (stored.state is RolloutState.PAUSED or has_not_begun)
+
+
+def _is_looping_throughout(context: PlanningContext, key: ServiceKey) -> bool:
+    """Return whether all live tasks of a service are in a crash loop."""
+    items = (item for items in context.assigned_tasks.get(key, {}).values() for item in items)
+    attempts = [context.latest_attempt(item) for item in items if not item.task.stop]
+    return all(attempt and is_looping(attempt, context.now_unix_s) for attempt in attempts)
 
 
 def _with_role(
@@ -210,14 +236,20 @@ def _rollout_status_of_slot(
     *,
     may_pause: bool,
     runs_once: bool,
+    counts_exited: bool,
     has_budget: bool,
 ) -> SlotRolloutStatus:
-    """Return a slot as a rollout sees it; `may_pause` is as for `_has_attempt_failed`."""
+    """Return a slot as a rollout sees it.
+
+    Args:
+        may_pause: As for `_has_attempt_failed`.
+        counts_exited: An old task counts even if it has exited for good.
+    """
     live = [item for item in items if not item.task.stop]
     new, old = [], []
     for item in live:
         if not context.matches_revision(item, target):
-            if not context.has_reported_final_exit(item):
+            if counts_exited or not context.has_reported_final_exit(item):
                 old.append(item.task.service_revision)
         elif not context.is_given_up(item):
             new.append(item)
@@ -260,6 +292,8 @@ def _is_active_replica(context: PlanningContext, item: AssignedTask) -> bool:
 
 def _describe_failure(attempt: AttemptReport) -> str:
     """Return why a new task has failed, also if its next attempt is reported already."""
+    if attempt.state is AttemptState.COMPLETED and not attempt.next_attempt_unix_s:
+        return "it exited with 0; a server must stay in the foreground"
     if attempt.short_runs_s and (attempt.awaits_ports or not attempt.reason):
         return f"it exited after {attempt.short_runs_s[-1]:.0f} s (`dray ps -a` shows why)"
     return attempt.reason

@@ -5,6 +5,7 @@ from dray.scheduler.planning.rollout.advance import (
     RolloutStep,
     SlotRolloutStatus,
     advance_rollout,
+    is_update_paused,
     target_revision,
 )
 from dray.scheduler.planning.rollout.canary import CanaryInputs
@@ -15,5 +16,6 @@ __all__ = [
     "RolloutStep",
     "SlotRolloutStatus",
     "advance_rollout",
+    "is_update_paused",
     "target_revision",
 ]

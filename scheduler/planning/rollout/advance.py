@@ -120,6 +120,12 @@ def target_revision(record: ServiceRecord, verdict: RolloutVerdict | None) -> Se
     return record.revision
 
 
+def is_update_paused(record: ServiceRecord, verdict: RolloutVerdict | None) -> bool:
+    """Return whether the update to a service's newest revision is paused."""
+    is_own = verdict is not None and verdict.to_revision == record.revision
+    return verdict is not None and is_own and verdict.state is RolloutState.PAUSED
+
+
 def advance_rollout(
     record: ServiceRecord,
     verdict: RolloutVerdict | None,

@@ -54,7 +54,7 @@ from dray.scheduler.planning.reconcile import (
     ObservedState,
     TaskIndex,
 )
-from dray.scheduler.planning.rollout.advance import LAST_WATCH_S, target_revision
+from dray.scheduler.planning.rollout.advance import LAST_WATCH_S, is_update_paused, target_revision
 from dray.scheduler.planning.wall_clock import WallClock
 from dray.scheduler.state.core.blockers import (
     describe_dead_dependency,
@@ -338,7 +338,8 @@ class ClusterState:
         state, reason = SlotState.PENDING, ""
         verdict = self._job_verdict(slot)
         if verdict is not None:
-            record, is_done = self._target_record(slot.service_key), verdict.exit_code == 0
+            record = self._find_revision_of_result(verdict) or record
+            is_done = verdict.exit_code == 0
             state = SlotState.COMPLETED if is_done else SlotState.FAILED
             reason = verdict.reason or f"ended with exit code {verdict.exit_code}"
         return Task(
@@ -363,14 +364,17 @@ class ClusterState:
             return None
         if verdict.exit_code and record.spec.mode.kind not in JOB_KINDS:  # it is a job no longer
             return None
-        ran = self.snapshot.service_revision(key, verdict.service_revision)
-        return verdict if ran and self._target_record(key).spec.keeps_tasks_of(ran.spec) else None
+        return verdict if self._find_revision_of_result(verdict) else None
 
-    def _target_record(self, key: ServiceKey) -> ServiceRecord:
-        """Return a service's newest revision, or the one that a rollback has restored."""
-        record = self.snapshot.services[key]
-        target = target_revision(record, self.snapshot.rollouts.get(key))
-        return self.snapshot.service_revision(key, target) or record
+    def _find_revision_of_result(self, verdict: JobVerdict) -> ServiceRecord | None:
+        """Return the revision that a result stands for; None: its slot is to run another one."""
+        key = verdict.slot.service_key
+        record, rollout = self.snapshot.services[key], self.snapshot.rollouts.get(key)
+        ran = self.snapshot.service_revision(key, verdict.service_revision)
+        target = self.snapshot.service_revision(key, target_revision(record, rollout)) or record
+        if ran is not None and target.spec.keeps_tasks_of(ran.spec):
+            return target
+        return ran if is_update_paused(record, rollout) else None
 
     def _pending_reason(self, slot: SlotKey) -> str:
         if self.leader_state is None:

@@ -189,15 +189,19 @@ def test_a_server_without_a_restart_policy_is_rolled_back_if_its_release_exits_w
     assert min(service.server_counts) == 1
 
 
-def test_the_retry_of_a_paused_release_that_exits_with_0_keeps_the_old_server_too():
+@pytest.mark.parametrize(("order", "kept"), [(None, 1), (UpdateOrder.STOP_FIRST, 0)])
+def test_the_retry_of_a_paused_release_that_exits_with_0_fails_too(order, kept):
     """The exited task of the first try does not make the service a command."""
     task = replace(a_service().task, restart=RestartPolicy(RestartCondition.NONE))
     update = replace(PLAIN, prefers_rollback=False)
+    update = replace(update, order=order, has_default_order=False) if order else update
     service = PlainService(listen_after(1), task=task, update=update)
     service.exit_state = AttemptState.COMPLETED
     for _ in range(2):
         assert service.deploy(lambda *_: None, 30) is RolloutState.PAUSED
-        assert min(service.server_counts) == 1
+        assert service.rollout.to_revision == len(service.programs)
+        assert "a server must stay in the foreground" in service.rollout.message
+        assert min(service.server_counts) == kept
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
