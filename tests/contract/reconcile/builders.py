@@ -36,3 +36,11 @@ def compose_world(**services: dict[str, object]) -> World:
     result = project_of({"name": "shop", "services": config})
     assert (result.deploy_errors, result.unsupported_keys) == ((), ())
     return World.of(*(a_record(spec) for spec in result.project.services))
+
+
+def with_new_image(spec: ServiceSpec, replicas: int = 1) -> ServiceSpec:
+    """Return a service with another image."""
+    container = spec.task.container
+    container = replace(container, image=replace(container.image, reference="app:2"))
+    task = replace(spec.task, container=container)
+    return replace(spec, task=task, mode=replace(spec.mode, replicas=replicas))

@@ -18,8 +18,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.store.core.usage_records import PortsVerdict
 from dray.views import RolloutState, SlotState
-from tests.contract.reconcile.builders import compose_world
-from tests.contract.reconcile.test_one_shot import with_new_image
+from tests.contract.reconcile.builders import compose_world, with_new_image
 from tests.contract.reconcile.world import World
 from tests.support.builders import a_key, a_record, a_service
 

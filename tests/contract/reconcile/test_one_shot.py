@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import AttemptReport, AttemptState, ServiceMode, ServiceSpec
+from dray.model import AttemptReport, AttemptState, ServiceMode
 from dray.scheduler.store.core.records import RolloutVerdict
-from tests.contract.reconcile.builders import compose_world
+from tests.contract.reconcile.builders import compose_world, with_new_image
 from tests.contract.reconcile.world import World
 from tests.support.builders import a_key, a_record
 
@@ -46,14 +46,6 @@ def test_a_migration_scaled_to_zero_blocks_no_dependent() -> None:
     waits = {"migrate": {"condition": "service_completed_successfully"}}
     world = compose_world(migrate={"scale": 0}, web={"depends_on": waits})
     assert run(world, "") == ["web"]
-
-
-def with_new_image(spec: ServiceSpec, replicas: int = 1) -> ServiceSpec:
-    """Return a service with another image."""
-    container = spec.task.container
-    container = replace(container, image=replace(container.image, reference="app:2"))
-    task = replace(spec.task, container=container)
-    return replace(spec, task=task, mode=replace(spec.mode, replicas=replicas))
 
 
 def migrated() -> World:
