@@ -45,7 +45,12 @@ def required_stable_uptime_s(runs_s: tuple[float, ...]) -> float:
 
 def is_looping(report: AttemptReport, now_unix_s: float) -> bool:
     """Return whether a task is in a crash loop; one that is not restarted any more is not."""
-    if len(report.short_runs_s) < CRASH_LOOP_MIN_RUNS:
+    return len(report.short_runs_s) >= CRASH_LOOP_MIN_RUNS and is_retrying(report, now_unix_s)
+
+
+def is_retrying(report: AttemptReport, now_unix_s: float) -> bool:
+    """Return whether a task has exited early and is restarted, but has not outlived that run."""
+    if not report.short_runs_s:
         return False
     if report.state > AttemptState.STOPPING:
         return report.next_attempt_unix_s > 0

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
-from dray.cluster.crash_loops import is_looping
+from dray.cluster.crash_loops import is_looping, is_retrying
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
     AttemptReport,
@@ -82,7 +82,7 @@ def rollout_status_by_slot(
     runs_once = record is not None and _may_run_once(context, record)
     newest = context.snapshot.services[key]
     is_under_way = is_open and stored is not None and stored.to_revision == newest.revision
-    if runs_once and not is_under_way and _is_looping_throughout(context, key):
+    if runs_once and not is_under_way and _is_retrying_throughout(context, key):
         return {}  # a failing migration is simply replaced: a rollback to it would not help
     status_of = partial(
         _rollout_status_of_slot,
@@ -144,11 +144,11 @@ def _counts_exited_tasks(
     return is_server and (stored.state is RolloutState.PAUSED or has_not_begun)
 
 
-def _is_looping_throughout(context: PlanningContext, key: ServiceKey) -> bool:
-    """Return whether all live tasks of a service are in a crash loop."""
+def _is_retrying_throughout(context: PlanningContext, key: ServiceKey) -> bool:
+    """Return whether all live tasks of a service are being retried after an early exit."""
     items = (item for items in context.assigned_tasks.get(key, {}).values() for item in items)
     attempts = [context.latest_attempt(item) for item in items if not item.task.stop]
-    return all(attempt and is_looping(attempt, context.now_unix_s) for attempt in attempts)
+    return all(attempt and is_retrying(attempt, context.now_unix_s) for attempt in attempts)
 
 
 def _with_role(

@@ -23,14 +23,14 @@ from tests.contract.reconcile.world import World
 from tests.support.builders import a_key, a_record, a_service
 
 RUNNING, COMPLETED, FAILED = AttemptState.RUNNING, AttemptState.COMPLETED, AttemptState.FAILED
-LOOPING = "in a crash loop"
+RETRYING = "failed, and waiting for its restart"
 SEED = a_key("seed")
 
 
 def report(task_id, state, now_s):
     """Return a node's report of a task."""
-    if state is LOOPING:
-        failed = AttemptReport(task_id, 4, FAILED, exit_code=1, short_runs_s=(1.0,) * 4)
+    if state is RETRYING:
+        failed = AttemptReport(task_id, 1, FAILED, exit_code=1, short_runs_s=(1.0,))
         return replace(failed, next_attempt_unix_s=now_s + 5)
     exit_code = {COMPLETED: 0, FAILED: 1}.get(state)
     started_s = now_s if state is COMPLETED else 0.0
@@ -127,10 +127,10 @@ def test_a_migration_that_replaces_a_hanging_one_completes_its_update():
     assert read_rollout_state(world) is RolloutState.COMPLETED
 
 
-def test_the_fix_of_a_looping_migration_may_fail_before_it_completes():
-    """Its database may still be starting, and a rollback would restore the crash loop."""
-    world = updated_while_running(restart="on-failure", old_state=LOOPING)
-    assert run(world, {1: LOOPING, 2: LOOPING}) == [2]
+def test_the_fix_of_a_failing_migration_may_fail_before_it_completes():
+    """Its database may still be starting, and a rollback would restore the failure."""
+    world = updated_while_running(restart="on-failure", old_state=RETRYING)
+    assert run(world, {1: RETRYING, 2: RETRYING}) == [2]
     assert run(world, {2: COMPLETED}) == []
     assert not world.snapshot().rollouts
 
@@ -139,7 +139,7 @@ def test_a_paused_update_ends_as_soon_as_its_migration_completes():
     """Otherwise the next `dray up` would retry the update, and run the migration again."""
     update = {"failure_action": "pause"}
     world = updated_while_running(deploy={"update_config": update}, restart="on-failure")
-    run(world, {1: RUNNING, 2: LOOPING})
+    run(world, {1: RUNNING, 2: RETRYING})
     assert read_rollout_state(world) is RolloutState.PAUSED
     assert run(world, {2: COMPLETED}, rounds=2, round_s=0.1) == []
     assert not world.snapshot().rollouts
@@ -150,7 +150,7 @@ def test_a_revision_that_completes_after_its_rollback_failed_is_not_replaced(lea
     """Neither the revision that has failed nor its own starts without a user."""
     world = updated_while_running(restart="on-failure")
     run(world, {1: RUNNING, 2: RUNNING}, rounds=3, round_s=0.1)
-    assert run(world, {1: LOOPING, 2: LOOPING}, round_s=1.0) == [1]
+    assert run(world, {1: RETRYING, 2: RETRYING}, round_s=1.0) == [1]
     assert read_rollout_state(world) is RolloutState.PAUSED
     assert run(world, {1: COMPLETED}) == []
     leave(world)
