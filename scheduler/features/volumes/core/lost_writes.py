@@ -131,8 +131,9 @@ def _describe_loss(project: str, name: str, loss: LostWrites, completed: Sequenc
             f"{name}.{name_diverged_suffix(loss.generation)} if it returns with its disk"
         )
     if names := completed[:_NAMED_SERVICES_MAX]:
-        cause += f"; {', '.join(names)} completed in that time, and may have to run again"
-        actions.insert(0, suggest(f"dray restart {' '.join(names)}", "repeat work that was lost"))
+        # Below the problem of its node, only the cause is shown.
+        command = f"dray restart {' '.join(names)}"
+        cause += f"; {', '.join(names)} completed in that time; `{command}` repeats lost work"
     return Problem(
         "volume",
         name,

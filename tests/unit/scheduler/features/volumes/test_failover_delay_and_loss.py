@@ -126,4 +126,4 @@ def test_lost_writes_name_a_service_that_completed_meanwhile(ended_s, is_named):
     view = with_store(view, volume_pins={DATA: promoted.pin}, job_verdicts={slot: result})
     (symptom,) = lost_writes.list_loss_symptoms(view.snapshot)
     assert ("shop/db completed in that time" in symptom.problem.cause) == is_named
-    assert (symptom.problem.actions[0].command == "dray restart shop/db") == is_named
+    assert ("`dray restart shop/db`" in symptom.problem.cause) == is_named
