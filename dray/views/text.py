@@ -41,6 +41,8 @@ __all__ = [
     "truncate_value",
 ]
 
+_RESOURCE_SECTIONS: Final = ("networks.", "volumes.", "configs.", "secrets.")
+_WORD_BY_PRESENCE: Final = {("", "there"): "added", ("there", "removed"): "removed"}
 _MOUNT_PATH: Final = re.compile(r"^volumes\.(/.*)(\.(?:source|type|read_only))$")
 _NAMED_VALUE_PATH: Final = re.compile(
     r"\b(?:environment|labels|annotations|options|driver_opts)\.(.+)"
@@ -206,6 +208,8 @@ def change_lines(
 def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
     """Return one difference as a line: "image: a → b"."""
     old, new = (change.before, change.after) if show_values else mask_change(change)
+    if (old, new) in _WORD_BY_PRESENCE and change.path.startswith(_RESOURCE_SECTIONS):
+        return f"{change.path}: {_WORD_BY_PRESENCE[old, new]}"
     after = truncate_value(new) if new else "(not set)"
     before = f"{truncate_value(old)} → " if old else ""
     path = _MOUNT_PATH.sub(r"volumes[\1]\2", change.path)

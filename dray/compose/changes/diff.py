@@ -383,9 +383,9 @@ def _diff_section(
     for key in sorted({*old, *new}):
         path = f"{section}.{key}"
         if key not in new:
-            yield key, "key", Change(path, "declared", "removed")
+            yield key, "key", Change(path, "there", "removed")
         elif key not in old:
-            yield key, "key", Change(path, "", "added")
+            yield key, "key", Change(path, "", "there")
         else:
             for field, change in _diff_values(old[key], new[key], "", str):
                 below = _COMPOSE_PATHS_BY_REPLICATION_FIELD.get(field, change.path)

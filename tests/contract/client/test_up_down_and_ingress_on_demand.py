@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from dataclasses import replace
 
 import pytest
@@ -181,3 +182,15 @@ async def test_down_with_volumes_fails_if_a_down_node_may_keep_a_copy(
     assert status == (ExitCode.TIMED_OUT if may_have_copy else ExitCode.CONVERGED)
     assert ("node n2 does not respond" in err) == may_have_copy
     assert "waits for the nodes that have the volumes; n2 is skipped: it is down" in err
+
+
+async def test_up_prints_that_the_config_of_a_new_mounted_file_is_added(directory):
+    """JSON keeps its own word for that."""
+    async with cluster() as made:
+        await with_nodes(made, 1)
+        await up(made, directory, "{image: web}")
+        file = directory / "compose.yaml"
+        text = "services: {web: {image: web, volumes: ['../app.conf:/etc/app.conf:ro']}}"
+        await asyncio.to_thread(file.write_text, text)
+        _, out, _ = await run_command(made, "up", "-d", "-p", "shop", "-f", str(file))
+    assert re.search(r"configs\.app\.conf-\w+: added\n", out), out
