@@ -94,10 +94,9 @@ def rollout_status_by_slot(
         has_budget=is_member or newest.spec.dray.unavailable_max is not None,
     )
     views = {number: status_of(held.get(number, [])) for number in wanted}
+    # A stored result stands in for a task that is gone.
     for number in list_completed_slots(context, key, target) & views.keys():
-        if (
-            not views[number].has_new_task and views[number].old_revision is None
-        ):  # its task is gone
+        if not views[number].has_new_task and views[number].old_revision is None:
             views[number] = SlotRolloutStatus(
                 has_new_task=True, is_new_task_healthy=runs_once, has_failed=not runs_once
             )
