@@ -12,6 +12,7 @@ import compileall
 import contextlib
 import json
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -58,6 +59,19 @@ def start_cluster(machines: Machines, hosts: Sequence[Host]) -> None:
 def list_pids(host: Host) -> list[int]:
     """Return a host's processes outside Docker."""
     return list(host.lab.cgroups.processes(host.name, "user"))
+
+
+def check_source(host: Host, tree: Path) -> None:
+    """Exit unless the host's daemons import dray from a tree, so that a comparison is real."""
+    program = "import dray.node; print(dray.node.__file__)"
+    sources = set()
+    for process in map(psutil.Process, list_pids(host)):
+        with contextlib.suppress(psutil.NoSuchProcess):
+            if "dray.cli" in process.cmdline():
+                command = [process.cmdline()[0], "-P", "-c", program]
+                sources.add(subprocess.check_output(command, env=process.environ(), text=True))
+    if not sources or not all(Path(source).is_relative_to(tree) for source in sources):
+        sys.exit(f"the daemons of {host.name} do not run the code in {tree}: {sorted(sources)}")
 
 
 def read_cpu_s(hosts: Sequence[Host]) -> float:
@@ -109,6 +123,8 @@ def main() -> int:
             machines.program = program
             stack.callback(machines.kill)
             start_cluster(machines, hosts)
+        for hosts, tree in zip(sides, (earlier, ROOT), strict=True):
+            check_source(hosts[0], tree)
         time.sleep(SETTLE_S)
         baseline, current = measure(sides, args.minutes * 60)
     ratios = {name: round(current[name] / baseline[name], 3) for name in current}
