@@ -63,30 +63,29 @@ def find_completed_slots(
         is_paused: Its update is paused, so slots keep their revisions, and their results too.
     """
     key, found = ServiceKey(target.project, target.spec.name), CompletedSlots(target.revision)
-    may_complete = (
-        target.spec.mode.kind is ServiceModeKind.REPLICATED
-        and target.spec.task.restart.condition in _FINAL_SUCCESS_CONDITIONS
-    )
+    is_replicated = target.spec.mode.kind is ServiceModeKind.REPLICATED
     held = context.assigned_tasks.get(key, {})
     completed = list_completed_slots(context, key, None if is_paused else target.revision)
     for verdict in context.list_job_verdicts(key):
         number = verdict.slot.slot
         if (
-            may_complete
+            is_replicated
             and number in completed
+            and _is_success_final(context, target, verdict)
             and number in wanted
             and not any(_is_reported_alive(context, item) for item in held.get(number, ()))
         ):
             found.stored[verdict.slot] = verdict.service_revision
         else:
             found.changes.append(DeleteVerdict(verdict, "the slot runs again, or is not wanted"))
-    for number, items in held.items() if may_complete else ():
+    for number, items in held.items() if is_replicated else ():
         if len(items) != 1 or number not in wanted or not _has_succeeded(context, items[0]):
             continue
         task, is_target = items[0].task, context.matches_revision(items[0], target.revision)
         revision = target.revision if is_target else task.service_revision
         result = read_result(context, revision, items[0]) if is_target or is_paused else None
-        if result and task.slot not in context.snapshot.job_verdicts:
+        is_new = task.slot not in context.snapshot.job_verdicts
+        if result and is_new and _is_success_final(context, target, result):
             found.new.add(task.slot)
             found.changes.append(StoreVerdict(result, "it has exited with 0"))
     return found
@@ -152,6 +151,14 @@ def withhold_new_tasks(
             leaving = [item for item in items if item.task.task_id == action.old_task_id]
             stops += stop_or_forget_tasks(context, leaving, action.reason)
     return stops, allowed
+
+
+def _is_success_final(context: PlanningContext, target: ServiceRecord, result: JobVerdict) -> bool:
+    """Return whether a slot's policy leaves it exited; one that is not updated keeps its own."""
+    key, revision = result.slot.service_key, result.service_revision
+    is_target = context.are_revisions_equivalent(key, revision, target.revision)
+    record = target if is_target else context.snapshot.service_revision(key, revision)
+    return record is not None and record.spec.task.restart.condition in _FINAL_SUCCESS_CONDITIONS
 
 
 def _is_reported_alive(context: PlanningContext, item: AssignedTask) -> bool:

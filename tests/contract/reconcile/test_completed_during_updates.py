@@ -13,6 +13,7 @@ from dray.model import (
     DependencyCondition,
     ExpectedPorts,
     NodeCondition,
+    RestartCondition,
 )
 from dray.scheduler.planning.reconcile.inputs.task_index import TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
@@ -172,3 +173,18 @@ def test_the_waiting_retry_of_a_servers_paused_update_starts_no_earlier_revision
     world.services[a_key("db")] = a_record(a_service("db"), revision=9)
     assert run(world, {2: COMPLETED, 9: AttemptState.STARTING}) == [9]
     assert world.snapshot().rollouts[SEED].to_revision == 3
+
+
+def test_a_paused_update_keeps_an_old_result_whatever_the_new_restart_policy_is():
+    """The slot is not updated, so the policy of its own revision applies."""
+    world = updated_while_running(restart="on-failure")
+    spec = world.services[SEED].spec
+    always = replace(spec.task.restart, condition=RestartCondition.ANY)
+    spec = replace(spec, task=replace(spec.task, restart=always))
+    world.services[SEED] = a_record(spec, revision=2)
+    run(world, {1: RUNNING, 2: RUNNING}, rounds=3, round_s=0.1)
+    run(world, {1: RETRYING, 2: RETRYING}, round_s=1.0)
+    assert read_rollout_state(world) is RolloutState.PAUSED
+    assert run(world, {1: COMPLETED}) == []
+    lose_node(world)
+    assert run(world, {1: COMPLETED}) == []
