@@ -17,7 +17,7 @@ from dray.cli.workflows.compose.deployed_comparison import (
 )
 from dray.cli.workflows.services.remove import remove_services
 from dray.cli.workflows.services.selection import fetch_services, select_services
-from dray.errors import NotFound
+from dray.errors import DrayError, NotFound
 
 if TYPE_CHECKING:
     from dray.client import Client, Write
@@ -60,7 +60,16 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     project, services = parse_services(args.services, args, context)
-    local = load_local_project(args, context, project)
+    try:  # the file says which volumes `-v` keeps
+        local = load_local_project(
+            args, context, project, must_be_valid=args.volumes and not services
+        )
+    except DrayError as error:
+        error.hint = (
+            f"nothing was removed; fix that, or run `dray down -v -p {project}` without -f, "
+            "which also removes the volumes of inactive profiles and orphans"
+        )
+        raise
     if local is None and args.volumes and not services and (args.files or not args.project_name):
         context.warn("warning: no Compose file was loaded, so -v removes all the project's volumes")
     return asyncio.run(_remove_project_or_services(args, context, project, services, local))

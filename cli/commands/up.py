@@ -328,10 +328,12 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         if args.detach:
             context.warn("did not wait for the containers to start; --wait does")
         else:
-            await _wait_for_orphans(client, context, project.name, reply, args.timeout)
+            status = await _wait_for_orphans(client, context, project.name, reply, args.timeout)
         await deployment.warn_if_unprotected(client, wait=not args.detach)
         if proxies is not None and not args.detach:
-            status = await auto_enable.wait_for_proxies(client, context, proxies, args.timeout)
+            status = (
+                await auto_enable.wait_for_proxies(client, context, proxies, args.timeout) or status
+            )
         if status is ExitCode.CONVERGED:
             if not args.detach and any(service.dray.ingress for service in project.services):
                 from dray.cli.workflows.ingress.port_probes import warn_of_closed_ports
@@ -350,8 +352,8 @@ def _print_next_commands(context: Context, hidden_count: int) -> None:
 
 async def _wait_for_orphans(
     client: Client, context: Context, project: str, reply: ApplyProjectResponse, timeout_s: float
-) -> None:
-    """Wait until the containers of removed services are gone, or warn that they are not."""
+) -> ExitCode:
+    """Wait until the containers of removed services are gone."""
     import asyncio
 
     from dray.cli.terminal.status_line import StatusLine
@@ -360,13 +362,15 @@ async def _wait_for_orphans(
 
     names = [change.service for change in reply.services if change.kind is ChangeKind.REMOVED]
     if not names:
-        return
+        return ExitCode.CONVERGED
     try:
         async with asyncio.timeout(timeout_s):
             with StatusLine(context.err) as line:
                 await wait_until_tasks_gone(client, project, names, line.show)
     except TimeoutError:
-        context.warn(f"warning: {', '.join(names)}: still being removed after {timeout_s:g} s")
+        context.warn(f"{', '.join(names)}: still being removed after {timeout_s:g} s")
+        return ExitCode.TIMED_OUT
+    return ExitCode.CONVERGED
 
 
 def _print_dry_run_plan(

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dray.errors import DrayError
+from dray.errors import DrayError, FailedPrecondition
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -22,10 +22,15 @@ if TYPE_CHECKING:
 NAMES_SHOWN_MAX: Final = 10
 
 
-def load_local_project(args: argparse.Namespace, context: Context, project: str) -> Loaded | None:
+def load_local_project(
+    args: argparse.Namespace, context: Context, project: str, *, must_be_valid: bool = False
+) -> Loaded | None:
     """Return the project's file without secrets; None: the command uses none, or it is invalid.
 
     As in `docker compose`, `-p` without `-f` means the deployed project alone.
+
+    Raises:
+        DrayError: With `must_be_valid`, there is a file that cannot be loaded.
     """
     if not args.files and (args.project_name or any("/" in name for name in args.services)):
         return None
@@ -41,11 +46,15 @@ def load_local_project(args: argparse.Namespace, context: Context, project: str)
     selection = select_files(argparse.Namespace(**vars(args), allow_ignored=True))
     try:
         request = build_load_request(selection, environment, str(Path.cwd()), files, sources)
-    except DrayError:  # the command also works without the file
-        return None
+    except DrayError as error:
+        if must_be_valid and error.context.get("missing") != "file":
+            raise
+        return None  # the command also works without the file
     if any(Path(path).is_fifo() for path in (*request.files, *(request.env_files or ()))):
         return None  # it may have been read for the project's name
     loaded = load(replace(request, secret_scope=SecretScope.INTERPOLATION), files, sources)
+    if must_be_valid and isinstance(loaded, Rejected):
+        raise FailedPrecondition(f"the Compose file cannot be loaded: {loaded.problems[0]}")
     return None if isinstance(loaded, Rejected) or loaded.project.name != project else loaded
 
 

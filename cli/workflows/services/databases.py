@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.terminal.confirm import ask_yes_no
 from dray.cluster.notices import DELETED_DATABASE_WARNING
-from dray.errors import DrayError, FailedPrecondition
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -23,16 +23,32 @@ async def confirm_deleted_databases(
 ) -> None:
     """Name the databases that a write would delete, and ask on a terminal; scripts go on.
 
+    If the preview fails, there may be one, so that is said and asked in the same way.
+
     Raises:
         FailedPrecondition: The user declined.
+        DrayError: The request is wrong, so that the write would fail too.
     """
+    deleted, problem = list[str](), ""
     try:
         async with asyncio.timeout(_PREVIEW_TIMEOUT_S):
-            warnings = (await dry_run).header.warnings
-    except (DrayError, TimeoutError):  # the write needs no leader, and reports its own errors
-        return
-    deleted = [text for text in warnings if text.startswith(DELETED_DATABASE_WARNING)]
+            header = (await dry_run).header
+    except (InvalidRequest, NotFound, PermissionDenied):
+        raise
+    except DrayError as error:  # the write may still succeed, since it needs no leader
+        problem = error.message
+    except TimeoutError:
+        problem = f"the cluster did not respond within {_PREVIEW_TIMEOUT_S:g} s"
+    else:
+        deleted = [text for text in header.warnings if text.startswith(DELETED_DATABASE_WARNING)]
+        if header.is_observed is False:  # only the leader has the nodes' reports
+            problem = "there is no leader"
     for text in deleted:
         context.warn(f"warning: {text}")
-    if deleted and sys.stdin.isatty() and not ask_yes_no(context, "Delete that data?"):
+    if problem:
+        context.warn(
+            f"warning: it is unknown whether this deletes a database in a container: {problem}"
+        )
+    question = "Delete that data?" if deleted else "Continue anyway?"
+    if (deleted or problem) and sys.stdin.isatty() and not ask_yes_no(context, question):
         raise FailedPrecondition("nothing was changed")
