@@ -297,7 +297,7 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         # Imported only now, so that the deployment does not wait for the reporting code.
         from dray.cli.views.changes import ChangesView, change_lines
         from dray.cli.workflows.wait.converged import report_changes_and_wait
-        from dray.cli.workflows.wait.urls import print_urls, warn_of_port_problems
+        from dray.cli.workflows.wait.urls import print_urls
 
         show_values = getattr(args, "show_values", False)
         if args.dry_run:
@@ -335,14 +335,23 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
                 await auto_enable.wait_for_proxies(client, context, proxies, args.timeout) or status
             )
         if status is ExitCode.CONVERGED:
-            if not args.detach and any(service.dray.ingress for service in project.services):
-                from dray.cli.workflows.ingress.port_probes import warn_of_closed_ports
-
-                await warn_of_closed_ports(client, context, project)
-            await print_urls(client, context, project)
-            if not args.detach:
-                await warn_of_port_problems(client, context, project)
+            await _report_addresses(client, context, project, is_running=not args.detach)
         return status
+
+
+async def _report_addresses(
+    client: Client, context: Context, project: ProjectSpec, *, is_running: bool
+) -> None:
+    """Print where the project is reached and, once it runs, which of its ports do not work."""
+    from dray.cli.workflows.wait.urls import print_urls, warn_of_port_problems
+
+    if is_running and any(service.dray.ingress for service in project.services):
+        from dray.cli.workflows.ingress.port_probes import warn_of_closed_ports
+
+        await warn_of_closed_ports(client, context, project)
+    await print_urls(client, context, project)
+    if is_running:
+        await warn_of_port_problems(client, context, project)
 
 
 def _print_next_commands(context: Context, hidden_count: int) -> None:
