@@ -51,7 +51,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     listing.add_argument(
         "-a", "--all", action="store_true", help="also anonymous volumes that belong to no project"
     )
-    listing.add_argument("-s", "--size", action="store_true", help="also show their size")
+    listing.add_argument(
+        "-s", "--size", action="store_true", help="also show their size, and what snapshots hold"
+    )
     add_format_flag(listing)
     copy = actions.add_parser(
         "cp", help="copy files into or out of a volume, whether its service runs or not"

@@ -106,7 +106,7 @@ class VolumesView:
                 if placed.protection
                 else volume_display_name(placed.volume),
                 placed.node,
-                "" if placed.volume.size_bytes is None else format_size(placed.volume.size_bytes),
+                _describe_size(placed.volume),
                 format_age(placed.volume.created_unix_s, self.now_s),
                 placed.volume.driver,
                 self._describe_protection(placed),
@@ -154,6 +154,7 @@ class VolumesView:
                 "driver": placed.volume.driver,
                 "created": format_timestamp(placed.volume.created_unix_s),
                 "size_bytes": placed.volume.size_bytes,
+                "snapshot_bytes": placed.volume.snapshot_bytes,
                 "used_by": list(placed.volume.users),
                 "mounted_by": list(placed.volume.mounted_by),
                 "generation": placed.volume.generation,
@@ -166,6 +167,13 @@ class VolumesView:
             }
             for placed in self.volumes
         ]
+
+
+def _describe_size(volume: StoredVolume) -> str:
+    if volume.size_bytes is None:
+        return ""
+    held = f" + {format_size(volume.snapshot_bytes)} in snapshots" if volume.snapshot_bytes else ""
+    return format_size(volume.size_bytes) + held
 
 
 def _describe_operation(placed: NodeVolume) -> str:

@@ -85,6 +85,8 @@ class StoredVolume:
         is_unreadable: Its files are missing from the node's storage pool; the scheduler fills it
             in.
         stopped_users: Those of `users` that are no tasks, and do not run.
+        snapshot_bytes: What its snapshots hold on this node, and no volume uses; None: it is not
+            replicated, or this is not asked for or not known.
     """
 
     name: str
@@ -100,6 +102,7 @@ class StoredVolume:
     operation: str = ""
     is_unreadable: bool = False
     stopped_users: tuple[str, ...] = ()
+    snapshot_bytes: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

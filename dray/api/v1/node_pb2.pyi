@@ -3570,6 +3570,7 @@ class StoredVolume(_message.Message):
     OPERATION_FIELD_NUMBER: _builtins.int
     IS_UNREADABLE_FIELD_NUMBER: _builtins.int
     STOPPED_USERS_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_BYTES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Docker's name of it."""
     driver: _builtins.str
@@ -3590,6 +3591,10 @@ class StoredVolume(_message.Message):
     """What is being done with it: "move: copying"; empty: nothing. The scheduler fills it in."""
     is_unreadable: _builtins.bool
     """Its files are missing from the node's storage pool; the scheduler fills it in."""
+    snapshot_bytes: _builtins.int
+    """What its snapshots hold on this node, and no volume uses; absent: it is not replicated, or
+    this is not asked for or not known.
+    """
     @_builtins.property
     def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Containers that mount it, running or not: "shop/web.1", or their names; at most 10."""
@@ -3620,14 +3625,20 @@ class StoredVolume(_message.Message):
         operation: _builtins.str = ...,
         is_unreadable: _builtins.bool = ...,
         stopped_users: _abc.Iterable[_builtins.str] | None = ...,
+        snapshot_bytes: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "_snapshot_bytes", b"_snapshot_bytes", "size_bytes", b"size_bytes", "snapshot_bytes", b"snapshot_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "is_stale", b"is_stale", "is_unreadable", b"is_unreadable", "key", b"key", "mounted_by", b"mounted_by", "name", b"name", "operation", b"operation", "project", b"project", "size_bytes", b"size_bytes", "stopped_users", b"stopped_users", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "_snapshot_bytes", b"_snapshot_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "is_stale", b"is_stale", "is_unreadable", b"is_unreadable", "key", b"key", "mounted_by", b"mounted_by", "name", b"name", "operation", b"operation", "project", b"project", "size_bytes", b"size_bytes", "snapshot_bytes", b"snapshot_bytes", "stopped_users", b"stopped_users", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__snapshot_bytes: _TypeAlias = _typing.Literal["snapshot_bytes"]  # noqa: Y015
+    _WhichOneofArgType__snapshot_bytes: _TypeAlias = _typing.Literal["_snapshot_bytes", b"_snapshot_bytes"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__size_bytes) -> _WhichOneofReturnType__size_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__snapshot_bytes) -> _WhichOneofReturnType__snapshot_bytes | None: ...
 
 Global___StoredVolume: _TypeAlias = StoredVolume  # noqa: Y015
 

@@ -36,6 +36,7 @@ from dray.node.session.relays import Relay, RelayInput
 from dray.node.volumes.handover import HANDOVER_ACTIONS
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.inventory.layer_watcher import LayerWatcher
+from dray.node.volumes.pool.reclaim import Reclaimer
 from dray.node.volumes.standing import SnapshotStream, StandingRounds
 from dray.views import CopyOptions, DataQuery, VolumeTarget
 
@@ -65,6 +66,7 @@ def declare_volumes(node: Node) -> Feature:
             "fence": node.fence.run,
             "journals": partial(node.journals.run, node.clock),
             "pool": node.host.pool.run,
+            "pool-snapshots": Reclaimer(node.host.pool, node.clock).run,
             "volume-changes": node.replicas.run,
             "standing-rounds": standing.run,
             "volume-keepers": partial(node.agent.volume_keeping.run, node.cluster_id),

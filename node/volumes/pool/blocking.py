@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import json
 import os
 import shutil
-from collections.abc import AsyncIterator, Awaitable, Callable
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from pathlib import Path
 from typing import Final, ParamSpec, TypeVar
 
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
@@ -94,6 +97,24 @@ def _to_error(message: str) -> DrayError:
     if os.strerror(errno.ENOSPC) in message:
         return ResourceExhausted(message, hint=FULL_HINT)
     return FailedPrecondition(message)
+
+
+async def measure_held(
+    root: Path, groups: Sequence[Sequence[Path]], others: Sequence[Path]
+) -> list[int]:
+    """Return the bytes that each group of a pool's subvolumes refers to and `others` do not.
+
+    Raises:
+        FailedPrecondition: They cannot be read, or one of `others` was removed meanwhile.
+    """
+    if not groups:
+        return []
+    arguments = ("-P", "-m", "dray.node.volumes.pool.extents")
+    async with run_helper(sys.executable, *arguments, is_bulk=True) as process:
+        process.stdin.write(json.dumps([root, groups, others], default=str).encode())
+        process.stdin.close()
+        output = await process.stdout.read()
+    return list(map(int, json.loads(output)))
 
 
 async def measure_directory(directory: str) -> int:

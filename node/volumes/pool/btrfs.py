@@ -15,9 +15,11 @@ from typing import Final
 from dray.node.volumes.staging import sync_file_system
 
 _RESIZE: Final = 0x50009403
+_SYNC: Final = 0x9408
 _SUBVOL_CREATE: Final = 0x5000940E
 _SNAP_DESTROY: Final = 0x5000940F
 _TREE_SEARCH: Final = 0xD0009411
+_TREE_SEARCH_V2: Final = 0xC0709411
 _SNAP_CREATE_V2: Final = 0x50009417
 _FS_INFO: Final = 0x8400941F
 _GET_SUBVOL_INFO: Final = 0x81F8943C
@@ -25,9 +27,16 @@ _SUBVOL_RDONLY: Final = 2  # of `_SNAP_CREATE_V2`
 _ROOT_SUBVOL_RDONLY: Final = 1  # of `_GET_SUBVOL_INFO`
 _VOL_ARGS: Final = struct.Struct("=q4088s")
 _VOL_ARGS_V2: Final = struct.Struct("=q8xQ32x4040s")
-_SUBVOL_INFO: Final = struct.Struct("=280xQQ16s16s16sQ152x")
+_SUBVOL_INFO: Final = struct.Struct("=Q272xQQ16s16s16sQ152x")
 # The tree; the ranges of object ids, offsets, transactions and types; and the number of items.
 _SEARCH_ARGS: Final = struct.Struct("=7Q3I4028x")
+_SEARCH_ARGS_V2: Final = struct.Struct("=7Q3I36xQ")  # the same, and the size of the result
+_SEARCH_RESULT_BYTES: Final = 1024**2
+_ITEM_HEADER: Final = struct.Struct("=8xQQII")  # object id, offset, type and size
+_EXTENT_DATA: Final = 108
+_EXTENT_START: Final = struct.Struct("<Q12xB")  # its transaction; 0 if the data follows inline
+_EXTENT_PLACE: Final = struct.Struct("<21xQQ")  # its address and size on the disk
+_INODE_BYTES: Final = 512  # about, with its names
 _U64_MAX: Final = 2**64 - 1
 _ITEM_TYPE_MAX: Final = 255
 _SEND_HEADER_BYTES: Final = 17
@@ -41,17 +50,24 @@ class Subvolume:
     """The identity and state of a subvolume.
 
     Attributes:
+        number: Its id; one that is created later has a higher one.
         parent_uuid: That of the subvolume that it is a snapshot of.
         is_received: A `btrfs receive` has completed it, and it is read-only.
         ctransid: The transaction that last changed a file; a snapshot inherits it.
         generation: The transaction that last changed its tree, as taking a snapshot does.
     """
 
+    number: int
     uuid: str
     parent_uuid: str
     is_received: bool
     ctransid: int
     generation: int
+
+    @property
+    def is_clone(self) -> bool:
+        """Whether it began as a snapshot of another subvolume."""
+        return bool(self.parent_uuid.strip("0"))
 
 
 def create_subvolume(path: Path) -> None:
@@ -78,9 +94,9 @@ def read_subvolume(path: Path) -> Subvolume | None:
         info = _ioctl(path, _GET_SUBVOL_INFO, bytes(_SUBVOL_INFO.size))
     except FileNotFoundError:
         return None
-    generation, flags, own, parent, received, ctransid = _SUBVOL_INFO.unpack(info)
+    number, generation, flags, own, parent, received, ctransid = _SUBVOL_INFO.unpack(info)
     is_received = any(received) and bool(flags & _ROOT_SUBVOL_RDONLY)
-    return Subvolume(own.hex(), parent.hex(), is_received, ctransid, generation)
+    return Subvolume(number, own.hex(), parent.hex(), is_received, ctransid, generation)
 
 
 def may_be_unchanged(writable: Path, snapshot: Path) -> bool:
@@ -109,6 +125,35 @@ def has_changed(writable: Path, snapshot: Path) -> bool:
     query = _SEARCH_ARGS.pack(0, 0, _U64_MAX, 0, _U64_MAX, *transactions, 0, _ITEM_TYPE_MAX, 1)
     *_, item_count = _SEARCH_ARGS.unpack(_ioctl(writable, _TREE_SEARCH, query))
     return bool(item_count)
+
+
+def list_extents(subvolume: Path) -> Iterator[tuple[int, int]]:
+    """Yield an identity and the size on the disk of each piece of a subvolume's files.
+
+    Subvolumes that share a piece yield the same identity for it.
+    """
+    buffer = bytearray(_SEARCH_ARGS_V2.size + _SEARCH_RESULT_BYTES)
+    inode = kind = offset = 0
+    with _open_directory(subvolume) as descriptor:
+        while True:
+            ranges = (inode, _U64_MAX, offset, _U64_MAX, 0, _U64_MAX, kind, _ITEM_TYPE_MAX)
+            _SEARCH_ARGS_V2.pack_into(buffer, 0, 0, *ranges, 2**32 - 1, _SEARCH_RESULT_BYTES)
+            fcntl.ioctl(descriptor, _TREE_SEARCH_V2, buffer)
+            *_, item_count, _ = _SEARCH_ARGS_V2.unpack_from(buffer)
+            position = _SEARCH_ARGS_V2.size
+            for _ in range(item_count):
+                inode, offset, kind, item_bytes = _ITEM_HEADER.unpack_from(buffer, position)
+                position += _ITEM_HEADER.size
+                if kind == _EXTENT_DATA:
+                    transaction, is_outside = _EXTENT_START.unpack_from(buffer, position)
+                    if is_outside:
+                        yield _EXTENT_PLACE.unpack_from(buffer, position)
+                    else:  # a small file is in the tree itself, and has no address
+                        yield -(transaction << 32 ^ inode), item_bytes + _INODE_BYTES
+                position += item_bytes
+            if not item_count:
+                return
+            kind, offset = (kind + 1, 0) if offset == _U64_MAX else (kind, offset + 1)
 
 
 def is_empty_difference(stream: bytes) -> bool:
@@ -169,6 +214,11 @@ def sync(directory: Path) -> None:
     """Write everything in a directory's file system to the disk."""
     with _open_directory(directory) as descriptor:
         sync_file_system(descriptor)
+
+
+def free_deleted(directory: Path) -> None:
+    """Like `sync`, and have the kernel start on deleted subvolumes now instead of within 30 s."""
+    _ioctl(directory, _SYNC, b"\0")
 
 
 def sync_directory(directory: Path) -> None:

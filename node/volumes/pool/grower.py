@@ -33,6 +33,8 @@ _STOP_POLL_INTERVAL_S: Final = 0.02
 _NICENESS: Final = -10  # it must keep up with writers that take all cores
 
 _MIB: Final = 1024**2
+RESERVE_BYTES_MIN: Final = 64 * _MIB  # for containers; snapshots and replicas leave it free
+RESERVE_BYTES_MAX: Final = 2048 * _MIB
 HEADROOM_BYTES_MIN: Final = 512 * _MIB  # with less free space the file grows
 HEADROOM_BYTES_MAX: Final = 8192 * _MIB
 UNALLOCATED_BYTES_MIN: Final = 256 * _MIB  # a chunk of metadata, which cannot use those of data
@@ -117,6 +119,11 @@ class Space:
     def available_bytes(self) -> int:
         """What data can take if the pool grows to its limit."""
         return self.free_bytes + max(self.limit_bytes - self.total_bytes, 0)
+
+
+def find_reserve_bytes(total_bytes: int) -> int:
+    """Return the free space of a pool that is meant for its containers alone."""
+    return min(max(total_bytes // 10, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
 
 
 def plan_size(space: Space, data_bytes: int = 0) -> int:

@@ -17,6 +17,7 @@ import secrets
 import weakref
 from collections import Counter
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -27,11 +28,11 @@ from dray.node.volumes.pool import btrfs, grower, image
 from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_helper
 
 POOL_DIRECTORY: Final = "pool"  # in the data directory
+SNAPSHOT_RECORD: Final = "record.json"
 _MIB: Final = 1024**2
 INITIAL_BYTES: Final = 1024 * _MIB
 SIZE_BYTES_MIN: Final = 256 * _MIB
-RESERVE_BYTES_MIN: Final = 64 * _MIB  # for containers; snapshots and receives leave it free
-RESERVE_BYTES_MAX: Final = 2048 * _MIB
+FREE_BYTES_MIN: Final = _MIB  # btrfs shows less if it has no space for metadata
 WARNING_RESERVES: Final = 2  # with less space than so many reserves, users are warned
 WARNING_END_RESERVES: Final = 2.5  # so that snapshots which come and go do not toggle it
 POLL_INTERVAL_S: Final = 1.0
@@ -39,6 +40,14 @@ RETRY_INTERVAL_S: Final = 5.0
 GROWER_RETRY_INTERVAL_S: Final = 30.0
 _SUBVOLUME_INODE: Final = 256
 _DIRECTORIES: Final = ("owners", "snapshots", "incoming", "staging", "volumes")
+
+
+@dataclass(frozen=True, slots=True)
+class Shortage:
+    """The space of a pool that is below its reserve, even if it grows to its limit."""
+
+    available_bytes: int
+    reserve_bytes: int
 
 
 class Pool:
@@ -52,6 +61,7 @@ class Pool:
         has_unfinished_changes: Set when a change of a volume may have been interrupted.
         has_tried_opening: Set once `run` has mounted the pool, or failed to.
         space_warning: Says that the pool will soon be full, and cannot grow; empty: it will not.
+        shortage: As of the last `ensure_space`; None: it has its reserve.
     """
 
     def __init__(
@@ -65,6 +75,7 @@ class Pool:
         self.has_unfinished_changes = asyncio.Event()
         self.has_tried_opening = asyncio.Event()
         self.space_warning = ""
+        self.shortage: Shortage | None = None
         self._grower_due_at_s: float | None = None  # None: this daemon has started none
         self._given = given.absolute() if given else None
         self._size_bytes_max = size_bytes
@@ -182,8 +193,11 @@ class Pool:
             await call(grower.stop, self._image)
             await call(image.unmount, self.directory / "mount")
 
-    async def ensure_space(self, data_bytes: int = 0) -> int:
+    async def ensure_space(self, data_bytes: int = 0, *, reserve_share: float = 1.0) -> int:
         """Grow the pool if new data would leave it short of space; return its free bytes.
+
+        Args:
+            reserve_share: How much of the reserve must stay free.
 
         Raises:
             ResourceExhausted: The data would take the space that is reserved for containers.
@@ -198,9 +212,11 @@ class Pool:
                     )
                     total_bytes, free_bytes = space.total_bytes, space.free_bytes
                     available_bytes = space.available_bytes
-        reserve_bytes = min(max(total_bytes // 10, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
+        reserve_bytes = grower.find_reserve_bytes(total_bytes)
+        is_short = available_bytes < reserve_bytes
+        self.shortage = Shortage(available_bytes, reserve_bytes) if is_short else None
         self._warn_of_space(available_bytes, reserve_bytes)
-        if free_bytes - data_bytes < reserve_bytes:
+        if free_bytes - data_bytes < max(reserve_bytes * reserve_share, FREE_BYTES_MIN):
             state = f"has no space for {data_bytes // _MIB} MiB" if data_bytes else "is nearly full"
             raise ResourceExhausted(
                 f"the storage pool of {total_bytes // _MIB} MiB {state}, and cannot grow",
@@ -238,11 +254,19 @@ class Pool:
                 await call(path.rename, staging / "discarded")
                 await call(btrfs.sync_directory, path.parent)
 
+    async def discard_snapshot(self, directory: Path) -> None:
+        """Remove a snapshot's directory, also from a full pool. A power cut may bring it back."""
+        try:
+            await call(_remove_snapshot, directory)
+        except DrayError:
+            self._has_leftovers = True
+            raise
+
     async def _sweep(self) -> None:
         if not self._has_leftovers:
             return
         self._has_leftovers = False
-        for path in await call(lambda: list((self.root / "staging").iterdir())):
+        for path in await call(_list_leftovers, self.root):
             if path not in self._staging_in_use:
                 try:
                     await call(_remove_staging, path)
@@ -316,6 +340,17 @@ async def _enlarge_metadata(root: Path) -> None:
     system_filter = ("--force", "-sprofiles=dup")  # matches nothing, so the system chunk stays
     async with run_helper("btrfs", "-q", "balance", "start", "-m", *system_filter, str(root)):
         pass
+
+
+def _list_leftovers(root: Path) -> list[Path]:
+    half_removed = (p for p in root.glob("snapshots/*/*") if not (p / SNAPSHOT_RECORD).exists())
+    return [*(root / "staging").iterdir(), *half_removed]
+
+
+def _remove_snapshot(directory: Path) -> None:
+    """Only delete: btrfs keeps space for that, but not for a rename."""
+    (directory / SNAPSHOT_RECORD).unlink(missing_ok=True)  # from here on it does not count
+    _remove_staging(directory)
 
 
 def _remove_staging(path: Path) -> None:

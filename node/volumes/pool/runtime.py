@@ -26,6 +26,7 @@ from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import list_changes
 from dray.node.volumes.pool.replacement import Replacements
+from dray.node.volumes.pool.snapshots import Snapshots
 from dray.views import HostPathReport, StorageAnswer
 
 READABILITY_TIMEOUT_S: Final = 3.0
@@ -109,16 +110,28 @@ class PoolRuntime(DockerRuntime):
             return storage
         directories = await self._list_outside_directories(storage)
         sizes: dict[str, int | None] = dict.fromkeys(directories)
+        held: dict[str, int] = {}
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SIZES_TIMEOUT_S):
                 for name, directory in directories.items():
                     with contextlib.suppress(DrayError):  # its size is then unknown
                         sizes[name] = await measure_directory(directory)
+                with contextlib.suppress(DrayError):  # likewise
+                    held = await self._measure_snapshots()
         volumes = tuple(
-            replace(volume, size_bytes=sizes.get(volume.name, volume.size_bytes))
+            replace(
+                volume,
+                size_bytes=sizes.get(volume.name, volume.size_bytes),
+                snapshot_bytes=held.get(volume.name),
+            )
             for volume in storage.volumes
         )
         return replace(storage, volumes=volumes)
+
+    async def _measure_snapshots(self) -> dict[str, int]:
+        if not (await self.pool.exists() and await self.pool.open()):
+            return {}
+        return await Snapshots(self.pool).measure(list(await self._engine_volumes.list_pooled()))
 
     async def _list_outside_directories(self, storage: StorageAnswer) -> dict[str, str]:
         """Return the directories of pooled and in-place volumes; the engine measures neither."""

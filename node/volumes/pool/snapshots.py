@@ -27,20 +27,21 @@ from typing import Final
 
 from dray.clock import Clock
 from dray.cluster.replication import ReplicaAction, ReplicaCommand
-from dray.errors import FailedPrecondition, NotFound
+from dray.errors import FailedPrecondition, NotFound, ResourceExhausted
 from dray.node.runtime.interface import Runtime
 from dray.node.transfer.channel import PIECE_BYTES_MAX
 from dray.node.volumes.capture import PauseRegistry
 from dray.node.volumes.capture.coordinator import PausedStep, locate_writers
 from dray.node.volumes.capture.freezer import start_freezer
 from dray.node.volumes.pool import btrfs
-from dray.node.volumes.pool.blocking import call, run_helper
-from dray.node.volumes.pool.pool import Pool
+from dray.node.volumes.pool.blocking import call, measure_held, run_helper
+from dray.node.volumes.pool.pool import SNAPSHOT_RECORD, Pool
 from dray.utils.atomic_files import write_file
 
 SUBVOLUME: Final = "subvolume"
+RELEASE_PREFIX: Final = "release-"  # of snapshots from before a deployment, which are not sent
 SPACE_CHECK_INTERVAL_BYTES: Final = 8 * 1024**2
-_RECORD: Final = "record.json"
+REPLACEMENT_RESERVE_SHARE: Final = 0.5  # stays free while a replica's successor arrives
 
 PAUSE_TIMEOUT_S: Final = 5.0
 
@@ -93,7 +94,7 @@ class Snapshots:
         self, staging: Path, name: str, snapshot_id: str, record: SnapshotRecord
     ) -> None:
         """Turn a staging directory whose subvolume is on the disk into a snapshot."""
-        await call(write_file, staging / _RECORD, json.dumps(asdict(record)).encode())
+        await call(write_file, staging / SNAPSHOT_RECORD, json.dumps(asdict(record)).encode())
         async with self._pool.get_volume_lock(f"snapshots/{name}"):
             await call(_rename_durably, staging, self.get_directory(name) / snapshot_id)
 
@@ -102,7 +103,7 @@ class Snapshots:
         async with self._pool.get_volume_lock(f"snapshots/{name}"):
             stored = (await self.read_records(name)).get(snapshot_id)
             if stored and (stored.project, stored.lineage) == (record.project, record.lineage):
-                path = self.get_directory(name) / snapshot_id / _RECORD
+                path = self.get_directory(name) / snapshot_id / SNAPSHOT_RECORD
                 await call(write_file, path, json.dumps(asdict(record)).encode())
 
     async def has_changed(self, names: Sequence[str], snapshot_id: str, flushes: bool) -> bool:
@@ -135,13 +136,18 @@ class Snapshots:
     async def receive(
         self, name: str, snapshot_id: str, record: SnapshotRecord, stream: AsyncIterator[bytes]
     ) -> None:
-        """Store a stream as a snapshot, unless there is one with that id."""
+        """Store a stream as a snapshot, unless there is one with that id.
+
+        Below its reserve, the pool keeps only a snapshot that is no larger than the replica which
+        it replaces. That is how deleted files leave a full holder.
+        """
         records = await self.read_records(name)
         if snapshot_id in records:
             async for _ in stream:
                 continue
             return
-        await self._pool.ensure_space()
+        reserve_share = REPLACEMENT_RESERVE_SHARE if records else 1.0
+        await self._pool.ensure_space(reserve_share=reserve_share)
         async with self._pool.stage() as staging:
             arguments = ("receive", "--chroot", str(staging))
             async with run_helper("btrfs", *arguments, is_bulk=not records) as process:
@@ -155,10 +161,37 @@ class Snapshots:
                     unchecked_bytes += len(piece)
                     if unchecked_bytes >= SPACE_CHECK_INTERVAL_BYTES:
                         unchecked_bytes = 0
-                        await self._pool.ensure_space()
+                        await self._pool.ensure_space(reserve_share=reserve_share)
             await call(_check_received, staging)
+            try:
+                await self._pool.ensure_space()
+            except ResourceExhausted:
+                if not await self._frees_space(staging / SUBVOLUME, name, records):
+                    raise
             await call(btrfs.sync, staging)
             await self.publish(staging, name, snapshot_id, record)
+
+    async def _frees_space(
+        self, received: Path, name: str, records: Mapping[str, SnapshotRecord]
+    ) -> bool:
+        if not records:
+            return False
+        newest = self.get_subvolume(name, max(records, key=lambda item: records[item].unix_s))
+        await call(btrfs.sync, received)  # data has no extents before
+        new_bytes, old_bytes = await measure_held(self._pool.root, [[received], [newest]], [])
+        return new_bytes <= old_bytes
+
+    async def measure(self, names: Sequence[str]) -> dict[str, int]:
+        """Return the bytes that the snapshots of each volume hold, and no volume uses."""
+        groups = [
+            [self.get_subvolume(name, snapshot_id) for snapshot_id in await self.read_records(name)]
+            for name in names
+        ]
+        writable = await call(os.listdir, self._pool.root / "volumes")
+        sizes = await measure_held(
+            self._pool.root, groups, list(map(self._pool.get_subvolume, writable))
+        )
+        return dict(zip(names, sizes, strict=True))
 
     @contextlib.asynccontextmanager
     async def hold(self, subvolumes: list[Path]) -> AsyncIterator[None]:
@@ -172,7 +205,7 @@ class Snapshots:
             for path in subvolumes:
                 name, snapshot_id = path.parts[-3:-1]
                 async with self._pool.get_volume_lock(f"snapshots/{name}"):
-                    if not await call(path.exists):
+                    if not await call(path.with_name(SNAPSHOT_RECORD).exists):
                         raise NotFound(f"volume {name} has no snapshot {snapshot_id} on this node")
             yield
         finally:
@@ -186,7 +219,7 @@ class Snapshots:
         async with self._pool.get_volume_lock(f"snapshots/{name}"):
             for snapshot_id in snapshot_ids:
                 if (path := self.get_subvolume(name, snapshot_id)) not in self._pool.readers:
-                    await self._pool.discard(path.parent)
+                    await self._pool.discard_snapshot(path.parent)
             await call(_remove_if_empty, self.get_directory(name))
 
     async def remove_all(self, name: str) -> None:
@@ -209,12 +242,14 @@ def _read_records(directory: Path) -> dict[str, SnapshotRecord]:
     with contextlib.suppress(FileNotFoundError):
         for path in directory.iterdir():
             with contextlib.suppress(FileNotFoundError):  # it is being removed
-                records[path.name] = SnapshotRecord(**json.loads((path / _RECORD).read_bytes()))
+                records[path.name] = SnapshotRecord(
+                    **json.loads((path / SNAPSHOT_RECORD).read_bytes())
+                )
     return records
 
 
 def _rename_durably(staging: Path, path: Path) -> None:
-    if path.exists():  # a concurrent command has stored the same snapshot
+    if (path / SNAPSHOT_RECORD).exists():  # a concurrent command has stored the same snapshot
         return
     path.parent.mkdir(exist_ok=True)
     staging.rename(path)

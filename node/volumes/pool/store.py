@@ -44,6 +44,7 @@ from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.replacement import Replacements
 from dray.node.volumes.pool.runtime import get_host_paths
 from dray.node.volumes.pool.snapshots import (
+    RELEASE_PREFIX,
     SUBVOLUME,
     LastSnapshots,
     SnapshotRecord,
@@ -55,7 +56,6 @@ from dray.node.volumes.transfers import VolumeTransfers
 RECOVERY_RETRY_INTERVAL_S: Final = 5.0
 UNCHANGED_AGE_MAX_S: Final = 600.0  # then a snapshot is sent anyway, in case a change went unseen
 DEFAULT_SUFFIX: Final = "kept"
-_RELEASE_PREFIX: Final = "release-"  # of snapshots from before a deployment, which are not sent
 
 # Docker's characters. The lengths leave space for suffixes in a file name of 255 bytes.
 _NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,238}")
@@ -222,7 +222,7 @@ class ReplicaStore:
             name
             for name in await call(os.listdir, self._pool.root / "volumes")
             if any(
-                not snapshot_id.startswith(_RELEASE_PREFIX)
+                not snapshot_id.startswith(RELEASE_PREFIX)
                 for snapshot_id in await self._snapshots.read_records(name)
             )
         ]
@@ -386,7 +386,9 @@ class ReplicaStore:
                 await self._snapshots.remove(name, [snapshot_id])
                 if snapshot_id in await self._snapshots.read_records(name):
                     raise FailedPrecondition(f"snapshot {snapshot_id} of {name} is being sent")
-            await self._pool.ensure_space()
+            # A round's snapshot replaces an older one, and so frees what was deleted since.
+            is_kept = snapshot_id.startswith(RELEASE_PREFIX)
+            await self._pool.ensure_space(reserve_share=1.0 if is_kept else 0.0)
             staged = {name: await stack.enter_async_context(self._pool.stage()) for name in names}
             targets = {self._pool.get_subvolume(n): path / SUBVOLUME for n, path in staged.items()}
             started_boottime_s = self._clock.boottime_s()

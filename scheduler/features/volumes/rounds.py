@@ -20,6 +20,7 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.connection import NodePair
 from dray.scheduler.features.volumes.core.file_order import list_awaited_files, may_send_files
 from dray.scheduler.features.volumes.core.health import GroupHealth, HolderHealth
+from dray.scheduler.features.volumes.core.releases import get_undo_snapshot_id, list_obsolete
 from dray.scheduler.features.volumes.core.snapshots import (
     find_in_report,
     find_replica,
@@ -164,8 +165,8 @@ class _Round:
             if plan.volume.pin.is_held:
                 continue  # its services are down for this round, so a later one prunes
             prune = ReplicaCommand(ReplicaAction.PRUNE, (plan.volume.for_node,))
-            if plan.obsolete_on_source:
-                await self._source.execute(replace(prune, remove_ids=plan.obsolete_on_source))
+            if ids := plan.obsolete_on_source + self._list_old_releases(plan.volume, on_source):
+                await self._source.execute(replace(prune, remove_ids=ids))
             if plan.obsolete_on_holder:
                 await self._holder.execute(replace(prune, remove_ids=plan.obsolete_on_holder))
         is_recent = on_source.is_unchanged or (may_lag and on_source.sends_changes)
@@ -198,6 +199,14 @@ class _Round:
             pause_ms=round(report.paused_s * 1000),
         )
         return snapshot_id
+
+    def _list_old_releases(self, volume: GroupVolume, report: ReplicaReport) -> tuple[str, ...]:
+        snapshot = self._term.view().snapshot
+        pin = snapshot.volume_pins.get(volume.key)
+        if pin is None or pin.is_reverting:  # the project no longer names that revert's snapshot
+            return ()
+        needed_id = get_undo_snapshot_id(snapshot, pin.project)
+        return list_obsolete(find_in_report(report, pin.volume), needed_id)
 
     async def _send_files(self, state: HolderHealth) -> None:
         """Wait until the holder has all files that the group's snapshot may refer to.

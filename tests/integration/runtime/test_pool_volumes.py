@@ -51,7 +51,11 @@ async def test_a_pooled_volume_supports_all_plain_volume_operations(
         (listed,) = (await node.runtime.list_storage(with_sizes=True)).volumes
         assert (listed.project, listed.key, listed.users) == ("shop", "db", ("shop/web.3",))
         assert listed.size_bytes
+        await node.write(bytes(65_536), file="deleted")
         await node.do("SNAPSHOT", snapshot_id="s1")
+        await asyncio.to_thread((await node.locate() / "deleted").unlink)
+        (listed,) = (await node.runtime.list_storage(with_sizes=True)).volumes
+        assert listed.snapshot_bytes == 65_536
         assert isinstance(await node.runtime.remove_volume("shop_db"), Refused)
         await node.runtime.remove(user)
 

@@ -37,7 +37,8 @@ from dray.scheduler.store.core.volume_records import (
 from dray.views import RevertProjectDataResponse
 
 FORK_PREFIX: Final = f"{RELEASE_PREFIX}-fork-"  # temporary, but no round may remove it
-RELEASES_KEPT: Final = 3
+RELEASES_KEPT: Final = 3  # of those whose apply may yet follow
+UNAPPLIED_RELEASE_AGE_S: Final = 600.0
 ABANDONED_FORK_AGE_S: Final = 86_400.0
 _PLAIN_REVERT_HINT: Final = (
     "nothing was changed; revert without --with-data, or restore a backup: "
@@ -63,14 +64,18 @@ def get_undo_snapshot_id(snapshot: Snapshot, project: str) -> str:
 
 
 def list_obsolete(stored: PoolVolume, needed_id: str) -> tuple[str, ...]:
-    """Return a volume's old release snapshots, and those that interrupted forks have left."""
+    """Return the release snapshots that no revert can use, and those of interrupted forks."""
     forks = [item for item in stored.snapshots if item.snapshot_id.startswith(FORK_PREFIX)]
     releases = [
         item
         for item in stored.snapshots
         if item.snapshot_id.startswith(f"{RELEASE_PREFIX}-") and item not in forks
     ]
-    old = (*releases[:-RELEASES_KEPT], *(s for s in forks if s.age_s > ABANDONED_FORK_AGE_S))
+    old = (
+        *releases[:-RELEASES_KEPT],
+        *(item for item in releases[-RELEASES_KEPT:] if item.age_s > UNAPPLIED_RELEASE_AGE_S),
+        *(item for item in forks if item.age_s > ABANDONED_FORK_AGE_S),
+    )
     return tuple(item.snapshot_id for item in old if item.snapshot_id != needed_id)
 
 
@@ -96,8 +101,8 @@ def find_release_snapshot(
         if not matches:
             raise FailedPrecondition(
                 f"{volume.display_name} on {view.name_of(node_id)} has no snapshot from before the "
-                "last `dray up`: it has moved, failed over or been restored since, or was not "
-                "replicated then",
+                "last `dray up`: it has moved, failed over or been restored since, its pool "
+                "was full, or it was not replicated then",
                 hint=hint.format(project),
             )
         ages_s.append(matches[0].age_s)
