@@ -2,6 +2,7 @@
 
 It runs as `python -m dray.node.volumes.pool.grower FILE MOUNT_POINT [SIZE_BYTES_MAX]`, and holds
 the lock of a file beside the pool's. It exits when that file is removed or the pool is unmounted.
+It also keeps the order in which a hypervisor freezes the pool and its disk.
 It imports everything at its start, so an upgrade does not affect it. All functions block.
 """
 
@@ -10,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import select
 import shutil
 import sys
 import time
@@ -21,7 +23,7 @@ from dray.errors import DrayError
 from dray.machine.disk_space import free_bytes_min
 from dray.node.guard.process import daemonize
 from dray.node.system.systemd import start_detached
-from dray.node.volumes.pool import btrfs, image
+from dray.node.volumes.pool import btrfs, freeze_order, image
 from dray.utils.polling import poll_blocking
 
 SYSTEMD_SCOPE_DESCRIPTION: Final = "dray: grows the storage pool, even if the node daemon is down"
@@ -79,17 +81,26 @@ def _is_locked(lock: IO[bytes]) -> bool:
 
 
 def main(file: Path, mount_point: Path, size_bytes_max: int | None) -> None:
-    """Daemonize, and keep the pool's headroom."""
+    """Daemonize, and keep the pool's headroom and its place among the mounts."""
     lock = os.open(_get_lock_path(file), os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600)
     fcntl.flock(lock, fcntl.LOCK_EX)
     daemonize()
     with contextlib.suppress(OSError):  # not permitted everywhere; it works without
         os.setpriority(os.PRIO_PROCESS, 0, _NICENESS)
+    mount_changes, has_new_mounts = select.poll(), True
+    mount_changes.register(os.open("/proc/self/mountinfo", os.O_RDONLY), select.POLLPRI)
     while os.fstat(lock).st_nlink and os.path.ismount(mount_point):
+        with contextlib.suppress(OSError):  # the next pass retries
+            if has_new_mounts:
+                freeze_order.keep_pool_last(file, mount_point)
+            has_new_mounts = False
         interval_s = POLL_INTERVAL_MAX_S
         with contextlib.suppress(OSError, DrayError):  # the daemon meets it too, and reports it
             interval_s = grow(file, mount_point, size_bytes_max).free_bytes / WRITE_BYTES_PER_S_MAX
-        time.sleep(min(max(interval_s, POLL_INTERVAL_MIN_S), POLL_INTERVAL_MAX_S))
+        time.sleep(POLL_INTERVAL_MIN_S)
+        remaining_s = max(min(interval_s, POLL_INTERVAL_MAX_S) - POLL_INTERVAL_MIN_S, 0.0)
+        has_new_mounts |= bool(mount_changes.poll(remaining_s * 1000))
+    freeze_order.remove_extra_mount(mount_point)  # an earlier release would not
 
 
 # ---- growth --------------------------------------------------------------------------------------

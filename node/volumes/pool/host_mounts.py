@@ -69,12 +69,12 @@ def mount_volume(source: str, path: str) -> None:
             with FileTree(source) as tree, contextlib.suppress(FileExistsError):
                 inner = tree.resolve_safe_path(os.path.relpath(disk, path), make_parents=True)
                 (os.mkdir if os.path.isdir(disk) else os.mknod)(inner)
-        _bind(stack.enter_context(open_real_path(source)), path, is_recursive=False)
+        bind(stack.enter_context(open_real_path(source)), path, is_recursive=False)
         try:
             for disk, covered in disks.items():
-                _bind(covered, disk, is_recursive=True)
+                bind(covered, disk, is_recursive=True)
         except OSError:
-            _unmount(path)
+            unmount(path)
             raise
 
 
@@ -91,7 +91,7 @@ def unmount_volume(name: str, path: str) -> None:
             f"another file system is mounted in {path}, at {disks[0]}",
             hint="unmount it, or mount it outside of that directory",
         )
-    _unmount(path)
+    unmount(path)
 
 
 def isolate_engine_mounts(names: Collection[str]) -> None:
@@ -106,7 +106,8 @@ def isolate_engine_mounts(names: Collection[str]) -> None:
                 _mount("none", mount.path, _MS_REC | _MS_SLAVE)
 
 
-def _bind(source: str, path: str, *, is_recursive: bool) -> None:
+def bind(source: str, path: str, *, is_recursive: bool) -> None:
+    """Mount a file or directory at a real path too."""
     with open_real_path(path) as target:
         _mount(source, target, _MS_BIND | (_MS_REC if is_recursive else 0))
     # As a peer of its source, it would lose its disks when the engine unmounts the volume.
@@ -121,7 +122,7 @@ def _mount(source: str, target: str, flags: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def _unmount(path: str) -> None:
+def unmount(path: str) -> None:
     """Unmount at once: a shell in the directory must not prevent a failover."""
     # The path itself would fail the check if the mounted file has been replaced in its volume.
     with open_real_path(os.path.dirname(path)) as parent:

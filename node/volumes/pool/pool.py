@@ -24,7 +24,7 @@ from typing import Final
 from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
-from dray.node.volumes.pool import btrfs, grower, image
+from dray.node.volumes.pool import btrfs, freeze_order, grower, image
 from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_helper
 
 POOL_DIRECTORY: Final = "pool"  # in the data directory
@@ -191,6 +191,7 @@ class Pool:
             self._is_open = False
             self._was_opened.clear()
             await call(grower.stop, self._image)
+            await call(freeze_order.remove_extra_mount, self.directory / "mount")
             await call(image.unmount, self.directory / "mount")
 
     async def ensure_space(self, data_bytes: int = 0, *, reserve_share: float = 1.0) -> int:

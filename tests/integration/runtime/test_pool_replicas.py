@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import subprocess
 from functools import partial
@@ -20,12 +21,14 @@ from dray.errors import (
 )
 from dray.node.runtime.core.volumes import build_volume_request
 from dray.node.runtime.interface import VolumeRequest
+from dray.node.volumes.capture.mounts import is_within, read_mounts
 from dray.node.volumes.pool import blocking, grower
 from dray.node.volumes.pool.conversion import Conversions
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.snapshots import SnapshotRecord
 from tests.integration.runtime.pool_node import DB, LOG, MIB, Node, a_volume, find_device, open_node
+from tests.lab.wait import until_in_thread
 from tests.support.builders import CLUSTER_ID
 
 SECOND = a_volume(lineage="second")
@@ -227,6 +230,26 @@ async def test_the_pool_grows_without_the_daemon(tmp_path: Path) -> None:
         status = await asyncio.to_thread(image.stat)
         assert status.st_blocks * 512 >= status.st_size > 1280 * MIB, "it has no holes"
     assert not await asyncio.to_thread(grower.is_running, image)
+
+
+async def test_the_pool_is_frozen_before_every_mount_of_its_disk(tmp_path: Path) -> None:
+    """A guest agent starts with the newest mount. The extra one does not outlive its process."""
+
+    def is_pool_last() -> bool:
+        mounts = [mount for mount in read_mounts() if is_within(mount.path, str(tmp_path))]
+        return mounts[-1].device == mounts[0].device
+
+    async with contextlib.AsyncExitStack() as stack:
+        node = await stack.enter_async_context(open_node(tmp_path))
+        await node.create()
+        image = node.pool.directory / "pool.img"
+        assert await asyncio.to_thread(grower.start, image, node.pool.root, 512 * MIB)
+        for name in ("first", "second"):
+            await run("mount", "--mkdir", "--bind", tmp_path / name, tmp_path / name)
+            stack.push_async_callback(run, "umount", tmp_path / name)
+            await until_in_thread(is_pool_last)
+        await asyncio.to_thread(grower.stop, image)
+        assert not await asyncio.to_thread(os.path.ismount, node.pool.directory / "frozen-first")
 
 
 async def test_uncommitted_btrfs_writes_reduce_the_reported_free_space(tmp_path: Path) -> None:
