@@ -145,8 +145,9 @@ def _describe_host_paths(changed: Sequence[DataProtection]) -> Iterator[str]:
     if live := [names[data] for data in affected if data.is_host_path_live]:
         yield (
             f"Server paths: {', '.join(live)}. Each stays current while its data is on that "
-            "node: dray mounts the volume there, and keeps the old files as PATH.dray-old-DATE. "
-            "After a move or a failover the path is retired, so jobs on that server must follow."
+            "node: dray mounts the volume there, and keeps the old files beside the checkout, in "
+            "NAME.dray-old-DATE. After a move or a failover the path is retired, so jobs on that "
+            "server must follow."
         )
     if copied := [names[data] for data in affected if not data.is_host_path_live]:
         yield (

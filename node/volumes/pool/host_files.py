@@ -19,8 +19,14 @@ from typing import Final
 from dray.data.catalogue import FILE_HEAD_BYTES, is_data_file
 from dray.errors import ResourceExhausted
 from dray.machine.disk_space import free_bytes_min
+from dray.node.volumes.capture.mounts import is_within
 from dray.node.volumes.pool.btrfs import sync_directory
-from dray.node.volumes.pool.host_mounts import is_mount_point, list_disks_below, open_real_path
+from dray.node.volumes.pool.host_mounts import (
+    is_mount_point,
+    is_same_mount,
+    list_disks_below,
+    open_real_path,
+)
 from dray.node.volumes.pool.host_records import HostPathRecord
 
 RETIRED_NOTE: Final = "DRAY-RETIRED.txt"
@@ -109,9 +115,26 @@ def is_open_for_writing(record: HostPathRecord) -> bool:
 
 
 def name_old_files(record: HostPathRecord) -> str:
-    """Return a new path on the same file system for the files that are set aside."""
-    ending = f"{time.strftime('%Y%m%d', time.gmtime())}-{secrets.token_hex(3)}"
-    return _locate_beside(record, f"{_OLD_INFIX}{ending}")
+    """Return a path for the files that are set aside, in a new directory on the same mount.
+
+    That lies beside the checkout if possible, since its ignore rules do not know the new name.
+    """
+    ending = f"{_OLD_INFIX}{time.strftime('%Y%m%d', time.gmtime())}-{secrets.token_hex(3)}"
+    checkout, name = _find_checkout(record), os.path.basename(record.real_path)
+    holder = os.path.dirname(record.real_path) if record.is_file else record.real_path
+    if is_same_mount(os.path.dirname(checkout), holder):
+        return f"{checkout}{ending}/{name}"
+    return f"{_locate_beside(record, ending)}/{name}"
+
+
+def _find_checkout(record: HostPathRecord) -> str:
+    """Return the outermost repository or project directory around a path; else the path itself."""
+    candidates = [path for path in Path(record.real_path).parents if os.path.lexists(path / ".git")]
+    parts, parents = Path(record.key).parts, Path(record.path).parents
+    if ".." not in parts and 0 < len(parts) <= len(parents):
+        candidates.append(parents[len(parts) - 1].resolve())
+    around = (path for path in candidates if path.name and is_within(record.real_path, str(path)))
+    return min(map(str, around), key=len, default=record.real_path)
 
 
 def set_aside(record: HostPathRecord, old_path: str) -> None:
@@ -119,6 +142,7 @@ def set_aside(record: HostPathRecord, old_path: str) -> None:
 
     A directory itself stays, so that no shell that is in it goes on working with the old files.
     """
+    _create_old_directory(record, os.path.dirname(old_path))
     with _open_entry(old_path) as old_entry:
         if record.is_file:
             with _open_entry(record.real_path) as entry:
@@ -134,6 +158,16 @@ def set_aside(record: HostPathRecord, old_path: str) -> None:
             ):
                 os.rename(source, target)
         _copy_metadata(directory, old)
+
+
+def _create_old_directory(record: HostPathRecord, path: str) -> None:
+    """Create a directory that git ignores, for the owner of the files' parent alone."""
+    with _open_entry(path) as entry:
+        os.mkdir(entry, 0o700)
+    _write_note(f"{path}/.gitignore", b"*\n")
+    with open_real_path(os.path.dirname(record.real_path)) as parent, open_real_path(path) as new:
+        owner = os.stat(parent)
+        os.chown(new, owner.st_uid, owner.st_gid)
 
 
 def create_placeholder(record: HostPathRecord) -> None:

@@ -45,6 +45,13 @@ def is_mount_point(path: str) -> bool:
         return False
 
 
+def is_same_mount(one: str, other: str) -> bool:
+    """Return whether a file can be renamed from one existing path to the other."""
+    # The subvolumes of a btrfs share a mount, but each has its own device number.
+    is_same_device = os.lstat(one).st_dev == os.lstat(other).st_dev
+    return is_same_device and _read_mount_id(one) == _read_mount_id(other)
+
+
 def list_disks_below(directory: str) -> list[str]:
     """Return the outermost mount points below a directory."""
     prefix = f"{os.path.realpath(directory)}/"

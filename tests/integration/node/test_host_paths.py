@@ -102,7 +102,7 @@ class Server:
 
     def read_old(self) -> list[dict[str, str]]:
         """Return the files that were set aside."""
-        return [read(path) for path in self.path.parent.glob("data.dray-old-*")]
+        return [read(path) for path in self.root.glob("srv.dray-old-*/data")]
 
 
 @pytest.fixture
@@ -128,9 +128,9 @@ def test_the_path_follows_the_data_through_a_restore_and_a_reboot(server):
         server.restart()
     assert (read(server.path), server.is_live()) == ({"file": "restored"}, True)
     assert {"early": ""} in server.read_old()
-    assert "data.dray-old-" in server.find_problem()
+    assert "srv.dray-old-" in server.find_problem()
     run(server.paths.retire(NAME))
-    assert all(text in server.find_problem() for text in ("data.dray-old-", RETIRED_NOTE))
+    assert all(text in server.find_problem() for text in ("srv.dray-old-", RETIRED_NOTE))
 
 
 def test_a_retired_path_stays_so_until_the_data_returns(server):
@@ -171,7 +171,33 @@ def test_removing_the_volume_leaves_its_data_at_the_path(server, is_own_disk):
     run(server.runtime.ensure_volume(VolumeRequest(NAME)))
     run(server.replace("unrelated"))
     assert (read(server.path)["file"], os.path.ismount(server.path)) == ("new", is_own_disk)
-    assert sorted(read(server.path.parent).values()) == ["new", "old"]
+    kept = [text for name, text in read(server.root).items() if name.endswith("data/file")]
+    assert sorted(kept) == ["new", "old", "unrelated"]
+
+
+@pytest.mark.parametrize(
+    ("key", "repository", "is_mounted", "pattern"),
+    [
+        ("./data", "elsewhere", False, "srv/shop.dray-old-*"),
+        ("./data", "srv", False, "srv.dray-old-*"),
+        ("../data", "srv/shop", False, "srv/shop.dray-old-*"),
+        ("./data", "srv/shop", True, "srv/shop/data.dray-old-*"),
+    ],
+)
+def test_the_old_files_are_out_of_reach_of_commits(server, key, repository, is_mounted, pattern):
+    """They leave the checkout unless that is a mount point, and stay as private as they were."""
+    server.path = server.root / "srv/shop/data"
+    if is_mounted:
+        mount("-t", "tmpfs", "disk", server.path.parent)
+    server.path.mkdir(parents=True)
+    (server.path / "passport").write_text("private")
+    server.engine.volume_directories[NAME] = str(server.path)
+    subprocess.run(["git", "init", "-q", server.root / repository], check=True)
+    server.convert(key)
+    (old,) = server.root.glob(pattern)
+    assert (read(old / "data"), old.stat().st_mode & 0o777) == ({"passport": "private"}, 0o700)
+    added = subprocess.check_output(["git", "-C", server.root / repository, "add", "-An", "."])
+    assert b"passport" not in added
 
 
 def test_a_disk_below_a_mounted_volume_is_neither_hidden_nor_unmounted(server):
