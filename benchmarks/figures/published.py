@@ -336,7 +336,7 @@ REPLICATION_INTERVAL: Final = Benchmark(
     "figures are medians of three turns, and each turn's rate is divided by that of a neighbouring "
     "turn at 15 s. Other work disturbed this run: single ratios range from 0.47 to 2, so it "
     "cannot resolve a cost of a tenth. "
-    "dray uses 1 s, which loses least. Under this load, rounds back off to about 2 s.",
+    "Under this load, rounds of 1 s back off to about 2 s. dray uses 4 s.",
     tuple(
         Figure(
             f"{text}, every {interval_s} s", unit, pick("4_clients", f"every_{interval_s}s", key)

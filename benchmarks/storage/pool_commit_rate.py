@@ -4,7 +4,7 @@ All servers run on this host with default settings, and take short turns. A pool
 snapshot at the start of each turn and every 15 s. `--profile` adds variants of the pool.
 
 `--curve` instead runs the nodes' own replication to a second pool, with several least intervals
-between two rounds, and compares each with rounds every 15 s. Continuous replication uses 1 s. The
+between two rounds, and compares each with rounds every 15 s. Continuous replication uses 4 s. The
 holder's pool is in memory, because it stands for another node's disk, but it shares these cores.
 
 The rates need idle cores: btrfs and the loop device pass each commit through kernel threads.

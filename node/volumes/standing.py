@@ -45,11 +45,7 @@ from dray.names import NodeId
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.transfer.channel import Channel
 from dray.node.transfer.transport import Transport
-from dray.node.volumes.pacing import (
-    CHANGE_POLL_INTERVAL_S,
-    ROUND_INTERVAL_MIN_S,
-    choose_round_interval_s,
-)
+from dray.node.volumes.pacing import CHANGE_POLL_INTERVAL_S, choose_round_interval_s
 from dray.utils.backoff import Backoff
 
 TAKEOVER_INTERVALS: Final = 1.5  # after the leader's last snapshot; the rest of two is for sending
@@ -128,6 +124,7 @@ class _Sender:
     Attributes:
         began_s: When its last round began.
         due_at_s: When it next looks for changes.
+        rounds_in_a_row: Those since it last found no changes.
         requests: Counts how often a database has asked for its changes to be sent.
         served_request: The last of these that needs no further wait.
         confirmed_request: The last of these whose changes the holder has stored.
@@ -138,12 +135,18 @@ class _Sender:
 
     began_s: float = -math.inf
     due_at_s: float = 0.0
+    rounds_in_a_row: int = 0
     requests: ChangeSignal = field(default_factory=ChangeSignal)
     served_request: int = 0
     confirmed_request: int = 0
     flushed_id: str = ""
     failures: int = 0
     logged_error: str = ""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether it keeps sending, and so takes a share of the node's rounds."""
+        return self.rounds_in_a_row > 1 and not self.failures
 
 
 class StandingRounds:
@@ -317,10 +320,13 @@ class StandingRounds:
             async with asyncio.timeout(None) as self._interruptions[grant]:
                 if is_overdue or needs_proof or await self._has_unsent_changes(grant, sender):
                     sender.began_s = now_s
+                    sender.rounds_in_a_row += 1
                     sender.due_at_s = now_s + await self._send_round(grant)
                     sender.failures, sender.logged_error = 0, ""
                     if is_requested:  # the database's next round is likely to ask again
                         sender.due_at_s += CHANGE_POLL_INTERVAL_S / 2
+                else:
+                    sender.rounds_in_a_row = 0
             sender.confirmed_request = request
             if is_overdue:
                 self._log.debug("replicated without the leader", node=grant.transfer.target_name)
@@ -345,7 +351,7 @@ class StandingRounds:
 
     def _note_failure(self, grant: StandingGrant, sender: _Sender, error: DrayError) -> None:
         sender.failures += 1
-        delay_s = Backoff(ROUND_INTERVAL_MIN_S, grant.interval_s).step_s(sender.failures)
+        delay_s = Backoff(CHANGE_POLL_INTERVAL_S, grant.interval_s).step_s(sender.failures)
         sender.due_at_s = self._clock.monotonic_s() + delay_s
         if sender.failures >= FAILURES_UNTIL_LOGGED and str(error) != sender.logged_error:
             sender.logged_error = str(error)
@@ -438,7 +444,12 @@ class StandingRounds:
         for last in filter(None, map(self._leader_rounds.get, _list_keys(grant))):
             last.snapshot_id, last.is_sent = snapshot_id, True
         own_s = self._clock.monotonic_s() - began_s - files_s
-        return choose_round_interval_s(max(own_s, files_s), taken.paused_s, grant.interval_s)
+        neighbour_count = sum(
+            other != grant and other.is_continuous and sender.is_busy
+            for other, sender in self._senders.items()
+        )
+        round_s = max(own_s, files_s)
+        return choose_round_interval_s(round_s, taken.paused_s, neighbour_count, grant.interval_s)
 
     # ---- the holder
 

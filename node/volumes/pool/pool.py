@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import resource
 import secrets
 import weakref
 from collections import Counter
@@ -315,7 +316,9 @@ class Pool:
                 )
             await call(os.truncate, partial, size_bytes)
             # A second copy of the metadata in the same file would slow down every commit.
-            async with run_helper("mkfs.btrfs", "-q", "-K", "-m", "single", str(partial)):
+            # Each commit rewrites whole nodes of its trees, so they are as small as possible.
+            layout = ("-m", "single", "--nodesize", str(resource.getpagesize()))
+            async with run_helper("mkfs.btrfs", "-q", "-K", *layout, str(partial)):
                 pass
             await call(image.allocate, partial, 0, size_bytes)
             await call(image.mount, partial, self.root)

@@ -94,7 +94,10 @@ class Snapshots:
         self, staging: Path, name: str, snapshot_id: str, record: SnapshotRecord
     ) -> None:
         """Turn a staging directory whose subvolume is on the disk into a snapshot."""
-        await call(write_file, staging / SNAPSHOT_RECORD, json.dumps(asdict(record)).encode())
+        await call(_write_record, staging, record, flushes=True)
+        await self._rename(staging, name, snapshot_id)
+
+    async def _rename(self, staging: Path, name: str, snapshot_id: str) -> None:
         async with self._pool.get_volume_lock(f"snapshots/{name}"):
             await call(_rename_durably, staging, self.get_directory(name) / snapshot_id)
 
@@ -168,8 +171,9 @@ class Snapshots:
             except ResourceExhausted:
                 if not await self._frees_space(staging / SUBVOLUME, name, records):
                     raise
+            await call(_write_record, staging, record, flushes=False)
             await call(btrfs.sync, staging)
-            await self.publish(staging, name, snapshot_id, record)
+            await self._rename(staging, name, snapshot_id)
 
     async def _frees_space(
         self, received: Path, name: str, records: Mapping[str, SnapshotRecord]
@@ -246,6 +250,15 @@ def _read_records(directory: Path) -> dict[str, SnapshotRecord]:
                     **json.loads((path / SNAPSHOT_RECORD).read_bytes())
                 )
     return records
+
+
+def _write_record(staging: Path, record: SnapshotRecord, *, flushes: bool) -> None:
+    """Write in place, since nothing reads it yet. On btrfs, a flush also stores a file's name."""
+    with (staging / SNAPSHOT_RECORD).open("xb") as file:
+        file.write(json.dumps(asdict(record)).encode())
+        file.flush()
+        if flushes:
+            os.fsync(file.fileno())
 
 
 def _rename_durably(staging: Path, path: Path) -> None:

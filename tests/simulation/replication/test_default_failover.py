@@ -45,7 +45,7 @@ async def lose_power_with_the_leader(world: World) -> None:
     await asyncio.sleep(3.0)
     for _ in range(100):
         await asyncio.sleep(0.3)
-        assert world.loop.time() - max(item.writes[-1][1] for item in snapshots.values()) < 3.0
+        assert world.loop.time() - max(item.writes[-1][1] for item in snapshots.values()) < 5.0
     assert world.checker.pins["shop_data"] is stored, "rounds write nothing to the store"
     home.power_off()
     cut_unix_s = UNIX_AT_START_S + world.loop.time()
@@ -55,7 +55,7 @@ async def lose_power_with_the_leader(world: World) -> None:
     await faults.wait_for_takeover(world, 26.0)
     assert [(x.node_name, x.kept_volume) for x in get_state(world).lost_writes] == [("n1", "")]
     (loss,) = get_state(world).lost_writes
-    assert cut_unix_s - 3.0 < loss.since_unix_s < cut_unix_s
+    assert cut_unix_s - 5.0 < loss.since_unix_s < cut_unix_s
     assert cut_unix_s <= loss.unreachable_unix_s < cut_unix_s + 1.5
     home.power_on()
     await world.settle()

@@ -107,7 +107,7 @@ def test_the_files_are_never_older_than_the_database(monkeypatch, route, fails):
             assert "waits for shop/uploads" in world.checker.pins[DATABASE].replication.problem
         await watch_order(holder, 60.0)
         lag_s = world.loop.time() - find_last_write_s(holder, DATABASE)
-        assert lag_s < (17.0 if route == "relayed" else 3.0)
+        assert lag_s < (17.0 if route == "relayed" else 5.0)
 
     assert run_story(1, story, AppliedWorld).checker.violations == []
 
