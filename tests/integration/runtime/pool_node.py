@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import subprocess
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -36,6 +37,19 @@ def a_volume(key: str = "db", lineage: str = "first", project: str = "shop") -> 
 
 
 DB = a_volume()
+
+
+def list_ids(report) -> list[str]:
+    """Return the snapshots of a report's only volume."""
+    (volume,) = report.volumes
+    return [snapshot.snapshot_id for snapshot in volume.snapshots]
+
+
+async def run(*command: object, check: bool = True) -> str:
+    """Run a program, and return its output."""
+    arguments = list(map(str, command))
+    done = await asyncio.to_thread(subprocess.run, arguments, capture_output=True, check=check)
+    return done.stdout.decode()
 
 
 def mount_of(volume: ReplicaVolume = DB, target: str = "/data") -> Mount:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import subprocess
 from functools import partial
 from pathlib import Path
 from unittest.mock import AsyncMock
@@ -27,24 +26,21 @@ from dray.node.volumes.pool.conversion import Conversions
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.snapshots import SnapshotRecord
-from tests.integration.runtime.pool_node import DB, LOG, MIB, Node, a_volume, find_device, open_node
+from tests.integration.runtime.pool_node import (
+    DB,
+    LOG,
+    MIB,
+    Node,
+    a_volume,
+    find_device,
+    list_ids,
+    open_node,
+    run,
+)
 from tests.lab.wait import until_in_thread
 from tests.support.builders import CLUSTER_ID
 
 SECOND = a_volume(lineage="second")
-
-
-def list_ids(report) -> list[str]:
-    """Return the snapshots of a report's only volume."""
-    (volume,) = report.volumes
-    return [snapshot.snapshot_id for snapshot in volume.snapshots]
-
-
-async def run(*command: object, check: bool = True) -> str:
-    """Run a program, and return its output."""
-    arguments = list(map(str, command))
-    done = await asyncio.to_thread(subprocess.run, arguments, capture_output=True, check=check)
-    return done.stdout.decode()
 
 
 @pytest.mark.parametrize("flush", ["fsync", "fdatasync", None])

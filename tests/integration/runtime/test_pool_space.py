@@ -12,8 +12,7 @@ from dray.errors import ResourceExhausted
 from dray.node.volumes.pool import btrfs, extents
 from dray.node.volumes.pool.reclaim import PARENT_GRACE_S, Reclaimer
 from dray.node.volumes.pool.snapshots import Snapshots
-from tests.integration.runtime.pool_node import MIB, a_volume, open_node
-from tests.integration.runtime.test_pool_replicas import list_ids, run
+from tests.integration.runtime.pool_node import MIB, a_volume, list_ids, open_node, run
 from tests.lab.wait import until_in_thread
 
 
