@@ -215,6 +215,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
 
     def act(args: argparse.Namespace, context: Context) -> ExitCode:
 
+        from dray.cli.workflows.diagnostics.changed_files import list_drain_warnings
         from dray.cli.workflows.wait.drained import DrainProblems, predict_drain_problems
         from dray.model import Availability
 
@@ -223,6 +224,9 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
             is_drained = wanted is Availability.DRAIN
             predict = partial(predict_drain_problems, node=node)
             problems = context.call(predict) if is_drained else DrainProblems()
+            if is_drained:
+                for warning in context.call(partial(list_drain_warnings, node=node)):
+                    context.warn(f"warning: {warning}")
             warnings = _update_node(context, node, availability=wanted)
             if any(ANONYMOUS_VOLUME in warning for warning in warnings):  # printed already
                 problems = problems._replace(data_left_behind_warning="")

@@ -450,6 +450,7 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.base.connection import open_client, print_warnings
     from dray.cli.core.storage_pruning import find_companion_volumes, volume_display_name
     from dray.cli.terminal.transfer_progress import TransferDisplay
+    from dray.cli.workflows.diagnostics.changed_files import list_volume_warnings
     from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
     from dray.cli.workflows.storage.external_volumes import find_unowned
     from dray.cli.workflows.storage.inventory import fetch_inventory
@@ -468,6 +469,9 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
             raise UsageError(f"{args.volume} belongs to no project: copy it by `dray volume cp`")
         on_source = (await fetch_inventory(client, [source.node])).storage_by_node.values()
         left = [other for storage in on_source for other in find_companion_volumes(volume, storage)]
+        if source.node != args.target:
+            for warning in await list_volume_warnings(client, [(volume.project, volume.name)]):
+                context.warn(f"warning: {warning}")
         replies = client.transfer_volume(
             volume.project, volume.name, args.target, source_node=source.node
         )

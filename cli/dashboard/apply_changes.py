@@ -37,6 +37,7 @@ from dray.cli.dashboard.core.changes import (
     stop_confirmation,
 )
 from dray.cli.dashboard.core.usage import service_key
+from dray.cli.workflows.diagnostics.changed_files import list_drain_warnings
 from dray.cli.workflows.services.remove import remove_services
 from dray.cli.workflows.services.selection import find_dependencies, list_stopped_replicas
 from dray.cli.workflows.storage.cleanup import execute_prune_plans, fetch_needed_images
@@ -85,6 +86,7 @@ async def preview_change(
                 actions += (await client.update_node(node, _DRY_RUN, availability=wanted)).actions
                 if wanted is Availability.DRAIN:
                     staying += await predict_drain_problems(client, node)
+                    staying += await list_drain_warnings(client, node)
             return availability_confirmation(change, actions, [text for text in staying if text])
         case StopService(service):
             return stop_confirmation(change, await _stop(service, client, _DRY_RUN), services)

@@ -29,12 +29,14 @@ class ProtectionView:
     Attributes:
         projects: Those that were asked for; empty: all.
         sizes_bytes: The measured volumes, by node and Docker's name.
+        discarded_files: The warnings about files in the containers that conversions replace.
     """
 
     reply: GetProtectionResponse
     projects: Sequence[str]
     sizes_bytes: Mapping[tuple[str, str], int]
     change: ProtectionChange | None = None
+    discarded_files: Sequence[str] = ()
 
     def table(self) -> Table:
         """Return one row per volume or host directory."""
@@ -86,6 +88,7 @@ class ProtectionView:
             )
         else:
             yield "Pauses: no container is stopped now."
+        yield from (f"Files: {warning}" for warning in self.discarded_files)
         needs = []
         if converted := [data for data in changed if data.needs_conversion]:
             needs.append(f"{self._format_size(converted)} on the volumes' nodes during the copy")

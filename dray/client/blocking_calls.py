@@ -80,6 +80,8 @@ class BlockingCalls(BlockingCore):
     move_volume = wrap_call(Client.move_volume)
     pause_sync = wrap_call(Client.pause_sync)
     plan_rebalance = wrap_call(Client.plan_rebalance)
+    preview_drain_files = wrap_call(Client.preview_drain_files)
+    preview_volume_files = wrap_call(Client.preview_volume_files)
     promote_replica = wrap_stream(Client.promote_replica)
     promote_service = wrap_call(Client.promote_service)
     read_compose_file = wrap_call(Client.read_compose_file)

@@ -16,8 +16,10 @@ from dray import views
 from dray.api.v1 import backup_pb2, cluster_pb2, directories_pb2, spec_pb2
 from dray.client.streams import StreamCalls
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
+from dray.cluster.changed_files import PREVIEW_TIMEOUT_S
 from dray.convert import from_proto, to_proto
 from dray.errors import DrayError, ErrorCode
+from dray.model import SlotKey
 
 if TYPE_CHECKING:
     from dray.model import ServerDirectory, VolumeSpec
@@ -237,6 +239,24 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         request = cluster_pb2.InspectDataRequest(nodes=nodes)
         request.query.names.extend(names)
         return await self._call(request, views.InspectDataResponse)
+
+    async def preview_volume_files(
+        self, project: str, volumes: Sequence[str]
+    ) -> views.PreviewVolumeFilesResponse:
+        """List the files in containers that a move or a conversion of volumes would discard."""
+        request = cluster_pb2.PreviewVolumeFilesRequest(project=project, volumes=volumes)
+        return await self._call(
+            request, views.PreviewVolumeFilesResponse, extra_s=PREVIEW_TIMEOUT_S
+        )
+
+    async def preview_drain_files(
+        self, node: str, slots: Sequence[SlotKey] = ()
+    ) -> views.PreviewDrainFilesResponse:
+        """List the files that a node's containers, or those of some slots, lose when they move."""
+        request = cluster_pb2.PreviewDrainFilesRequest(node=node)
+        for slot in slots:
+            request.slots.add(project=slot.project, service=slot.service, slot=slot.slot)
+        return await self._call(request, views.PreviewDrainFilesResponse, extra_s=PREVIEW_TIMEOUT_S)
 
     async def locate_directories(
         self,

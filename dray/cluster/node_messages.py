@@ -39,6 +39,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, TaskId
+from dray.views.changed_files import ChangedFiles
 from dray.views.directories import DirectoryCommand, HostPathReport
 from dray.views.entry import EntryConfig, EntryReport, FloatingAddress, FloatingReport
 from dray.views.images import ImageFetch, ImageIdentity, ImageLookup, ImageQuery
@@ -516,11 +517,14 @@ class TaskLayer:
         task_id: The task.
         databases: Its databases, at most 5.
         problem: Why the layer could not be read; empty: it was.
+        changed_files: The response to `list_files_of`. None: that was not set, or the node is of an
+            older release.
     """
 
     task_id: TaskId
     databases: tuple[LayerDatabase, ...] = ()
     problem: str = ""
+    changed_files: ChangedFiles | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -566,9 +570,12 @@ class LayerQuery:
 
     Attributes:
         task_id: The task.
+        list_files_of: List changed files instead of databases: of the task or, if the node does not
+            know that, of the container that it keeps for this slot. None: look for databases.
     """
 
     task_id: TaskId
+    list_files_of: SlotKey | None = None
 
 
 @dataclass(frozen=True, slots=True)

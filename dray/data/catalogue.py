@@ -237,6 +237,9 @@ _MISLEADING_PATH: Final = re.compile(
 )
 _MISLEADING_PARENTS: Final = ("/tmp", "/var/cache")  # noqa: S108  (paths in containers)
 _CACHE_FILE: Final = re.compile(r"(?i)(?:^|[._-])cache(?:[._-]|$)")
+_DISPOSABLE_FILE: Final = re.compile(
+    r".*\.(?:cache|lock|log(?:\.\d+)?(?:\.gz)?|pid|pyc|swp|tmp)|\.\w+_history|\.wget-hsts"
+)
 
 
 def is_log_directory(path: str) -> bool:
@@ -270,3 +273,8 @@ def is_cache_file(name: str, *, is_persistent: bool) -> bool:
         is_persistent: The container asks Redis to keep its data. Redis also writes a dump unasked.
     """
     return bool(_CACHE_FILE.search(name)) or (name == "dump.rdb" and not is_persistent)
+
+
+def is_disposable_file(name: str) -> bool:
+    """Return whether a file in any directory is named like a log, a cache or a temporary file."""
+    return bool(_DISPOSABLE_FILE.fullmatch(name))

@@ -45,6 +45,10 @@ from .backups import SavedBackup as SavedBackup
 from .backups import SetBackupTargetResponse as SetBackupTargetResponse
 from .backups import TransferProgress as TransferProgress
 from .backups import VerifyBackupResponse as VerifyBackupResponse
+from .changed_files import ChangedFiles as ChangedFiles
+from .changed_files import PreviewDrainFilesResponse as PreviewDrainFilesResponse
+from .changed_files import PreviewVolumeFilesResponse as PreviewVolumeFilesResponse
+from .changed_files import ReplicaFiles as ReplicaFiles
 from .compose import ApplyComposeResponse as ApplyComposeResponse
 from .compose import ProjectFile as ProjectFile
 from .deploy_keys import CreateDeployKeyResponse as CreateDeployKeyResponse

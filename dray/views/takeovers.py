@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from dray.model import Mount, PublishedPort
 from dray.model.values import StringMap
 from dray.names import NodeId
+from dray.views.changed_files import ChangedFiles
 from dray.views.directories import DirectoryClaim
 from dray.views.header import NO_HEADER, ResponseHeader
 
@@ -94,6 +95,8 @@ class ComposeSetup:
         unmounted_databases: The paths of the databases that it has written outside its mounts, at
             most 10.
         inspection_error: Why it is unknown whether it has such databases; empty: it is known.
+        changed_files: What it has changed outside its mounts. None: the node is of an older
+            release.
     """
 
     image: str = ""
@@ -110,6 +113,7 @@ class ComposeSetup:
     is_image_lost: bool = False
     unmounted_databases: tuple[str, ...] = ()
     inspection_error: str = ""
+    changed_files: ChangedFiles | None = None
 
 
 @dataclass(frozen=True, slots=True)

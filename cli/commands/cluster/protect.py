@@ -128,6 +128,7 @@ async def _fetch_view(
     client: Client, projects: list[str], change: ProtectionChange | None
 ) -> ProtectionView:
     from dray.cli.views.data_protection import ProtectionView
+    from dray.cli.workflows.diagnostics.changed_files import list_volume_warnings
     from dray.cli.workflows.storage.inventory import fetch_inventory
 
     reply = await client.get_protection(projects, change=change)
@@ -146,7 +147,10 @@ async def _fetch_view(
         }
         wanted = {(data.node, data.name) for data in reply.data if data.node in nodes}
         sizes_bytes |= await _measure_directories(client, wanted - sizes_bytes.keys())
-    return ProtectionView(reply, tuple(projects), sizes_bytes, change)
+    # Each conversion creates the Docker volume anew, which no container may have meanwhile.
+    converted = [(data.project, data.name) for data in reply.data if data.needs_conversion]
+    discarded = await list_volume_warnings(client, converted if change else ())
+    return ProtectionView(reply, tuple(projects), sizes_bytes, change, discarded)
 
 
 async def _measure_directories(

@@ -80,12 +80,15 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _show_plan(args: argparse.Namespace, context: Context, goal: RebalanceGoal) -> ExitCode:
     from dray.cli.views.changes import PlanView
+    from dray.cli.workflows.diagnostics.changed_files import list_rebalance_warnings
 
     reply = context.call(lambda client: client.plan_rebalance(goal, args.moves))
     context.print_result(PlanView(reply.moves))
     if context.is_table:
         freed = ", ".join(reply.freed_nodes)
         print(f"{len(reply.moves)} moves" + (f"; empties {freed}" if freed else ""))
+    for warning in context.call(lambda client: list_rebalance_warnings(client, reply.moves)):
+        context.warn(f"warning: {warning}")
     return ExitCode.CONVERGED
 
 
@@ -93,9 +96,13 @@ async def _start_rebalancing(
     args: argparse.Namespace, context: Context, goal: RebalanceGoal
 ) -> ExitCode:
     from dray.cli.base.connection import open_client
+    from dray.cli.workflows.diagnostics.changed_files import list_rebalance_warnings
     from dray.cli.workflows.wait.rebalanced import wait_for_rebalancing
 
     async with open_client(context) as client:
+        plan = await client.plan_rebalance(goal, args.moves)
+        for warning in await list_rebalance_warnings(client, plan.moves):
+            context.warn(f"warning: {warning}")
         reply = await client.update_rebalancing(start=goal, moves_max=args.moves)
         assert reply.run_id is not None, "asked to begin"
         if args.detach:

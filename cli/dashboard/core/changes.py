@@ -367,7 +367,7 @@ def availability_confirmation(
     """Return the confirmation for draining, pausing or activating nodes.
 
     Args:
-        stays: Of a drain: which tasks could not move, a sentence a node.
+        stays: Of a drain: which tasks could not move, and what the others would lose.
     """
     verb, meaning = _VERB_AND_EFFECT_BY_AVAILABILITY[change.availability]
     names = _names_or_count(change.nodes, "node")

@@ -16,6 +16,7 @@ from typing import Final
 
 from dray.cli.base.connection import open_client
 from dray.cli.base.context import Context
+from dray.cli.workflows.diagnostics.changed_files import list_drain_warnings
 from dray.cli.workflows.nodes.deregistration import RegisteredNode
 from dray.cli.workflows.remote.core.facts import find_removal_problem, parse_fact_lines
 from dray.cli.workflows.remote.core.firewall import list_peer_rules
@@ -89,6 +90,8 @@ async def _remove_node(
         if left_behind := problems.data_left_behind_warning:
             hint = f"if that data may be lost, run `dray node drain {name}` first"
             raise FailedPrecondition(f"node {name}: {left_behind}", hint=hint)
+        for warning in await list_drain_warnings(client, node_id):
+            report(f"warning: {warning}")
         await registration.drain()
     elif args.force:
         report(

@@ -13,6 +13,7 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.terminal.transfer_progress import TransferDisplay
 from dray.cli.views.volume_replicas import format_loss
+from dray.cli.workflows.diagnostics.changed_files import list_volume_warnings
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
 from dray.cli.workflows.storage.inventory import fetch_replicated_volumes
 from dray.cli.workflows.wait.converged import wait_and_report_outcome
@@ -41,6 +42,9 @@ async def move_replicated_volume(
     client: Client, context: Context, volume: ReplicatedVolume, node: str
 ) -> ExitCode:
     """Move a volume while its services run; they stop for the last changes only."""
+    if volume.node != node:
+        for warning in await list_volume_warnings(client, [(volume.project, volume.volume)]):
+            context.warn(f"warning: {warning}")
     result = await _promote(client, context, volume, node, Write(), is_recovery=False)
     for name in result.volumes:
         print(f"{name} is on {result.node} now", file=context.out)

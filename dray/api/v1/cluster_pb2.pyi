@@ -7485,6 +7485,170 @@ class InspectDataResponse(_message.Message):
 Global___InspectDataResponse: _TypeAlias = InspectDataResponse  # noqa: Y015
 
 @_typing.final
+class ReplicaFiles(_message.Message):
+    """python module: dray.views.changed_files
+
+    What the container of a replica has changed outside its mounts.
+    python: required=slot,files
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SLOT_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def slot(self) -> _state_pb2.SlotKey:
+        """The replica, which may be stopped."""
+
+    @_builtins.property
+    def files(self) -> _types_pb2.ChangedFiles:
+        """Its files."""
+
+    def __init__(
+        self,
+        *,
+        slot: _state_pb2.SlotKey | None = ...,
+        files: _types_pb2.ChangedFiles | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["files", b"files", "slot", b"slot"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["files", b"files", "slot", b"slot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplicaFiles: _TypeAlias = ReplicaFiles  # noqa: Y015
+
+@_typing.final
+class PreviewVolumeFilesRequest(_message.Message):
+    """Asks what the containers that use some volumes have changed outside their mounts."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Their keys in the file or their Docker names; at most 1,000. The volumes that are replicated
+        together with one of them count too.
+        """
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "volumes", b"volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PreviewVolumeFilesRequest: _TypeAlias = PreviewVolumeFilesRequest  # noqa: Y015
+
+@_typing.final
+class PreviewVolumeFilesResponse(_message.Message):
+    """The files that a move or a conversion of volumes would discard."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaFiles]:
+        """The replicas that have such files, or may have; at most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        replicas: _abc.Iterable[Global___ReplicaFiles] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "replicas", b"replicas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PreviewVolumeFilesResponse: _TypeAlias = PreviewVolumeFilesResponse  # noqa: Y015
+
+@_typing.final
+class PreviewDrainFilesRequest(_message.Message):
+    """Asks what the containers of a node have changed outside their mounts."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    SLOTS_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """The node, by name or id."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def slots(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.SlotKey]:
+        """Only those of these replicas, which a rebalancing moves; empty: of all."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        node: _builtins.str = ...,
+        slots: _abc.Iterable[_state_pb2.SlotKey] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node", "slots", b"slots"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PreviewDrainFilesRequest: _TypeAlias = PreviewDrainFilesRequest  # noqa: Y015
+
+@_typing.final
+class PreviewDrainFilesResponse(_message.Message):
+    """The files that a drain would discard."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaFiles]:
+        """The replicas that have such files, or may have."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        replicas: _abc.Iterable[Global___ReplicaFiles] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "replicas", b"replicas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PreviewDrainFilesResponse: _TypeAlias = PreviewDrainFilesResponse  # noqa: Y015
+
+@_typing.final
 class LocateDirectoriesRequest(_message.Message):
     """python module: dray.views.directories
 

@@ -520,6 +520,16 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataResponse.FromString,
                 _registered_method=True)
+        self.PreviewVolumeFiles = channel.unary_unary(
+                '/dray.api.v1.ClusterService/PreviewVolumeFiles',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PreviewVolumeFilesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PreviewVolumeFilesResponse.FromString,
+                _registered_method=True)
+        self.PreviewDrainFiles = channel.unary_unary(
+                '/dray.api.v1.ClusterService/PreviewDrainFiles',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PreviewDrainFilesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PreviewDrainFilesResponse.FromString,
+                _registered_method=True)
         self.LocateDirectories = channel.unary_unary(
                 '/dray.api.v1.ClusterService/LocateDirectories',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.LocateDirectoriesRequest.SerializeToString,
@@ -1421,6 +1431,20 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PreviewVolumeFiles(self, request, context):
+        """Lists the files in containers that a move or a conversion of volumes would discard.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PreviewDrainFiles(self, request, context):
+        """Lists the files in containers that a drain would discard.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def LocateDirectories(self, request, context):
         """Lists the volumes of a project's local directories, and gives new ones the data that nodes have.
         """
@@ -2195,6 +2219,16 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.InspectData,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataResponse.SerializeToString,
+            ),
+            'PreviewVolumeFiles': grpc.unary_unary_rpc_method_handler(
+                    servicer.PreviewVolumeFiles,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PreviewVolumeFilesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PreviewVolumeFilesResponse.SerializeToString,
+            ),
+            'PreviewDrainFiles': grpc.unary_unary_rpc_method_handler(
+                    servicer.PreviewDrainFiles,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PreviewDrainFilesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PreviewDrainFilesResponse.SerializeToString,
             ),
             'LocateDirectories': grpc.unary_unary_rpc_method_handler(
                     servicer.LocateDirectories,
@@ -5022,6 +5056,60 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/InspectData',
             dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PreviewVolumeFiles(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/PreviewVolumeFiles',
+            dray_dot_api_dot_v1_dot_cluster__pb2.PreviewVolumeFilesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.PreviewVolumeFilesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PreviewDrainFiles(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/PreviewDrainFiles',
+            dray_dot_api_dot_v1_dot_cluster__pb2.PreviewDrainFilesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.PreviewDrainFilesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -265,6 +265,10 @@ class ClusterServiceStub:
     """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
     InspectData: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.InspectDataRequest, _cluster_pb2.InspectDataResponse]
     """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
+    PreviewVolumeFiles: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PreviewVolumeFilesRequest, _cluster_pb2.PreviewVolumeFilesResponse]
+    """Lists the files in containers that a move or a conversion of volumes would discard."""
+    PreviewDrainFiles: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PreviewDrainFilesRequest, _cluster_pb2.PreviewDrainFilesResponse]
+    """Lists the files in containers that a drain would discard."""
     LocateDirectories: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.LocateDirectoriesRequest, _cluster_pb2.LocateDirectoriesResponse]
     """Lists the volumes of a project's local directories, and gives new ones the data that nodes have."""
     SendDirectory: _grpc.StreamUnaryMultiCallable[_cluster_pb2.SendDirectoryRequest, _cluster_pb2.SendDirectoryResponse]
@@ -569,6 +573,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
     InspectData: _aio.UnaryUnaryMultiCallable[_cluster_pb2.InspectDataRequest, _cluster_pb2.InspectDataResponse]  # type: ignore[assignment]
     """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
+    PreviewVolumeFiles: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PreviewVolumeFilesRequest, _cluster_pb2.PreviewVolumeFilesResponse]  # type: ignore[assignment]
+    """Lists the files in containers that a move or a conversion of volumes would discard."""
+    PreviewDrainFiles: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PreviewDrainFilesRequest, _cluster_pb2.PreviewDrainFilesResponse]  # type: ignore[assignment]
+    """Lists the files in containers that a drain would discard."""
     LocateDirectories: _aio.UnaryUnaryMultiCallable[_cluster_pb2.LocateDirectoriesRequest, _cluster_pb2.LocateDirectoriesResponse]  # type: ignore[assignment]
     """Lists the volumes of a project's local directories, and gives new ones the data that nodes have."""
     SendDirectory: _aio.StreamUnaryMultiCallable[_cluster_pb2.SendDirectoryRequest, _cluster_pb2.SendDirectoryResponse]  # type: ignore[assignment]
@@ -1452,6 +1460,22 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.InspectDataResponse, _abc.Awaitable[_cluster_pb2.InspectDataResponse]]:
         """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
+
+    @_abc_1.abstractmethod
+    def PreviewVolumeFiles(
+        self,
+        request: _cluster_pb2.PreviewVolumeFilesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.PreviewVolumeFilesResponse, _abc.Awaitable[_cluster_pb2.PreviewVolumeFilesResponse]]:
+        """Lists the files in containers that a move or a conversion of volumes would discard."""
+
+    @_abc_1.abstractmethod
+    def PreviewDrainFiles(
+        self,
+        request: _cluster_pb2.PreviewDrainFilesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.PreviewDrainFilesResponse, _abc.Awaitable[_cluster_pb2.PreviewDrainFilesResponse]]:
+        """Lists the files in containers that a drain would discard."""
 
     @_abc_1.abstractmethod
     def LocateDirectories(

@@ -1139,6 +1139,7 @@ class TaskLayer(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     DATABASES_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    CHANGED_FILES_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task."""
     problem: _builtins.str
@@ -1147,16 +1148,21 @@ class TaskLayer(_message.Message):
     def databases(self) -> _containers.RepeatedCompositeFieldContainer[Global___LayerDatabase]:
         """Its databases, at most 5."""
 
+    @_builtins.property
+    def changed_files(self) -> _types_pb2.ChangedFiles:
+        """The response to `list_files_of`. Absent: that was not set, or the node is of an older release."""
+
     def __init__(
         self,
         *,
         task_id: _builtins.bytes = ...,
         databases: _abc.Iterable[Global___LayerDatabase] | None = ...,
         problem: _builtins.str = ...,
+        changed_files: _types_pb2.ChangedFiles | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["changed_files", b"changed_files"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["databases", b"databases", "problem", b"problem", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_files", b"changed_files", "databases", b"databases", "problem", b"problem", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1195,16 +1201,24 @@ class LayerQuery(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     TASK_ID_FIELD_NUMBER: _builtins.int
+    LIST_FILES_OF_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task."""
+    @_builtins.property
+    def list_files_of(self) -> _state_pb2.SlotKey:
+        """List changed files instead of databases: of the task or, if the node does not know that, of the
+        container that it keeps for this slot. Absent: look for databases.
+        """
+
     def __init__(
         self,
         *,
         task_id: _builtins.bytes = ...,
+        list_files_of: _state_pb2.SlotKey | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["list_files_of", b"list_files_of"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["list_files_of", b"list_files_of", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -311,6 +311,7 @@ class ComposeSetup(_message.Message):
     IS_IMAGE_LOST_FIELD_NUMBER: _builtins.int
     UNMOUNTED_DATABASES_FIELD_NUMBER: _builtins.int
     INSPECTION_ERROR_FIELD_NUMBER: _builtins.int
+    CHANGED_FILES_FIELD_NUMBER: _builtins.int
     image: _builtins.str
     """The image as the file named it."""
     image_id: _builtins.str
@@ -361,6 +362,10 @@ class ComposeSetup(_message.Message):
     def unmounted_databases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The paths of the databases that it has written outside its mounts, at most 10."""
 
+    @_builtins.property
+    def changed_files(self) -> _types_pb2.ChangedFiles:
+        """What it has changed outside its mounts. Absent: the node is of an older release."""
+
     def __init__(
         self,
         *,
@@ -378,10 +383,11 @@ class ComposeSetup(_message.Message):
         is_image_lost: _builtins.bool = ...,
         unmounted_databases: _abc.Iterable[_builtins.str] | None = ...,
         inspection_error: _builtins.str = ...,
+        changed_files: _types_pb2.ChangedFiles | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["image_process", b"image_process", "process", b"process"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["changed_files", b"changed_files", "image_process", b"image_process", "process", b"process"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_digest", b"content_digest", "file_digests", b"file_digests", "hostname", b"hostname", "image", b"image", "image_id", b"image_id", "image_process", b"image_process", "image_volumes", b"image_volumes", "inspection_error", b"inspection_error", "is_image_lost", b"is_image_lost", "mounts", b"mounts", "neighbours", b"neighbours", "process", b"process", "registry_digest", b"registry_digest", "unmounted_databases", b"unmounted_databases"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_files", b"changed_files", "content_digest", b"content_digest", "file_digests", b"file_digests", "hostname", b"hostname", "image", b"image", "image_id", b"image_id", "image_process", b"image_process", "image_volumes", b"image_volumes", "inspection_error", b"inspection_error", "is_image_lost", b"is_image_lost", "mounts", b"mounts", "neighbours", b"neighbours", "process", b"process", "registry_digest", b"registry_digest", "unmounted_databases", b"unmounted_databases"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

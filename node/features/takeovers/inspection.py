@@ -23,7 +23,7 @@ from dray.node.runtime.docker.core.compose import (
     parse_container,
     parse_container_setup,
 )
-from dray.node.volumes.inventory.layers import find_layer_databases
+from dray.node.volumes.inventory.layers import find_layer_databases, list_changed_files
 from dray.views import ComposeContainer, ComposeSetup
 
 CONTAINERS_MAX: Final = 500
@@ -63,6 +63,7 @@ async def inspect_containers(
         containers.append(replace(parse_container(details), listening_ports=ports, setup=setup))
     searches = asyncio.Semaphore(_CONCURRENT_SEARCHES_MAX)
     containers = await asyncio.gather(*(_add_databases(node, c, searches) for c in containers))
+    containers = await asyncio.gather(*(_add_changed_files(node, c, searches) for c in containers))
     return await asyncio.gather(*(_confirm_digest(node, container) for container in containers))
 
 
@@ -102,6 +103,14 @@ async def _add_databases(
     except TimeoutError:
         setup = replace(container.setup, inspection_error="its files could not be read in time")
     return replace(container, setup=setup)
+
+
+async def _add_changed_files(
+    node: Node, container: ComposeContainer, searches: asyncio.Semaphore
+) -> ComposeContainer:
+    assert container.setup is not None
+    files = await list_changed_files(node.runtime, container.container_id, searches)
+    return replace(container, setup=replace(container.setup, changed_files=files))
 
 
 async def _confirm_digest(node: Node, container: ComposeContainer) -> ComposeContainer:

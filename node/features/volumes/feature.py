@@ -15,7 +15,7 @@ from typing import IO, Final
 
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory, TunnelConnection, TunnelData
-from dray.cluster.node_messages import LayerQuery
+from dray.cluster.node_messages import LayerQuery, TaskLayer
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport, ReplicaSession
 from dray.convert import from_proto
 from dray.daemon.failures import log_failure
@@ -39,6 +39,7 @@ from dray.node.volumes.inventory.layer_watcher import LayerWatcher
 from dray.node.volumes.pool.reclaim import Reclaimer
 from dray.node.volumes.standing import SnapshotStream, StandingRounds
 from dray.views import CopyOptions, DataQuery, VolumeTarget
+from dray.views.changed_files import ChangedFiles
 
 CHUNK_BYTES: Final = 65_536
 MEMORY_BYTES_MAX: Final = 1_048_576  # smaller uploads never touch the disk
@@ -133,7 +134,15 @@ def _list_running_containers(node: Node) -> dict[TaskId, str]:
 
 
 async def _serve_layer(layers: LayerWatcher, node: Node, relay: Relay, query: LayerQuery) -> None:
-    await relay.send(await layers.inspect(query.task_id))
+    if query.list_files_of is None:
+        await relay.send(await layers.inspect(query.task_id))
+        return
+    of_slot = (s for s in node.agent.list_slot_tasks(query.list_files_of) if s.container_id)
+    state = node.agent.tasks.states.get(query.task_id) or next(of_slot, None)
+    files = ChangedFiles()
+    if state is not None and state.container_id:
+        files = await layers.list_files(state.container_id)
+    await relay.send(TaskLayer(query.task_id, changed_files=files))
 
 
 async def _serve_copy_from(node: Node, relay: Relay, options: CopyOptions) -> None:

@@ -19,7 +19,8 @@ from dray.names import TaskId
 from dray.node.runtime.interface import Runtime
 from dray.node.runtime.setups import ContainerSetup
 from dray.node.system.signals import ChangeSignal
-from dray.node.volumes.inventory.layers import LayerScan, scan_layer
+from dray.node.volumes.inventory.layers import LayerScan, list_changed_files, scan_layer
+from dray.views.changed_files import ChangedFiles
 
 POLL_INTERVAL_S: Final = 15.0
 _BUSY_SHARE_MAX: Final = 0.000_2  # of one core, for all containers together
@@ -88,6 +89,10 @@ class LayerWatcher:
         self._publish()
         return container.finding
 
+    async def list_files(self, container_id: str) -> ChangedFiles:
+        """Return what a container has changed outside its mounts."""
+        return await list_changed_files(self._runtime, container_id, self._scans)
+
     def _track(self, task_id: TaskId, container_id: str) -> _Container:
         if container_id not in self._containers:
             self._containers[container_id] = _Container(
@@ -108,7 +113,9 @@ class LayerWatcher:
     async def _scan(self, container_id: str, container: _Container) -> None:
         async with container.lock, self._scans:
             try:
-                container.setup = container.setup or await self._runtime.read_setup(container_id)
+                # Without `layers`, they are found by the pid, which changes with each start.
+                if container.setup is None or not container.setup.layers:
+                    container.setup = await self._runtime.read_setup(container_id)
                 setup = container.setup
                 container.scan = await scan_layer(self._runtime, setup) if setup else LayerScan()
             except DrayError as error:  # the databases of the last scan are still reported

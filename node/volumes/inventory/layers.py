@@ -1,4 +1,4 @@
-"""Finds the databases in a container's writable layer, which is deleted with the container.
+"""Finds the databases and changed files in a container's writable layer, which ends with it.
 
 With overlayfs, which both `overlay2` and containerd's image store use, the layer is a directory
 that holds only what the container has changed. Otherwise the engine lists the changes, which is
@@ -16,12 +16,14 @@ import re
 import stat
 import tarfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from dray.clock import SystemClock
+from dray.cluster.changed_files import PREVIEW_TIMEOUT_S, summarize_paths
 from dray.cluster.node_messages import LayerDatabase
 from dray.data.catalogue import (
     FILE_HEAD_BYTES,
@@ -30,17 +32,21 @@ from dray.data.catalogue import (
     identify_file_name,
     is_cache_file,
     is_data_directory,
+    is_disposable_file,
     is_disposable_path,
     may_have_data_below,
 )
 from dray.data.databases import asks_for_persistence
-from dray.errors import DeadlineExceeded, NotFound, ResourceExhausted, Unavailable
+from dray.errors import DeadlineExceeded, DrayError, NotFound, ResourceExhausted, Unavailable
 from dray.model import ContainerSpec
 from dray.node.runtime.interface import Runtime
 from dray.node.runtime.setups import ContainerSetup
+from dray.views.changed_files import ChangedFiles
 
 SCAN_TIMEOUT_S: Final = 20.0
+LIST_TIMEOUT_S: Final = 0.8 * PREVIEW_TIMEOUT_S
 DATABASES_MAX: Final = 5  # of one container
+CHANGED_FILES_MAX: Final = 50_000  # of one container; their paths are in memory
 DEPTH_MAX: Final = 64
 _PATH_LENGTH_MAX: Final = 256  # characters of a reported path
 _WATCHED_PATHS_MAX: Final = 2_000  # of one container; a larger layer is read again in full
@@ -50,6 +56,13 @@ _OVERLAY_ROOT: Final = re.compile(
     r"^(?:\S+ ){4}/ .* - overlay \S+ \S*?lowerdir=([^,\s]+),upperdir=(/[^,\s]+)", re.MULTILINE
 )
 _TOO_SLOW: Final = f"its files could not be read within {SCAN_TIMEOUT_S:.0f} s"
+# The engine creates these as mount points, and does not list them among the mounts.
+_ENGINE_FILES: Final = frozenset(
+    {
+        "/.dockerenv", "/etc/hostname", "/etc/hosts", "/etc/mtab", "/etc/resolv.conf",
+        "/sbin/docker-init", "/usr/sbin/docker-init",
+    }
+)  # fmt: skip
 
 
 @dataclass(slots=True)
@@ -103,8 +116,37 @@ async def scan_layer(runtime: Runtime, setup: ContainerSetup, proc: str = "/proc
         raise Unavailable(f"the Docker Engine has sent an invalid archive: {error}") from error
 
 
+async def list_changed_files(
+    runtime: Runtime, container_id: str, scans: asyncio.Semaphore, proc: str = "/proc"
+) -> ChangedFiles:
+    """Return what a container, running or not, has changed outside its mounts.
+
+    After a failure or `LIST_TIMEOUT_S`, the result has the files found so far, and the reason.
+
+    Args:
+        scans: Limits the concurrent scans; the wait for it counts towards the timeout.
+    """
+    found, problem = list[str](), ""
+    deadline_s = time.monotonic() + LIST_TIMEOUT_S
+    try:
+        async with asyncio.timeout(LIST_TIMEOUT_S), scans:
+            setup = await runtime.read_setup(container_id)
+            if setup and not await asyncio.to_thread(_list_overlay, setup, proc, deadline_s, found):
+                changed = await runtime.list_changed_paths(container_id)
+                found = await asyncio.to_thread(_select_files, _Rules(setup.spec), changed)
+    except DrayError as error:
+        problem = error.message[:200]
+    except TimeoutError:
+        problem = f"its files could not be read within {LIST_TIMEOUT_S:.0f} s"
+    except OSError as error:
+        problem = f"its files cannot be read: {error.strerror}"
+    files = found.copy()  # after a timeout, the thread may still add one
+    paths = await asyncio.to_thread(summarize_paths, files)
+    return ChangedFiles(tuple(map(_make_printable, paths)), len(files), problem)
+
+
 class _Rules:
-    """Decides which paths of one container can be a database."""
+    """Decides which paths of one container can be data."""
 
     def __init__(self, spec: ContainerSpec) -> None:
         self._mounted = {posixpath.normpath(mount.target) for mount in spec.mounts}
@@ -120,10 +162,18 @@ class _Rules:
         is_cache = is_cache_file(posixpath.basename(path), is_persistent=self._is_persistent)
         return not (is_journal or is_cache or path in self._mounted)
 
+    def lists(self, path: str) -> bool:
+        """Return whether a changed file is named, given that its directory is not disposable."""
+        is_mount_point = path in self._mounted or path in _ENGINE_FILES
+        return not (is_mount_point or is_disposable_file(posixpath.basename(path)))
+
 
 def _describe(path: str, engine: str, *, is_file: bool = False) -> LayerDatabase:
-    printable = "".join(char if char.isprintable() else "?" for char in path[:_PATH_LENGTH_MAX])
-    return LayerDatabase(printable, engine, is_file)
+    return LayerDatabase(_make_printable(path), engine, is_file)
+
+
+def _make_printable(path: str) -> str:
+    return "".join(char if char.isprintable() else "?" for char in path[:_PATH_LENGTH_MAX])
 
 
 # ---- overlayfs -----------------------------------------------------------------------------------
@@ -132,10 +182,10 @@ def _describe(path: str, engine: str, *, is_file: bool = False) -> LayerDatabase
 def _scan_overlay(setup: ContainerSetup, proc: str) -> LayerScan | None:
     """Return what the layer's directory holds; None: the node cannot see such a directory."""
     before_s = time.thread_time()
-    layers = setup.layers or _read_mounted_layers(setup, proc)
-    if not layers or not os.path.isdir(layers[0]):
+    if not (layers := _find_layers(setup, proc)):
         return None
-    walk = _Walk(_Rules(setup.spec), layers[0], layers[1:])
+    # Before the caller's timeout, so that the databases found until then are reported.
+    walk = _Walk(_Rules(setup.spec), layers, time.monotonic() + 0.9 * SCAN_TIMEOUT_S)
     started_ns = SystemClock().unix_s() * 1e9  # by the clock that dates files
     try:
         with _open(layers[0], os.O_DIRECTORY) as root:
@@ -150,6 +200,19 @@ def _scan_overlay(setup: ContainerSetup, proc: str) -> LayerScan | None:
     walk.scan.databases.sort(key=lambda database: database.path)
     walk.scan.cost_s = time.thread_time() - before_s
     return walk.scan
+
+
+def _list_overlay(setup: ContainerSetup, proc: str, deadline_s: float, found: list[str]) -> bool:
+    """Add the changed files to `found`; return whether the node can see the layer's directory."""
+    if layers := _find_layers(setup, proc):
+        with _open(layers[0], os.O_DIRECTORY) as root:
+            _Walk(_Rules(setup.spec), layers, deadline_s).list_files(root, "/", found)
+    return bool(layers)
+
+
+def _find_layers(setup: ContainerSetup, proc: str) -> tuple[str, ...]:
+    layers = setup.layers or _read_mounted_layers(setup, proc)
+    return layers if layers and os.path.isdir(layers[0]) else ()
 
 
 def _read_mounted_layers(setup: ContainerSetup, proc: str) -> tuple[str, ...]:
@@ -179,16 +242,13 @@ def _open(path: str, flags: int, directory: int | None = None) -> Iterator[int]:
 class _Walk:
     """One search of an overlay's upper directory; paths are those in the container."""
 
-    def __init__(self, rules: _Rules, upper: str, lowers: tuple[str, ...]) -> None:
+    def __init__(self, rules: _Rules, layers: tuple[str, ...], deadline_s: float) -> None:
         self.scan = LayerScan()
-        self._rules, self._upper, self._lowers = rules, upper, lowers
-        # Before the caller's timeout, so that the databases found until then are reported.
-        self._deadline_s = time.monotonic() + 0.9 * SCAN_TIMEOUT_S
+        self._rules, self._upper, self._lowers = rules, layers[0], layers[1:]
+        self._deadline_s = deadline_s
 
     def search(self, descriptor: int, directory: str) -> None:
         """Add the databases in and below an open directory."""
-        if directory.count("/") > DEPTH_MAX:
-            raise ResourceExhausted(f"its directories are more than {DEPTH_MAX} levels deep")
         self._watch(directory, os.fstat(descriptor))
         found, is_disposable = self.scan.databases, is_disposable_path(directory)
         earlier_count, subdirectories = len(found), []
@@ -204,12 +264,38 @@ class _Walk:
                         found[earlier_count:] = [database]
                         return
                     found.append(database)
-        for name in subdirectories:
+        self._descend(descriptor, directory, subdirectories, self.search)
+
+    def list_files(self, descriptor: int, directory: str, found: list[str]) -> None:
+        """Add the files and links in and below an open directory that differ from the image's."""
+        is_disposable, subdirectories = is_disposable_path(directory), []
+        for entry in self._list(descriptor):
+            path = posixpath.join(directory, entry.name)
+            if entry.is_dir(follow_symlinks=False):
+                subdirectories += [entry.name] if self._rules.enters(path) else []
+                continue
+            # Overlayfs marks a deleted file with a device.
+            is_file = entry.is_file(follow_symlinks=False) or entry.is_symlink()
+            if is_disposable or not is_file or not self._rules.lists(path):
+                continue
+            if len(found) >= CHANGED_FILES_MAX:
+                raise ResourceExhausted(f"only the first {CHANGED_FILES_MAX} are read")
+            with contextlib.suppress(FileNotFoundError):
+                if self._is_written(path, entry.stat(follow_symlinks=False)):
+                    found.append(path)
+        self._descend(descriptor, directory, subdirectories, partial(self.list_files, found=found))
+
+    def _descend(
+        self, descriptor: int, directory: str, names: list[str], visit: Callable[[int, str], None]
+    ) -> None:
+        if names and directory.count("/") >= DEPTH_MAX:
+            raise ResourceExhausted(f"its directories are more than {DEPTH_MAX} levels deep")
+        for name in names:
             with (
                 contextlib.suppress(FileNotFoundError, NotADirectoryError),
                 _open(name, os.O_DIRECTORY | os.O_NOFOLLOW, descriptor) as inner,
             ):
-                self.search(inner, posixpath.join(directory, name))
+                visit(inner, posixpath.join(directory, name))
 
     def _list(self, descriptor: int) -> Iterator[os.DirEntry[str]]:
         with os.scandir(descriptor) as entries:
@@ -302,6 +388,21 @@ def _sort_changes(rules: _Rules, changed: tuple[str, ...]) -> tuple[list[LayerDa
         elif is_counted and path not in parents:
             files.append(path)
     return found, sorted(files, key=lambda path: "db" not in path and "sqlite" not in path)
+
+
+def _select_files(rules: _Rules, changed: tuple[str, ...]) -> list[str]:
+    """Return the changed paths to name; the engine does not tell files from empty directories."""
+    parents, searched = {posixpath.dirname(path) for path in changed}, {"/"}
+    files = []
+    for path in sorted(set(changed) - {"/"}):  # a directory comes before its entries
+        directory = posixpath.dirname(path)
+        if directory not in searched:
+            continue
+        if path in parents:
+            searched |= {path} if rules.enters(path) else set()
+        elif rules.lists(path) and not (is_disposable_path(directory) or is_disposable_path(path)):
+            files.append(path)
+    return files
 
 
 async def _fetch_head(runtime: Runtime, container_id: str, path: str) -> bytes:

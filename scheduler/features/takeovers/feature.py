@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from dray.api.v1 import cluster_pb2, directories_pb2
+from dray.cluster.changed_files import describe_discarded_files
 from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.convert.wire import HOST_FILE_BYTES_MAX
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest, NotFound
@@ -155,6 +156,7 @@ class TakeoverHandlers(Handlers):
             if kept := [f"{slot} ({name})" for slot, name in takeover.hostnames]:
                 slots = join_truncated(kept, _SHOWN_MAX)
                 warnings.append(f"note: these replicas keep their host names: {slots}")
+            warnings += describe_discarded_files(plan.changed_files.items())
             if reason := find_closing_reason(result.state.snapshot, takeover):
                 warnings.append(f"`--undo` will not be possible: {reason}")
             result = replace(result, warnings=tuple(warnings))

@@ -20,6 +20,7 @@ from dray.scheduler.features.volumes.core.inventory.unused_copies import list_un
 from dray.scheduler.features.volumes.core.lost_writes import list_loss_symptoms
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
+from dray.scheduler.features.volumes.handlers.changed_files import ChangedFileHandlers
 from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.features.volumes.handlers.moves import MoveHandlers, ReplicationHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
@@ -60,6 +61,7 @@ VOLUMES: Final = Feature(
     handlers=(
         StorageHandlers,
         InventoryHandlers,
+        ChangedFileHandlers,
         MoveHandlers,
         ReplicationHandlers,
         SnapshotHandlers,

@@ -19,13 +19,22 @@ def list_replaced_tasks(
     snapshot: Snapshot, keys: Iterable[VolumeKey]
 ) -> Iterator[tuple[NodeId, TaskAssignment]]:
     """Yield the tasks that stop with some volumes, unless their containers' files may be lost."""
+    for node_id, task in list_paused_tasks(snapshot, keys):
+        if needs_layer(snapshot, task.slot.service_key):
+            yield node_id, task
+
+
+def list_paused_tasks(
+    snapshot: Snapshot, keys: Iterable[VolumeKey]
+) -> Iterator[tuple[NodeId, TaskAssignment]]:
+    """Yield the tasks that stop with some volumes."""
     users = [item for key in keys for item in list_tasks(snapshot, key)]
     user_ids = {task.task_id for _, task in users}
     sidecars = list_sidecars(snapshot, {task.slot.service_key for _, task in users})
     for node_id in sorted({node_id for node_id, _ in users}):
         for task in snapshot.assignments[node_id].tasks:
             is_replaced = task.task_id in user_ids or task.slot.service_key in sidecars
-            if is_replaced and not task.stop and needs_layer(snapshot, task.slot.service_key):
+            if is_replaced and not task.stop:
                 yield node_id, task
 
 

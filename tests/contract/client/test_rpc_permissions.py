@@ -63,7 +63,8 @@ TABLE = {
     "RunSync RemoveSync Exec ForwardPort CopyToTask CopyFromTask LoadImage FetchImage "
     "InspectImages MoveVolume RecoverVolume CopyVolume ListBackups BackUpVolume RestoreVolume "
     "VerifyBackup": WRITERS,
-    "LocateDirectories SendDirectory UpdateDirectory": WRITERS,
+    "LocateDirectories SendDirectory UpdateDirectory PreviewVolumeFiles": WRITERS,
+    "PreviewDrainFiles": OPERATORS,
     "TransferVolume CancelVolumeOperation DismissLostWrites "
     "PromoteReplica ForkVolume SnapshotProject RevertProjectData": WRITERS,
     "SetSync": "admin deployer tenant",

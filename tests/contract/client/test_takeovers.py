@@ -41,6 +41,7 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.scheduler.store.interface import Put
 from dray.views import (
+    ChangedFiles,
     ComposeAction,
     ComposeContainer,
     ComposeProcess,
@@ -72,7 +73,7 @@ DB, WEB = a_task(1, a_slot(1, "db")), a_task(2, a_slot(1, "web"))
 
 def a_container(service, image, *mounts, **changes):
     """Return a container that serves."""
-    setup = ComposeSetup(image, f"sha256:{'a' * 64}", mounts=mounts)
+    setup = ComposeSetup(image, f"sha256:{'a' * 64}", mounts=mounts, changed_files=ChangedFiles())
     container = ComposeContainer(service, f"shop-{service}-1", service, 1, True, True, setup=setup)
     return replace(container, **{"restart_policy": "always", **changes})
 
@@ -462,3 +463,17 @@ async def test_an_outdated_step_does_not_overwrite_an_undo():
         await rig.change(phase=TakeoverPhase.RETURNING)
         await loop.TakeoverLoop(rig.made.first.app, FENCE)._store(stopping, starting)
         assert rig.snapshot.takeovers["shop"].phase is TakeoverPhase.RETURNING
+
+
+async def test_the_plan_names_the_files_that_stay_in_composes_containers():
+    """A node that sends no list is of an older release, and has not said "none"."""
+    async with two_nodes() as rig:
+        db, web = rig.containers
+        setup = replace(web.setup, changed_files=ChangedFiles(("/app/.key",), 1))
+        rig.containers = (
+            replace(db, setup=replace(db.setup, changed_files=None)),
+            replace(web, setup=setup),
+        )
+        warnings = "\n".join((await rig.start(write=Write(dry_run=True))).header.warnings)
+        assert "shop-web-1 discards 1 changed file outside the mounts: /app/.key" in warnings
+        assert "it is unknown whether replacing shop-db-1 discards files" in warnings

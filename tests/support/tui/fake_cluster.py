@@ -38,6 +38,7 @@ from dray.views import (
     Backup,
     BackupTarget,
     BackupTargetSpec,
+    ChangedFiles,
     ChangeKind,
     CheckPermissionsResponse,
     DiffRevisionsResponse,
@@ -67,12 +68,14 @@ from dray.views import (
     ObjectChange,
     PlannedAction,
     PlannedActionKind,
+    PreviewDrainFilesResponse,
     Problem,
     Project,
     ProjectPermissions,
     PromoteServiceResponse,
     ProtectedVolume,
     RemoveProjectResponse,
+    ReplicaFiles,
     ResponseHeader,
     RestartServicesResponse,
     RevertServiceResponse,
@@ -506,6 +509,11 @@ class FakeClient:
         """Return a node."""
         nodes = (each.node for each in self.objects)
         return GetNodeResponse(HEADER, next(it for it in nodes if it and it.record.name == node))
+
+    async def preview_drain_files(self, node: str) -> PreviewDrainFilesResponse:
+        """Return one changed file."""
+        replica = ReplicaFiles(SlotKey("shop", "web", 1), ChangedFiles(("/app/.key",), 1))
+        return PreviewDrainFilesResponse(HEADER, (replica,))
 
     async def update_node(
         self, node: str, write: Any = None, *, availability: Availability

@@ -16,6 +16,7 @@ from dray.node.runtime.setups import ContainerSetup
 from dray.node.volumes.inventory import layers
 from dray.node.volumes.inventory.layer_watcher import LayerWatcher
 from dray.node.volumes.inventory.layers import find_layer_databases, scan_layer
+from dray.views import ChangedFiles
 from tests.support.builders import task_id
 
 SQLITE = b"SQLite format 3\0orders"
@@ -187,3 +188,46 @@ def test_the_report_follows_the_container_and_survives_a_failed_scan(engine):
     running.clear()
     asyncio.run(watcher.poll())
     assert watcher.report.tasks == ()
+
+
+def list_files(engine):
+    """Return the changed files of the only container."""
+    return asyncio.run(layers.list_changed_files(engine, "c0ffee", asyncio.Semaphore()))
+
+
+@pytest.mark.parametrize("is_overlay", [True, False], ids=["overlay", "other driver"])
+def test_changed_files_are_listed_without_logs_caches_and_mount_points(engine, is_overlay):
+    """A plugin is named by its directory, and Redis's dump counts, since it is written unasked."""
+    kept = ["app/.secret_key", "data/dump.rdb", *(f"www/plugins/Map/{n}.php" for n in range(20))]
+    dropped = ["var/log/a", "tmp/a", "root/.cache/a", "app/a.log.1", "app/a.pid", "etc/hosts"]
+    for path in (*kept, *dropped, "m/a.db", "app/__pycache__/a.pyc", "root/.bash_history"):
+        engine.write(path, b"x")
+    if not is_overlay:
+        engine.hide_layers()
+    expected = ("/app/.secret_key", "/data/dump.rdb", "/www/plugins/Map/")
+    assert list_files(engine) == ChangedFiles(expected, len(kept))
+
+
+def test_a_file_that_was_only_copied_up_is_not_changed_but_a_link_is(engine):
+    """Entry points `chown` whole trees. A link is not followed."""
+    for name in ("same", "edited"):
+        engine.write(name, in_image=True)
+        shutil.copy2(engine.lower / name, engine.upper)
+    engine.write("edited", b"other")
+    (engine.upper / "link\n").symlink_to(engine.lower)
+    os.mkfifo(engine.upper / "pipe")
+    assert list_files(engine) == ChangedFiles(("/edited", "/link?"), 2)
+
+
+def test_an_incomplete_list_of_files_says_so(engine, monkeypatch):
+    """A limit, a failure or a timeout never reads as "no files"."""
+    for name in "abc":
+        engine.write(name)
+    monkeypatch.setattr(layers, "CHANGED_FILES_MAX", 2)
+    files = list_files(engine)
+    assert (files.count, files.problem) == (2, "only the first 2 are read")
+    engine.hide_layers()
+    engine.error = Unavailable("the engine is down")
+    assert list_files(engine) == ChangedFiles(problem="the engine is down")
+    monkeypatch.setattr(layers, "LIST_TIMEOUT_S", 0.0)
+    assert "could not be read within" in list_files(engine).problem

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.anonymous_volumes import AnonymousVolumeKey
+from dray.cluster.changed_files import OLDER_NODE
 from dray.cluster.docker_sockets import reaches_docker
 from dray.images import imported_reference, is_reference, names_registry, sent_reference
 from dray.model import (
@@ -32,6 +33,7 @@ from dray.scheduler.features.takeovers.core.comparison import (
     has_same_image_name,
 )
 from dray.views import ComposeContainer, ComposeSetup, DirectoryClaim, ServiceTakeover
+from dray.views.changed_files import ChangedFiles
 from dray.views.text import join_truncated
 
 _STORED_PORTS_MAX: Final = 64  # of a container
@@ -51,6 +53,7 @@ class TakeoverPlan:
         hostnames: As in `Takeover`.
         obstacles: Why it cannot be done: data would be left behind, or have two writers.
         differences: What else would change; a user may accept these.
+        changed_files: What stays behind in Compose's containers, by their names.
     """
 
     project: ProjectSpec
@@ -61,6 +64,7 @@ class TakeoverPlan:
     hostnames: dict[str, str] = field(default_factory=dict)
     obstacles: list[str] = field(default_factory=list)
     differences: list[str] = field(default_factory=list)
+    changed_files: dict[str, ChangedFiles] = field(default_factory=dict)
 
 
 def plan_takeover(
@@ -258,6 +262,9 @@ class _Planner:
 
     def _keep(self, container: ComposeContainer, service: ServiceSpec | None) -> None:
         self._check_unmounted_databases(container, service)
+        if service is not None and service.mode.kind not in JOB_KINDS:
+            files = _get_setup(container).changed_files
+            self._plan.changed_files[container.name] = files or OLDER_NODE
         stored = replace(container, setup=None, ports=container.ports[:_STORED_PORTS_MAX])
         if service is not None:
             grace_s = service.task.container.stop_grace_s

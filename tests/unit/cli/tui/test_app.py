@@ -97,7 +97,7 @@ async def test_logs_are_read_filtered_and_saved(tmp_path) -> None:
 async def test_drain_shows_a_prompt_or_a_permission_refusal_and_changes_nothing() -> None:
     """The cluster refuses already to say what the change would do."""
     async with shown(PageKind.NODES) as screen:
-        await screen.press("D", "Drain n1", "moves from n1 to n2")
+        await screen.press("D", "Drain n1", "moves from n1 to n2", "/app/.key")
         await screen.press("n", "Nothing was changed")
         screen.client.refusal = PermissionDenied("eve is a viewer and may not do this")
         await screen.press("D", "eve is a viewer")

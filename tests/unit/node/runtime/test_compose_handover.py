@@ -41,6 +41,7 @@ class Server:
         self.images = {"sha256:old": {"Id": "sha256:old"}, "app": {"Id": "sha256:new"}}
         runtime.list_containers = AsyncMock(return_value=[])
         runtime.find_volume = AsyncMock(return_value=None)
+        runtime.list_changed_paths = AsyncMock(return_value=("/app", "/app/.key"))
         self.agent = SimpleNamespace(has_adopted_containers=True, tasks=SimpleNamespace(states={}))
         self.journals = JournalKeeper(runtime, root / "journals", Mock())
         self.clock, self.cluster_id = self, CLUSTER_ID
@@ -241,3 +242,8 @@ def test_a_failed_search_for_databases_is_reported_as_unknown(server, error):
     assert server.read_setup().unmounted_databases == ("/srv/app.db",)
     inspection.find_layer_databases.side_effect = error
     assert server.read_setup().inspection_error
+
+
+def test_a_containers_changed_files_are_reported(server):
+    """The plan of the import names them."""
+    assert server.read_setup().changed_files.paths == ("/app/.key",)

@@ -1,0 +1,62 @@
+"""Shortens and words the lists of files that the replacement of containers discards."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from dray.views.changed_files import ChangedFiles
+from dray.views.text import join_truncated, pluralize
+
+PREVIEW_TIMEOUT_S: Final = 10.0  # for all containers; a drain or a move waits for the list
+PATHS_MAX: Final = 8  # of one container
+OLDER_NODE: Final = ChangedFiles(problem="its node runs an older release")
+_LINES_MAX: Final = 20
+_NAMES_SHOWN_MAX: Final = 5
+
+
+def summarize_paths(files: Sequence[str]) -> list[str]:
+    """Return the most specific `PATHS_MAX` paths that cover some files; directories end in "/".
+
+    If the root directory has more entries than that, the last path is "/".
+    """
+    done, directories = list[str](), [sorted(files)] if files else []
+    while directories:
+        group = directories.pop(0)  # the shallowest first
+        common = posixpath.commonpath((group[0], group[-1])).rstrip("/")
+        children: dict[str, list[str]] = {}
+        for path in group if len(group) > 1 else ():
+            children.setdefault(path[len(common) + 1 :].partition("/")[0], []).append(path)
+        if len(group) == 1:
+            done.append(group[0])
+        elif len(done) + len(directories) + len(children) <= PATHS_MAX:
+            directories += children.values()
+        elif common:
+            done.append(f"{common}/")
+        else:
+            first = list(children.items())[: PATHS_MAX - 1]
+            return [*(g[0] if len(g) == 1 else f"/{name}/" for name, g in first), "/"]
+    return sorted(done)
+
+
+def describe_discarded_files(containers: Iterable[tuple[str, ChangedFiles]]) -> list[str]:
+    """Return what the replacement of these named containers discards; equal ones share a line."""
+    names_by_files: dict[ChangedFiles, list[str]] = {}
+    for name, files in containers:
+        if files.count or files.problem:
+            names_by_files.setdefault(files, []).append(name)
+    lines = [_describe(names, files) for files, names in names_by_files.items()]
+    if others := [name for names in list(names_by_files.values())[_LINES_MAX:] for name in names]:
+        shown = join_truncated(others, _NAMES_SHOWN_MAX)
+        lines[_LINES_MAX:] = [f"replacing {shown} may discard changed files too"]
+    return lines
+
+
+def _describe(names: Sequence[str], files: ChangedFiles) -> str:
+    action = f"replacing {join_truncated(names, _NAMES_SHOWN_MAX)}"
+    if not files.count:
+        return f"it is unknown whether {action} discards files outside the mounts: {files.problem}"
+    count = pluralize(files.count, "changed file")
+    text = f"{action} discards {count} outside the mounts: {', '.join(files.paths)}"
+    return f"{text}; there may be more: {files.problem}" if files.problem else text
