@@ -51,7 +51,7 @@ POSTGRESQL: Final = Store(
     "PostgreSQL",
     ports=(5432,),
     images=("pgvector", "postgis", "postgres", "postgresql", "timescaledb", "timescaledb-ha"),
-    volume_images=("postgis", "postgres"),
+    volume_images=("pgvector", "postgis", "postgres", "timescaledb"),
     standalone_images=("postgres",),
     programs=("patroni", "postgres", "postmaster"),
     directories=(
@@ -67,6 +67,7 @@ POSTGRESQL: Final = Store(
 REDIS: Final = Store(
     "Redis",
     ports=(6379,),
+    # Current images declare no `VOLUME`, so without a mount the dump is in the container.
     images=("redis", "valkey"),
     standalone_images=("redis", "valkey"),
     programs=("redis-server", "valkey-server"),
@@ -85,7 +86,7 @@ STORES: Final = (
         "MySQL",
         ports=(3306,),
         images=("mariadb", "mysql", "percona", "percona-server"),
-        volume_images=("mariadb", "mysql"),
+        volume_images=("mariadb", "mysql", "percona", "percona-server"),
         standalone_images=("mariadb", "mysql"),
         programs=("mariadbd", "mariadbd-safe", "mysqld", "mysqld_safe"),
         directories=("/bitnami/mariadb", "/bitnami/mysql", "/bitnami/mysql/data", "/var/lib/mysql"),
@@ -114,6 +115,7 @@ STORES: Final = (
         "RabbitMQ",
         ports=(5672,),
         images=("rabbitmq",),
+        volume_images=("rabbitmq",),
         programs=("rabbitmq-server",),
         directories=("/var/lib/rabbitmq",),
         entries=("mnesia",),
@@ -129,7 +131,8 @@ STORES: Final = (
     ),
     Store(
         "ClickHouse",
-        images=("clickhouse-server",),
+        images=("clickhouse", "clickhouse-server"),
+        volume_images=("clickhouse", "clickhouse-server"),
         programs=("clickhouse-server",),
         directories=("/var/lib/clickhouse",),
         markers=("format_schemas",),

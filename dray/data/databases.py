@@ -22,6 +22,7 @@ from dray.data.catalogue import (
 )
 from dray.model import ContainerSpec, Mount, MountKind
 
+OPTIONS_VARIABLE: Final = "VALKEY_EXTRA_FLAGS"  # the image appends it to the command
 _IMAGE_SERVER: Final = "database server"
 _DIRECTORY_OPTION: Final = re.compile(
     r"(?:^| )(?:-D ?|(?:--(?:datadir|data-dir|dbpath|dir)|data_directory)[= ])(/[\w./-]+)(?: |$)"
@@ -54,8 +55,9 @@ def is_disposable(container: ContainerSpec, path: str) -> bool:
 
 
 def asks_for_persistence(container: ContainerSpec) -> bool:
-    """Return whether a command tells Redis to keep its data, which is then more than a cache."""
-    words = (*(container.entrypoint or ()), *(container.command or ()))
+    """Return whether options tell Redis to keep its data, which is then more than a cache."""
+    flags = (v.value or "" for v in container.environment if v.name == OPTIONS_VARIABLE)
+    words = (*(container.entrypoint or ()), *(container.command or ()), *flags)
     return bool(_PERSISTENCE_OPTION.search(" ".join(words)))
 
 

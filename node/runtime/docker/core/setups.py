@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from dray.data.databases import OPTIONS_VARIABLE
 from dray.model import ContainerSpec, EnvVar, ImageOptions, Mount, MountKind, VolumeOptions
 from dray.node.runtime.docker.core.answers import EngineJson, parse_rfc3339_ns
 from dray.node.runtime.docker.core.create_request import LABEL_PROJECT, LABEL_SERVICE, LABEL_TASK_ID
@@ -28,7 +29,11 @@ def parse_setup(details: EngineJson) -> ContainerSetup:
         user=config.get("User") or "",
         entrypoint=tuple(config.get("Entrypoint") or ()),
         command=tuple(config.get("Cmd") or ()),
-        environment=tuple(EnvVar(name, value) for name, _, value in variables if name == "PGDATA"),
+        environment=tuple(
+            EnvVar(name, value)
+            for name, _, value in variables
+            if name in ("PGDATA", OPTIONS_VARIABLE)
+        ),
         mounts=tuple(_parse_mounts(details)),
     )
     project, service = _parse_service(labels)

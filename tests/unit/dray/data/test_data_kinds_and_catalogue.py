@@ -4,10 +4,18 @@ import pytest
 
 from dray.data.backups import find_source_problem
 from dray.data.catalogue import NETWORK_FILE_SYSTEMS, STORES, is_directory_marker
-from dray.data.databases import is_disposable
+from dray.data.databases import has_database_files, is_disposable
 from dray.data.kinds import DataKind, classify_mount
 from dray.data.replication import find_replication_obstacle
-from dray.model import ContainerSpec, ImageOptions, LocalDirectory, Mount, MountKind, VolumeSpec
+from dray.model import (
+    ContainerSpec,
+    EnvVar,
+    ImageOptions,
+    LocalDirectory,
+    Mount,
+    MountKind,
+    VolumeSpec,
+)
 from dray.node.volumes.inventory.files import read_contents
 
 
@@ -92,3 +100,36 @@ def test_only_known_caches_logs_and_temporary_paths_are_disposable(command, path
     assert (
         is_disposable(ContainerSpec(ImageOptions(image), command=tuple(options)), path) == expected
     )
+
+
+@pytest.mark.parametrize(
+    ("image", "has_volume"),
+    [
+        ("postgres:18", True),
+        ("postgis/postgis", True),
+        ("pgvector/pgvector:pg17", True),
+        ("timescale/timescaledb", True),
+        ("timescale/timescaledb-ha", False),
+        ("mysql", True),
+        ("mariadb", True),
+        ("percona/percona-server", True),
+        ("mongo", True),
+        ("rabbitmq:4-management", True),
+        ("clickhouse", True),
+        ("clickhouse/clickhouse-server", True),
+        ("elasticsearch:9.2.0", False),
+        ("redis:8", False),
+        ("valkey/valkey", False),
+    ],
+)
+def test_an_image_with_a_volume_has_data_without_a_mount(image, has_volume):
+    """As their Dockerfiles say. Two such containers must not run on one anonymous volume."""
+    assert has_database_files(ContainerSpec(ImageOptions(image))) is has_volume
+
+
+@pytest.mark.parametrize(("flags", "expected"), [("--save 60 1", False), ("--port 1", True)])
+def test_valkey_also_takes_its_options_from_a_variable(flags, expected):
+    """Its entry point appends them to the command."""
+    variables = (EnvVar("VALKEY_EXTRA_FLAGS", flags),)
+    container = ContainerSpec(ImageOptions("valkey/valkey"), environment=variables)
+    assert is_disposable(container, "/data") is expected
