@@ -27,6 +27,7 @@ from dray.client.upgrades import UpgradeCalls
 from dray.client.volumes import VolumeCalls
 from dray.client.web import WebCalls
 from dray.convert import PAGE_ITEMS_MAX, to_proto
+from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR
 from dray.errors import InvalidCompose, ResourceExhausted
 from dray.names import TaskId, id_bytes
 
@@ -566,16 +567,20 @@ class Client(
         write: Write = DEFAULT_WRITE,
         *,
         skip_dependents: bool = False,
+        in_place: bool = False,
     ) -> views.RestartServicesResponse:
         """Replace the tasks of the named services, or of all, without changing their spec.
 
         Args:
             skip_dependents: Leave out the services that depend on them with `restart: true`.
+            in_place: Stop all their containers and start them again, with their files.
         """
-        if skip_dependents:
+        if in_place:
+            await self._require_stop_options(KEPT_CONTAINERS_WIRE_MINOR)
+        elif skip_dependents:
             await self._require_stop_options()
         request = cluster_pb2.RestartServicesRequest(
-            project=project, services=services, skip_dependents=skip_dependents
+            project=project, services=services, skip_dependents=skip_dependents, in_place=in_place
         )
         return await self._call_write(request, write, views.RestartServicesResponse)
 

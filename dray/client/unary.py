@@ -82,10 +82,10 @@ class UnaryCalls(ClientCore):
         request.write.CopyFrom(self._encode_write_options(write))
         return await self._call(request, reply_class, is_write=True, extra_s=extra_s)
 
-    async def _require_stop_options(self) -> None:
+    async def _require_stop_options(self, wire_minor: int = _STOP_OPTIONS_WIRE_MINOR) -> None:
         """Refuse an option that an older scheduler would ignore."""
         info = await self._call(cluster_pb2.GetClusterInfoRequest(), views.GetClusterInfoResponse)
-        if info.wire_minor < _STOP_OPTIONS_WIRE_MINOR:
+        if info.wire_minor < wire_minor:
             raise Unimplemented(
                 "the cluster's schedulers are older than this option", hint="upgrade them first"
             )

@@ -182,9 +182,6 @@ class NoticeKind(enum.Enum):
     IMPLIED_RESTART = _detail(
         "with `deploy:` in the file, these services always restart, as in Swarm"
     )
-    RECREATED = _detail(
-        "only files in volumes are kept when these restart after a crash or a reboot"
-    )
     PRE_STOP = _detail("pre_stop also runs when these services are updated, moved or scaled down")
 
     # Databases and risks.

@@ -187,12 +187,6 @@ def list_lifecycle_notices(
     """Return the details about services that restart or stop unlike in `docker compose`."""
     known = {service.name for service in deployed.services} if deployed else set()
     services = project.services
-    recreated = [
-        service.name
-        for service in services
-        if service.task.restart.condition is not RestartCondition.NONE
-        if service.mode.kind not in JOB_KINDS and not service.task.container.security.read_only
-    ]
     restarting = [service.name for service in services if has_implied_restart(service, config)]
     hooked = [service.name for service in services if service.task.container.pre_stop]
     jobs = {  # those that only `service_completed_successfully` has made jobs
@@ -211,7 +205,6 @@ def list_lifecycle_notices(
         NoticeKind.JOB: list(jobs),
         NoticeKind.RETRIED_JOB: retried,
         NoticeKind.IMPLIED_RESTART: restarting,
-        NoticeKind.RECREATED: recreated,
         NoticeKind.PRE_STOP: hooked,
     }
     return [

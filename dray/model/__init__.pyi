@@ -46,6 +46,7 @@ from .extensions import PackingPolicy as PackingPolicy
 from .extensions import PrometheusTarget as PrometheusTarget
 from .extensions import QueueTarget as QueueTarget
 from .extensions import RebalanceMode as RebalanceMode
+from .extensions import RestartAction as RestartAction
 from .extensions import ServiceExtensions as ServiceExtensions
 from .extensions import SessionAffinity as SessionAffinity
 from .extensions import SetOptions as SetOptions

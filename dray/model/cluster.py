@@ -176,6 +176,8 @@ class ServiceRecord:
         stopped_replicas: The replicas that it had before `dray stop`; 0: not stopped that way.
         stays_stopped: `dray scale` or its file set it to 0, so `dray start` starts it only by name.
         changed_contents: The paths of the secrets and configs whose new content it brought.
+        restarted_revision: Tasks of revisions before this one stop, and start again in their
+            containers; 0: none do.
     """
 
     project: str
@@ -194,6 +196,7 @@ class ServiceRecord:
     stopped_replicas: int = 0
     stays_stopped: bool = False
     changed_contents: tuple[str, ...] = ()
+    restarted_revision: int = 0
 
     @property
     def has_project_image(self) -> bool:
@@ -216,6 +219,10 @@ class ServiceRecord:
         if self.spec.image_pin is not None or self.has_project_image or is_sent(reference):
             return ""
         return spare_image_name(self.project, reference)
+
+    def awaits_restart(self, task_revision: int) -> bool:
+        """Return whether a task of an equivalent revision has yet to be restarted in place."""
+        return task_revision < self.restarted_revision
 
     @property
     def spec_entry(self) -> TaskSpecEntry:
@@ -240,6 +247,7 @@ class ServiceRecord:
             unavailable_max=spec.dray.unavailable_max,
             has_ingress=bool(spec.dray.ingress),
             is_attached=spec.dray.run is not None and spec.dray.run.is_attached,
+            keeps_container=spec.keeps_containers,
         )
 
 

@@ -22,6 +22,7 @@ __all__ = [
     "PrometheusTarget",
     "QueueTarget",
     "RebalanceMode",
+    "RestartAction",
     "ServiceExtensions",
     "SessionAffinity",
     "SetOptions",
@@ -116,6 +117,15 @@ class UnhealthyAction(enum.Enum):
     """It is restarted within the service's budget, by default one replica at a time."""
     RESTART_AT_ONCE = 3
     """It is restarted whatever the other replicas do, as with Swarm."""
+
+
+class RestartAction(enum.Enum):
+    """Which container a replica gets when it starts again on its node."""
+
+    KEEP = 1
+    """The one that it had, with its files, as with Compose."""
+    REPLACE = 2
+    """A new one, as with Swarm."""
 
 
 class RebalanceMode(enum.Enum):
@@ -318,6 +328,7 @@ class ServiceExtensions:
         member_set: None: the cluster recognizes sets by their programs and data.
         skips_port_check: A task without a health check serves as soon as it starts.
         has_explicit_wait: The file says `volume_loss: wait`, so no default applies.
+        on_restart: None: KEEP, or REPLACE with `has_swarm_defaults`.
     """
 
     singleton: bool = False
@@ -346,6 +357,7 @@ class ServiceExtensions:
     member_set: SetOptions | None = None
     skips_port_check: bool = False
     has_explicit_wait: bool = False
+    on_restart: RestartAction | None = None
 
     @property
     def unhealthy_action(self) -> UnhealthyAction | None:

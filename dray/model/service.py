@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.model.container import ContainerSpec, ImageOptions, ImagePin, PullPolicy
-from dray.model.extensions import ONLY_BY_HAND, ServiceExtensions
+from dray.model.extensions import ONLY_BY_HAND, RestartAction, ServiceExtensions
 from dray.model.ports import PublishedPort
 from dray.model.resources import ResourceReservations
 from dray.model.values import StringMap
@@ -409,6 +409,13 @@ class ServiceSpec:
     def is_stopped(self) -> bool:
         """Whether it is scaled to zero, as after `dray stop`; this suspends a schedule."""
         return not self.mode.replicas and self.is_scalable
+
+    @property
+    def keeps_containers(self) -> bool:
+        """Whether a replica that starts again on its node does so in the container that it had."""
+        default = RestartAction.REPLACE if self.dray.has_swarm_defaults else RestartAction.KEEP
+        is_kept = (self.dray.on_restart or default) is RestartAction.KEEP
+        return is_kept and self.mode.kind not in JOB_KINDS
 
     def scaled(self, replicas: int) -> ServiceSpec:
         """Return it with another number of replicas."""

@@ -103,7 +103,7 @@ class TaskSpecEntry:
         is_global: It has one task a node.
         labels: Labels of the service, if placeholders may name them.
         sleeps: Scale to zero: the node stops the first task's container while it has no
-            connections, and starts a new one on the next connection.
+            connections, and starts it again on the next connection.
         confinement: None: its project is not a tenant's.
         prefer_same_zone: Callers prefer the replicas in their own zone.
         on_unhealthy: None: KEEP for a container with data, otherwise RESTART.
@@ -112,6 +112,7 @@ class TaskSpecEntry:
         is_attached: Its container starts once a client has attached.
         route_ports: The container ports of its routes, ascending.
         expected_ports: None: its ports are not checked.
+        keeps_container: A task starts its container again, rather than a new one.
     """
 
     service: ServiceKey
@@ -133,6 +134,7 @@ class TaskSpecEntry:
     is_attached: bool = False
     route_ports: tuple[int, ...] = ()
     expected_ports: ExpectedPorts | None = None
+    keeps_container: bool = False
 
     @property
     def has_project_image(self) -> bool:
@@ -154,6 +156,7 @@ class Assignment:
             it has seen.
         tasks: Sorted by slot, then task id; at most `NodeCapacity.tasks_max`.
         specs: What the tasks' service revisions run, each once.
+        kept_task_ids: Tasks that may be assigned again, so the node keeps their stopped containers.
     """
 
     cluster_id: ClusterId
@@ -162,6 +165,7 @@ class Assignment:
     mod_revision: StoreRevision
     tasks: tuple[TaskAssignment, ...] = ()
     specs: tuple[TaskSpecEntry, ...] = ()
+    kept_task_ids: tuple[TaskId, ...] = ()
 
     @property
     def version(self) -> tuple[Epoch, StoreRevision]:

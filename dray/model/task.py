@@ -226,6 +226,9 @@ class AttemptReport:
         ports: None: it does not run, or its ports are not measured.
         is_rebooted: Its container ended in a reboot, which the engine has yet to confirm.
         has_hook_failed: It was stopped although a `pre_stop` hook failed, as `reason` says.
+        container_number: The number in the name, the labels and the log lines of its container; 0:
+            that of the attempt.
+        has_run_well: Its container has been started again after a run that went well.
     """
 
     task_id: TaskId
@@ -249,6 +252,8 @@ class AttemptReport:
     ports: TaskPorts | None = None
     is_rebooted: bool = False
     has_hook_failed: bool = False
+    container_number: int = 0
+    has_run_well: bool = False
 
     @property
     def awaits_ports(self) -> bool:

@@ -87,6 +87,7 @@ class StoredVolume:
         stopped_users: Those of `users` that are no tasks, and do not run.
         snapshot_bytes: What its snapshots hold on this node, and no volume uses; None: it is not
             replicated, or this is not asked for or not known.
+        has_kept_container: The container of a stopped service has it, which is not among `users`.
     """
 
     name: str
@@ -103,6 +104,7 @@ class StoredVolume:
     is_unreadable: bool = False
     stopped_users: tuple[str, ...] = ()
     snapshot_bytes: int | None = None
+    has_kept_container: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -2852,10 +2852,13 @@ class RestartServicesRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
     SKIP_DEPENDENTS_FIELD_NUMBER: _builtins.int
+    IN_PLACE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     skip_dependents: _builtins.bool
     """Leave out the services that depend on them with `restart: true`. From `wire_minor` 15 on."""
+    in_place: _builtins.bool
+    """Stop the containers and start them again, rather than replace them. From `wire_minor` 19 on."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2876,10 +2879,11 @@ class RestartServicesRequest(_message.Message):
         project: _builtins.str = ...,
         services: _abc.Iterable[_builtins.str] | None = ...,
         skip_dependents: _builtins.bool = ...,
+        in_place: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "services", b"services", "skip_dependents", b"skip_dependents", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "in_place", b"in_place", "project", b"project", "services", b"services", "skip_dependents", b"skip_dependents", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

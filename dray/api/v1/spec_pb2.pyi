@@ -186,6 +186,30 @@ UNHEALTHY_ACTION_RESTART_AT_ONCE: UnhealthyAction.ValueType  # 3
 """It is restarted whatever the other replicas do."""
 Global___UnhealthyAction: _TypeAlias = UnhealthyAction  # noqa: Y015
 
+class _RestartAction:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _RestartActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RestartAction.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    RESTART_ACTION_UNSPECIFIED: _RestartAction.ValueType  # 0
+    """Absent: what the field says of it."""
+    RESTART_ACTION_KEEP: _RestartAction.ValueType  # 1
+    """The one that it had, with its files."""
+    RESTART_ACTION_REPLACE: _RestartAction.ValueType  # 2
+    """A new one."""
+
+class RestartAction(_RestartAction, metaclass=_RestartActionEnumTypeWrapper):
+    """Which container a replica gets when it starts again on its node."""
+
+RESTART_ACTION_UNSPECIFIED: RestartAction.ValueType  # 0
+"""Absent: what the field says of it."""
+RESTART_ACTION_KEEP: RestartAction.ValueType  # 1
+"""The one that it had, with its files."""
+RESTART_ACTION_REPLACE: RestartAction.ValueType  # 2
+"""A new one."""
+Global___RestartAction: _TypeAlias = RestartAction  # noqa: Y015
+
 class _RebalanceMode:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -1604,6 +1628,7 @@ class ServiceExtensions(_message.Message):
     MEMBER_SET_FIELD_NUMBER: _builtins.int
     SKIPS_PORT_CHECK_FIELD_NUMBER: _builtins.int
     HAS_EXPLICIT_WAIT_FIELD_NUMBER: _builtins.int
+    ON_RESTART_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
     """At most one copy at any time, whatever fails."""
     priority: _builtins.int
@@ -1654,6 +1679,8 @@ class ServiceExtensions(_message.Message):
     """
     has_explicit_wait: _builtins.bool
     """The file says `volume_loss: wait`, so the cluster's default does not apply."""
+    on_restart: Global___RestartAction.ValueType
+    """Absent: KEEP, or REPLACE with `has_swarm_defaults`. From `wire_minor` 19 on."""
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
         """Near to and away from what."""
@@ -1711,13 +1738,16 @@ class ServiceExtensions(_message.Message):
         member_set: Global___SetOptions | None = ...,
         skips_port_check: _builtins.bool = ...,
         has_explicit_wait: _builtins.bool = ...,
+        on_restart: Global___RestartAction.ValueType | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "member_set", b"member_set", "on_unhealthy", b"on_unhealthy", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_restart", b"_on_restart", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "member_set", b"member_set", "on_restart", b"on_restart", "on_unhealthy", b"on_unhealthy", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_explicit_wait", b"has_explicit_wait", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "member_set", b"member_set", "missed", b"missed", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "skips_port_check", b"skips_port_check", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_restart", b"_on_restart", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_explicit_wait", b"has_explicit_wait", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "member_set", b"member_set", "missed", b"missed", "on_restart", b"on_restart", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "skips_port_check", b"skips_port_check", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015
+    _WhichOneofReturnType__on_restart: _TypeAlias = _typing.Literal["on_restart"]  # noqa: Y015
+    _WhichOneofArgType__on_restart: _TypeAlias = _typing.Literal["_on_restart", b"_on_restart"]  # noqa: Y015
     _WhichOneofReturnType__on_unhealthy: _TypeAlias = _typing.Literal["on_unhealthy"]  # noqa: Y015
     _WhichOneofArgType__on_unhealthy: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy"]  # noqa: Y015
     _WhichOneofReturnType__rebalance: _TypeAlias = _typing.Literal["rebalance"]  # noqa: Y015
@@ -1726,6 +1756,8 @@ class ServiceExtensions(_message.Message):
     _WhichOneofArgType__unavailable_max: _TypeAlias = _typing.Literal["_unavailable_max", b"_unavailable_max"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__failover_delay_s) -> _WhichOneofReturnType__failover_delay_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__on_restart) -> _WhichOneofReturnType__on_restart | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__on_unhealthy) -> _WhichOneofReturnType__on_unhealthy | None: ...
     @_typing.overload

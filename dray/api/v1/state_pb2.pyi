@@ -606,6 +606,8 @@ class AttemptReport(_message.Message):
     PORTS_FIELD_NUMBER: _builtins.int
     IS_REBOOTED_FIELD_NUMBER: _builtins.int
     HAS_HOOK_FAILED_FIELD_NUMBER: _builtins.int
+    CONTAINER_NUMBER_FIELD_NUMBER: _builtins.int
+    HAS_RUN_WELL_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task. Refused when absent."""
     attempt: _builtins.int
@@ -652,6 +654,10 @@ class AttemptReport(_message.Message):
     """
     has_hook_failed: _builtins.bool
     """Whether it was stopped although a pre_stop hook failed, as `reason` says. False from older nodes."""
+    container_number: _builtins.int
+    """The number in the name, the labels and the log lines of its container; 0: that of the attempt."""
+    has_run_well: _builtins.bool
+    """Its container has been started again after a run that went well."""
     @_builtins.property
     def short_runs_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """How many seconds its last containers ran that ended early one after another, oldest first; at
@@ -686,10 +692,12 @@ class AttemptReport(_message.Message):
         ports: Global___TaskPorts | None = ...,
         is_rebooted: _builtins.bool = ...,
         has_hook_failed: _builtins.bool = ...,
+        container_number: _builtins.int = ...,
+        has_run_well: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code", "ports", b"ports"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "awaits_successor", b"awaits_successor", "container_id", b"container_id", "exit_code", b"exit_code", "has_hook_failed", b"has_hook_failed", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "is_rebooted", b"is_rebooted", "next_attempt_unix_s", b"next_attempt_unix_s", "ports", b"ports", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "awaits_successor", b"awaits_successor", "container_id", b"container_id", "container_number", b"container_number", "exit_code", b"exit_code", "has_hook_failed", b"has_hook_failed", "has_run_well", b"has_run_well", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "is_rebooted", b"is_rebooted", "next_attempt_unix_s", b"next_attempt_unix_s", "ports", b"ports", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
@@ -975,6 +983,7 @@ class TaskSpecEntry(_message.Message):
     IS_ATTACHED_FIELD_NUMBER: _builtins.int
     ROUTE_PORTS_FIELD_NUMBER: _builtins.int
     EXPECTED_PORTS_FIELD_NUMBER: _builtins.int
+    KEEPS_CONTAINER_FIELD_NUMBER: _builtins.int
     service_revision: _builtins.int
     """Number of the revision, from 1."""
     is_job: _builtins.bool
@@ -999,6 +1008,8 @@ class TaskSpecEntry(_message.Message):
     """The cluster's proxies send it requests."""
     is_attached: _builtins.bool
     """Its container starts once a client has attached. Nodes before wire_minor 15 get no such tasks."""
+    keeps_container: _builtins.bool
+    """A task starts its container again, rather than a new one. From `wire_minor` 19 on."""
     @_builtins.property
     def service(self) -> Global___ServiceKey:
         """The service."""
@@ -1053,10 +1064,11 @@ class TaskSpecEntry(_message.Message):
         is_attached: _builtins.bool = ...,
         route_ports: _abc.Iterable[_builtins.int] | None = ...,
         expected_ports: Global___ExpectedPorts | None = ...,
+        keeps_container: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "confinement", b"confinement", "expected_ports", b"expected_ports", "on_unhealthy", b"on_unhealthy", "service", b"service", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "expected_ports", b"expected_ports", "has_ingress", b"has_ingress", "is_attached", b"is_attached", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "route_ports", b"route_ports", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "expected_ports", b"expected_ports", "has_ingress", b"has_ingress", "is_attached", b"is_attached", "is_global", b"is_global", "is_job", b"is_job", "keeps_container", b"keeps_container", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "route_ports", b"route_ports", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__on_unhealthy: _TypeAlias = _typing.Literal["on_unhealthy"]  # noqa: Y015
     _WhichOneofArgType__on_unhealthy: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy"]  # noqa: Y015
@@ -1156,6 +1168,7 @@ class Assignment(_message.Message):
     MOD_REVISION_FIELD_NUMBER: _builtins.int
     TASKS_FIELD_NUMBER: _builtins.int
     SPECS_FIELD_NUMBER: _builtins.int
+    KEPT_TASK_IDS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """Whose it is."""
     node_id: _builtins.bytes
@@ -1174,6 +1187,12 @@ class Assignment(_message.Message):
     def specs(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskSpecEntry]:
         """What the tasks' service revisions run, each once."""
 
+    @_builtins.property
+    def kept_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Tasks that may be assigned again, so the node keeps their stopped containers. Sorted. From
+        `wire_minor` 19 on.
+        """
+
     def __init__(
         self,
         *,
@@ -1183,10 +1202,11 @@ class Assignment(_message.Message):
         mod_revision: _builtins.int = ...,
         tasks: _abc.Iterable[Global___TaskAssignment] | None = ...,
         specs: _abc.Iterable[Global___TaskSpecEntry] | None = ...,
+        kept_task_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "epoch", b"epoch", "mod_revision", b"mod_revision", "node_id", b"node_id", "specs", b"specs", "tasks", b"tasks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "epoch", b"epoch", "kept_task_ids", b"kept_task_ids", "mod_revision", b"mod_revision", "node_id", b"node_id", "specs", b"specs", "tasks", b"tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2453,6 +2473,7 @@ class ServiceRecord(_message.Message):
     STOPPED_REPLICAS_FIELD_NUMBER: _builtins.int
     STAYS_STOPPED_FIELD_NUMBER: _builtins.int
     CHANGED_CONTENTS_FIELD_NUMBER: _builtins.int
+    RESTARTED_REVISION_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -2477,6 +2498,8 @@ class ServiceRecord(_message.Message):
     """The replicas that it had before `dray stop`; 0: it was not stopped that way."""
     stays_stopped: _builtins.bool
     """`dray scale` or its file set it to 0 replicas, so `dray start` starts it only by name."""
+    restarted_revision: _builtins.int
+    """Tasks of revisions before this one stop, and start again in their containers; 0: none do."""
     @_builtins.property
     def spec(self) -> _spec_pb2.ServiceSpec:
         """What was asked."""
@@ -2512,10 +2535,11 @@ class ServiceRecord(_message.Message):
         stopped_replicas: _builtins.int = ...,
         stays_stopped: _builtins.bool = ...,
         changed_contents: _abc.Iterable[_builtins.str] | None = ...,
+        restarted_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

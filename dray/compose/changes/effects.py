@@ -113,6 +113,7 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "services.dray.on_unhealthy": ChangeRule(
         TaskImpact.IN_PLACE, "also for containers that are unhealthy already"
     ),
+    "services.dray.on_restart": ChangeRule(TaskImpact.IN_PLACE, "from the next restart on"),
     "services.dray.skips_port_check": ChangeRule(TaskImpact.IN_PLACE, "also for waiting tasks"),
     "services.dray.failover_delay_s": ChangeRule(
         TaskImpact.IN_PLACE, "also for nodes that are down"

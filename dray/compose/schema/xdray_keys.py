@@ -535,6 +535,13 @@ SERVICE_KEYS: Final = (
         choices=("keep", "restart", "restart_at_once"),
     ),
     KeySpec(
+        "on_restart",
+        XDrayValueKind.CHOICE,
+        "A replica that starts again on its node keeps its container, as with Compose, or gets a "
+        "new one, as with Swarm. By default, keep.",
+        choices=("keep", "replace"),
+    ),
+    KeySpec(
         "wait_for_ports",
         XDrayValueKind.BOOLEAN,
         "With false, a task without a health check serves as soon as it starts, and an update "

@@ -483,7 +483,7 @@ def _status_text(service: Service, *, with_total: bool = True) -> str:
         return f"done, {counts or _describe_idle(service)}{note}"
     if service.watched_until_unix_s and not any(count.restarts for count in service.slots):
         # Only the monitor period remains; say so, or the wait looks like a hang.
-        return f"{counts}, watched for {service.record.spec.update.monitor_s:g} s{note}"
+        return f"{counts}, watched for up to {service.record.spec.update.monitor_s:g} s{note}"
     if (update := _rollout_in_progress(service)) is not None and update.total:
         return f"{update.updated} of {update.total} updated, {counts or 'none running'}{note}"
     if not with_total or not service.desired:  # 0: a global service that has no nodes yet

@@ -128,6 +128,7 @@ class KeyKind(enum.Enum):
     REQUEST = "requests", 1, records.RequestRecord
     ASSIGNMENT = "assignments", 1, Assignment, "assignments"
     JOB = "status/jobs", 3, records.JobVerdict, "job_verdicts", _parse_slot
+    KEPT_TASK = "status/kept", 3, records.KeptTask, "kept_tasks", _parse_slot
     VOLUME = "status/volumes", 2, records.VolumePin, "volume_pins", VolumeKey
     DATABASE = "status/databases", 3, DatabasePin, "database_pins", _parse_slot
     ROLLOUT = "status/rollouts", 2, records.RolloutVerdict, "rollouts", ServiceKey
@@ -342,6 +343,11 @@ def assignment_key(node_id: NodeId) -> str:
 def job_key(slot: SlotKey) -> str:
     """Return the key of the `JobVerdict` about one slot of a job."""
     return _build_key(KeyKind.JOB, (slot.project, slot.service, _zero_pad_number(slot.slot)))
+
+
+def kept_task_key(slot: SlotKey) -> str:
+    """Return the key of a slot's `KeptTask`."""
+    return _build_key(KeyKind.KEPT_TASK, (slot.project, slot.service, _zero_pad_number(slot.slot)))
 
 
 def database_key(slot: SlotKey) -> str:

@@ -48,6 +48,7 @@ class LeaderRecord:
         lease: Its lease, which another scheduler revokes once it has proof that it is dead.
         sole_lease: The long lease of a sole manager, which the key is attached to instead; 0: none.
         checks_deputy_leases: It respects the singleton leases that other managers renew.
+        restarts_in_place: It carries out `ServiceRecord.restarted_revision`.
     """
 
     scheduler_id: SchedulerId
@@ -60,6 +61,7 @@ class LeaderRecord:
     lease: int = 0
     sole_lease: int = 0
     checks_deputy_leases: bool = False
+    restarts_in_place: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -398,6 +400,24 @@ class VolumePin:
     def is_reverting(self) -> bool:
         """Whether a snapshot has yet to replace its data."""
         return bool(self.replication and self.replication.reverting_to) and not self.is_removed
+
+
+@dataclass(frozen=True, slots=True)
+class KeptTask:
+    """A stopped task whose container its node keeps, so that the slot can start in it again.
+
+    Attributes:
+        task_id: The task, which is assigned again under this id.
+        service_revision: A revision of its service that makes this container.
+        is_restarting: It was stopped only to start again at once, so it needs no placement.
+    """
+
+    slot: SlotKey
+    task_id: TaskId
+    node_id: NodeId
+    service_revision: ServiceRevision
+    gpu_ids: tuple[str, ...] = ()
+    is_restarting: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,6 +36,7 @@ from dray.scheduler.store.core.records import (
     DeployKeyRecord,
     IngressKey,
     JobVerdict,
+    KeptTask,
     LeaderRecord,
     MoveRecord,
     MovesRecord,
@@ -108,6 +109,7 @@ class Snapshot:
         scalings: The decisions of automatic scaling; `services` has their numbers already.
         usage: The measured history of services.
         port_verdicts: What the tasks of services were seen to listen on.
+        kept_tasks: The stopped tasks whose containers their nodes keep.
         database_pins: The nodes of databases in anonymous volumes.
         drains: The slots that each drained node had, and that were not failing; see `drain_key`.
         cron_verdicts: The progress of jobs' schedules.
@@ -202,6 +204,7 @@ class Snapshot:
     usage: Mapping[ServiceKey, UsageRecord] = field(default_factory=dict)
     drains: Mapping[NodeId, frozenset[str]] = field(default_factory=dict)
     port_verdicts: Mapping[ServiceKey, PortsVerdict] = field(default_factory=dict)
+    kept_tasks: Mapping[SlotKey, KeptTask] = field(default_factory=dict)
     database_pins: Mapping[SlotKey, DatabasePin] = field(default_factory=dict)
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)

@@ -45,6 +45,7 @@ class LeaderRecord(_message.Message):
     LEASE_FIELD_NUMBER: _builtins.int
     SOLE_LEASE_FIELD_NUMBER: _builtins.int
     CHECKS_DEPUTY_LEASES_FIELD_NUMBER: _builtins.int
+    RESTARTS_IN_PLACE_FIELD_NUMBER: _builtins.int
     scheduler_id: _builtins.bytes
     """The scheduler."""
     cluster_id: _builtins.bytes
@@ -67,6 +68,8 @@ class LeaderRecord(_message.Message):
     """
     checks_deputy_leases: _builtins.bool
     """Whether it respects the singleton leases that other managers renew."""
+    restarts_in_place: _builtins.bool
+    """Whether it carries out `ServiceRecord.restarted_revision`."""
     def __init__(
         self,
         *,
@@ -80,10 +83,11 @@ class LeaderRecord(_message.Message):
         lease: _builtins.int = ...,
         sole_lease: _builtins.int = ...,
         checks_deputy_leases: _builtins.bool = ...,
+        restarts_in_place: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "node_id", b"node_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "address", b"address", "checks_deputy_leases", b"checks_deputy_leases", "cluster_id", b"cluster_id", "generation", b"generation", "lease", b"lease", "node_id", b"node_id", "scheduler_id", b"scheduler_id", "since_unix_s", b"since_unix_s", "sole_lease", b"sole_lease", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "address", b"address", "checks_deputy_leases", b"checks_deputy_leases", "cluster_id", b"cluster_id", "generation", b"generation", "lease", b"lease", "node_id", b"node_id", "restarts_in_place", b"restarts_in_place", "scheduler_id", b"scheduler_id", "since_unix_s", b"since_unix_s", "sole_lease", b"sole_lease", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__node_id: _TypeAlias = _typing.Literal["node_id"]  # noqa: Y015
     _WhichOneofArgType__node_id: _TypeAlias = _typing.Literal["_node_id", b"_node_id"]  # noqa: Y015
@@ -1156,6 +1160,52 @@ class DatabasePin(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DatabasePin: _TypeAlias = DatabasePin  # noqa: Y015
+
+@_typing.final
+class KeptTask(_message.Message):
+    """A stopped task whose container its node keeps, so that the slot can start in it again."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SLOT_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    SERVICE_REVISION_FIELD_NUMBER: _builtins.int
+    GPU_IDS_FIELD_NUMBER: _builtins.int
+    IS_RESTARTING_FIELD_NUMBER: _builtins.int
+    task_id: _builtins.bytes
+    """The task, which is assigned again under this id."""
+    node_id: _builtins.bytes
+    """The node that has the container."""
+    service_revision: _builtins.int
+    """A revision of its service that makes this container."""
+    is_restarting: _builtins.bool
+    """It was stopped only to start again at once, so it needs no placement."""
+    @_builtins.property
+    def slot(self) -> _state_pb2.SlotKey:
+        """The slot."""
+
+    @_builtins.property
+    def gpu_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The GPUs of the container."""
+
+    def __init__(
+        self,
+        *,
+        slot: _state_pb2.SlotKey | None = ...,
+        task_id: _builtins.bytes = ...,
+        node_id: _builtins.bytes = ...,
+        service_revision: _builtins.int = ...,
+        gpu_ids: _abc.Iterable[_builtins.str] | None = ...,
+        is_restarting: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["slot", b"slot"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gpu_ids", b"gpu_ids", "is_restarting", b"is_restarting", "node_id", b"node_id", "service_revision", b"service_revision", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KeptTask: _TypeAlias = KeptTask  # noqa: Y015
 
 @_typing.final
 class VolumeCopy(_message.Message):

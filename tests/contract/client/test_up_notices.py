@@ -22,11 +22,13 @@ from tests.support.builders import node_id
 PLAIN = """
 name: shop
 services:
-  web: {image: app, restart: always, depends_on: [db], environment: [A=$UNSET_A, B=$UNSET_B]}
+  web:
+    {image: app, restart: always, depends_on: [db], environment: [A=$UNSET_A, B=$UNSET_B],
+     pre_stop: [{command: "true"}]}
   db: {image: app, ports: ["5432:5432"], volumes: ["pg:/var/lib/postgresql/data"]}
 volumes: {pg: }
 """
-DETAIL = "only files in volumes are kept"
+DETAIL = "pre_stop also runs"
 
 
 async def add_nodes(made):
