@@ -200,6 +200,10 @@ class NodeNetwork(Protocol):
         """Release a task's addresses after its container is gone; no error if it has none."""
         ...
 
+    async def release_host_ports(self, task_id: TaskId) -> None:
+        """Release the host-mode ports of a stopped task, until its next `attach`."""
+        ...
+
     async def count_connections(self, pid: int) -> int:
         """Return the number of open TCP connections to a container of this node.
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from platform import machine
@@ -11,7 +10,6 @@ from typing import Final
 
 from dray.clock import Clock
 from dray.daemon.log import Logger
-from dray.errors import DrayError
 from dray.model import (
     Assignment,
     AttemptState,
@@ -42,13 +40,12 @@ from dray.node.agent.core.published_endpoints import (
     has_endpoint,
     is_restarting_soon,
 )
-from dray.node.agent.core.stop_gate import Stop, may_have_lost_successor
+from dray.node.agent.core.stop_gate import may_have_lost_successor
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.core.task_events import (
     ContainerExited,
     DesiredStateChanged,
     ImageSourceChanged,
-    PreviousContainerStopped,
     TaskEvent,
     format_exit_reason,
 )
@@ -59,6 +56,7 @@ from dray.node.agent.logs.archiver import LogArchiver
 from dray.node.agent.logs.core import LogRetention
 from dray.node.agent.logs.reader import LogReader, NodeLogs
 from dray.node.agent.logs.sources import LogReaderCounts
+from dray.node.agent.namespace_followers import NamespaceFollowers
 from dray.node.agent.port_monitor import PortMonitor, PortProbe
 from dray.node.agent.scale_to_zero import ScaleToZeroController
 from dray.node.agent.shutdown import stop_all_containers
@@ -322,10 +320,13 @@ class Agent:
             if task_id in self.tasks.states and task_id not in awaiting:
                 self.tasks.apply_event(task_id, DesiredStateChanged(False))
         for task_id in (*change.to_stop, *change.to_forget):
-            self._wake_runner(task_id)
+            if not (self.is_kept(task_id) and self.tasks.states[task_id].is_kept):
+                self._wake_runner(task_id)
         for task_id in change.to_keep:
             state = self.tasks.states[task_id]
-            if state.state is AttemptState.REJECTED and has_new_image_source(
+            if state.is_kept:
+                self._wake_runner(task_id)
+            elif state.state is AttemptState.REJECTED and has_new_image_source(
                 before, assigned, task_id
             ):
                 self.tasks.apply_event(task_id, ImageSourceChanged())
@@ -396,6 +397,7 @@ class Agent:
         """Return the spec of a task's newest attempt."""
         assert self.cluster_id is not None
         name, node_id = self._settings.node_name, self._settings.node_id
+        number = state.container_number
         if self.assigned is not None:
             task = self.assigned.tasks.get(state.task_id)
             if task is not None:
@@ -403,15 +405,27 @@ class Agent:
                 entry = self.assigned.get_spec_entry(task)
                 version = self.assigned.assignment.version
                 return AttemptSpec(
-                    self.cluster_id, name, task, entry, parts, state.attempt, node_id, version
+                    self.cluster_id, name, task, entry, parts, number, node_id, version
                 )
         return self._departed.get(state.task_id) or make_placeholder_attempt(
-            self.cluster_id, name, state.task_id, state.slot, state.attempt
+            self.cluster_id, name, state.task_id, state.slot, number
         )
 
     def is_assigned(self, task_id: TaskId) -> bool:
         """Return whether a task is assigned to the node."""
         return self.assigned is None or task_id in self.assigned.tasks
+
+    def is_kept(self, task_id: TaskId) -> bool:
+        """Return whether a task is not assigned, but the leader may assign it again."""
+        assigned = self.assigned
+        is_listed = assigned is not None and task_id in assigned.assignment.kept_task_ids
+        return is_listed and not self.is_assigned(task_id)
+
+    async def remove_kept_containers(self, volume: str) -> None:
+        """Remove the containers of kept tasks that have a volume, or the engine would keep it."""
+        for state in tuple(self.tasks.states.values()):
+            if state.is_kept:
+                await self.steps.remove_kept_container(state, volume)
 
     async def wait_until_startable(self, task_id: TaskId) -> None:
         """Wait until an attempt of a task may start; its reason says what it is waiting for."""
@@ -488,20 +502,16 @@ class Agent:
     async def _report_exit(self, state: TaskState, event: TaskEvent | None) -> None:
         reason = state.reason
         if isinstance(event, ContainerExited):
-            reason = format_exit_reason(await self.steps.add_exit_cause(state, event))
+            with self.log_reader_counts.track_reader(state.container_id):  # delays its removal
+                reason = format_exit_reason(await self.steps.add_exit_cause(state, event))
         self.tasks.report_exit(state, reason)
         await self._clock.sleep(EXIT_REPORT_HOLD_S)
         self.tasks.unfreeze_report(state)
-        with contextlib.suppress(DrayError):  # the attempt after the next one tries again
-            next_attempt = replace(self.get_attempt_spec(state), attempt=state.attempt + 1)
-            await self.steps.remove_outdated_container(next_attempt)
 
-    def find_running_container_id(self, service: ServiceKey) -> str | None:
-        """Return the container id of a running task of a service; None: there is none here."""
-        for state in self.tasks.group_by_service().get(service, ()):
-            if state.state is AttemptState.RUNNING:
-                return state.container_id
-        return None
+    def list_running_container_ids(self, service: ServiceKey) -> list[str]:
+        """Return the container ids of a service's running tasks on this node."""
+        states = self.tasks.group_by_service().get(service, ())
+        return [state.container_id for state in states if state.state is AttemptState.RUNNING]
 
     def list_slot_tasks(self, slot: SlotKey) -> list[TaskState]:
         """Return the tasks of a slot that are on this node."""
@@ -509,7 +519,9 @@ class Agent:
 
     async def authorize_container_start(self, work: AttemptSpec) -> bool:
         """Return whether a container may start now; a singleton's is guarded from then on."""
-        if work.attempt == 1 and self._parts.wait_for_dns is not None:  # a restart is no new client
+        state = self.tasks.states[work.task.task_id]
+        self._containers.forget_exit(state.container_id)
+        if state.attempt == 1 and self._parts.wait_for_dns:  # a restart is no new client
             await self._parts.wait_for_dns()
         await self._holder.hold_before_start(work)
         if self._write_leases.has_stop_signal(work):
@@ -565,11 +577,6 @@ class Agent:
         await self._clock.sleep(_CLIENT_DNS_CACHE_S)
         return True
 
-    def on_previous_container_stopped(self, task_id: TaskId, decision: Stop) -> None:
-        """Report that the container of a task's earlier attempt was stopped."""
-        if task_id in self.tasks.states:
-            self.tasks.apply_event(task_id, PreviousContainerStopped(decision))
-
     def on_process_exited(self, container_id: str, *, may_return: bool) -> None:
         """Publish a container's exit immediately; the engine reports it later.
 
@@ -611,6 +618,7 @@ class Agent:
                 group.create_task(self._publish_endpoints_on_change(), name="publication")
                 group.create_task(self._unhealthy_tasks.run(), name="unhealthy tasks")
                 group.create_task(self._monitor_ports(), name="ports")
+                group.create_task(self._follow_namespaces(), name="namespaces")
                 group.create_task(self._allow_start_from_disk(), name="restart wait")
                 group.create_task(self._make_scale_to_zero().run(), name="sleeping")
                 group.create_task(self._holder.run(lambda: self.assigned), name="held connections")
@@ -624,6 +632,11 @@ class Agent:
         parts = self._parts
         monitor = PortMonitor(self.tasks, parts.runtime, parts.port_probe, parts.clock, parts.log)
         await monitor.run(lambda state: self.get_attempt_spec(state).spec_entry)
+
+    async def _follow_namespaces(self) -> None:
+        await NamespaceFollowers(
+            self.tasks, self.get_attempt_spec, self._wake_runner, self._parts.runtime, self._clock
+        ).run()
 
     def _make_unhealthy_task_controller(self) -> UnhealthyTaskController:
         return UnhealthyTaskController(
@@ -691,6 +704,8 @@ class Agent:
             await self._clock.sleep(_PUBLISH_DEBOUNCE_S)
             number = self.tasks.changed.version
             self._publish_endpoints()
+            kept = (state.container_id for state in self.tasks.states.values() if state.is_kept)
+            self._parts.runtime.set_kept_containers(frozenset(kept))
 
     async def _publish_stored_endpoints(self) -> None:
         """Publish the stored tasks if the engine is slow, so that their connections survive."""

@@ -27,7 +27,6 @@ from dray.node.agent.core.adoption import (
 from dray.node.agent.core.assignment import (
     AssignedTasks,
 )
-from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.core.task_events import (
     HealthObserved,
@@ -65,10 +64,6 @@ class TaskOwner(Protocol):
     pauses: PauseRegistry
     assigned: AssignedTasks | None
     cluster_id: ClusterId | None
-
-    def get_attempt_spec(self, state: TaskState) -> AttemptSpec:
-        """Return the spec of a task's newest attempt."""
-        ...
 
     def is_assigned(self, task_id: TaskId) -> bool:
         """Return whether a task is assigned to the node."""
@@ -224,11 +219,9 @@ class ContainerTracker:
                 and event.container_id in self.may_restart_by_exited_id
             ):
                 # A user ran `docker restart`.
-                del self.may_restart_by_exited_id[event.container_id]
-                self._outage_monitor.mark_running(event.container_id)
-                self._tasks.changed.notify()
-                if event.identity is not None:
-                    self._wake_runner(event.identity.task_id)  # its next container is not needed
+                self.forget_exit(event.container_id)
+            elif event.kind is RuntimeEventKind.STARTED and event.identity is not None:
+                self._wake_if_kept(event.identity.task_id)
             elif event.kind is RuntimeEventKind.HEALTH:
                 container = await self._runtime.inspect(event.container_id)
                 if container is not None:
@@ -241,6 +234,17 @@ class ContainerTracker:
             return  # RECONNECTED follows
         except PeerMisbehaved as error:
             self._log.warning("event ignored", error=str(error))
+
+    def forget_exit(self, container_id: str) -> None:
+        """Stop treating a container as exited, because it runs again or is about to."""
+        self._outage_monitor.mark_running(container_id)
+        if self.may_restart_by_exited_id.pop(container_id, None) is not None:
+            self._tasks.changed.notify()
+
+    def _wake_if_kept(self, task_id: TaskId) -> None:
+        """Have a running container stopped if its task is kept: the leader knows of no user."""
+        if (state := self._tasks.states.get(task_id)) is not None and state.is_kept:
+            self._wake_runner(task_id)
 
     def _apply_container_health(self, container: Container) -> None:
         if container.identity is None:
@@ -299,14 +303,12 @@ class ContainerTracker:
         )
 
     async def _reconcile_containers(self) -> None:
-        """Update the health of all tasks, and remove containers of outdated attempts."""
+        """Update the health of all tasks, and remove containers that were replaced."""
         assert self._agent.cluster_id is not None
         running = await self._runtime.list_running_health(self._agent.cluster_id)
         for container_id in self.may_restart_by_exited_id.keys() & running.keys():
             if await self._was_restarted(container_id):
-                self.may_restart_by_exited_id.pop(container_id, None)
-                self._outage_monitor.mark_running(container_id)
-                self._tasks.changed.notify()
+                self.forget_exit(container_id)
         others = await self._runtime.list_containers(
             self._agent.cluster_id, but=self._list_unchanged_container_ids(running)
         )
@@ -317,13 +319,11 @@ class ContainerTracker:
             identity = container.identity
             assert identity is not None, container
             state = self._tasks.states.get(identity.task_id)
-            if state is None or identity.attempt >= state.attempt:
-                continue
-            if identity.attempt < state.attempt - 1:
+            if container.pid:
+                self._wake_if_kept(identity.task_id)
+            # A new container inherits anonymous volumes from the one before it.
+            if state and identity.attempt < state.container_number - (not state.container_id):
                 self._agent.steps.start_removal(container)
-            elif container.state is ContainerState.RUNNING:  # by `docker start`, after its end
-                work = self._agent.get_attempt_spec(state)
-                await self._agent.steps.stop_revived_container(work, container.container_id)
 
     async def _resync_periodically(self) -> None:
         while True:

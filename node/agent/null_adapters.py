@@ -77,6 +77,9 @@ class SingleDockerNetwork:
     async def release_addresses(self, task_id: TaskId) -> None:
         """Do nothing: Docker manages the addresses."""
 
+    async def release_host_ports(self, task_id: TaskId) -> None:
+        """Do nothing: Docker manages the ports."""
+
     async def count_connections(self, pid: int) -> int:
         """Return 0: connections are not counted."""
         return 0

@@ -74,6 +74,7 @@ class _Watch:
 
     task_id: TaskId
     container_id: str
+    started_unix_s: float
     changed_at_s: float
     connected_at_s: float
     entry: TaskSpecEntry | None = None
@@ -107,23 +108,23 @@ class PortMonitor:
 
     async def run(self, get_entry: Callable[[TaskState], TaskSpecEntry]) -> None:
         """Follow the running tasks and their specs until cancelled."""
-        watches: dict[str, _Watch] = {}
+        watches: dict[tuple[str, float], _Watch] = {}
         version = -1
         async with asyncio.TaskGroup() as group:
             while True:
                 version = await self._tasks.changed.wait(version)
                 running = {
-                    state.container_id: state
+                    (state.container_id, state.started_unix_s): state
                     for state in self._tasks.states.values()
                     if state.state is AttemptState.RUNNING
                 }
-                for container_id in watches.keys() - running.keys():
-                    _cancel_poller(watches.pop(container_id))
-                for container_id, state in running.items():
-                    if container_id not in watches:
+                for run in watches.keys() - running.keys():
+                    _cancel_poller(watches.pop(run))
+                for run, state in running.items():
+                    if run not in watches:
                         now_s = self._clock.monotonic_s()
-                        watches[container_id] = _Watch(state.task_id, container_id, now_s, now_s)
-                    watch, entry = watches[container_id], get_entry(state)
+                        watches[run] = _Watch(state.task_id, *run, now_s, now_s)
+                    watch, entry = watches[run], get_entry(state)
                     if entry is not watch.entry and entry != watch.entry:
                         _cancel_poller(watch)
                         watch.poller = group.create_task(self._poll(watch, entry), name="ports")
@@ -233,7 +234,8 @@ class PortMonitor:
         state = self._tasks.states.get(watch.task_id)
         if state is None or state.state is not AttemptState.RUNNING:
             return None
-        return state if state.container_id == watch.container_id else None
+        run = (state.container_id, state.started_unix_s)
+        return state if run == (watch.container_id, watch.started_unix_s) else None
 
     def _record(self, watch: _Watch, check: PortCheck) -> None:
         if (state := self._get_state(watch)) is not None and state.ports != check:

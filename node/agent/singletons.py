@@ -15,6 +15,7 @@ from dray.clock import Clock
 from dray.cluster.node_messages import GRANT_S, GrantClaim, GrantReply, GrantRequest
 from dray.daemon.log import Logger
 from dray.errors import DrayError, InvalidRequest
+from dray.model import AttemptState
 from dray.names import TaskId
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.leases import LeaseTable
@@ -84,7 +85,7 @@ class SingletonLeaseManager:
         self._leases = LeaseTable()
         self._guarded_tasks: dict[TaskId, GuardedTask] = {}
         # Containers that got their stop signal.
-        self._signalled_container_ids: dict[TaskId, str] = {}
+        self._signalled_attempts: dict[TaskId, int] = {}
         self._write_lock = asyncio.Lock()
         self._leases_changed = ChangeSignal()  # also sent when a task comes or goes
         self._has_claimed_all_running = False
@@ -147,7 +148,7 @@ class SingletonLeaseManager:
         state = self._tasks.states.get(task_id)
         if state is None or task_id not in self._leases.claims:
             return False
-        is_signalled = self._signalled_container_ids.get(task_id) == state.container_id
+        is_signalled = self._signalled_attempts.get(task_id) == state.attempt
         return is_signalled or self._lease_remaining_s(task_id) <= STOP_GRACE_S
 
     def _describe_lease_wait(self, task_id: TaskId) -> str:
@@ -202,8 +203,9 @@ class SingletonLeaseManager:
     def apply_lease_reply(self, reply: GrantReply) -> None:
         """Apply the leader's reply to a lease request."""
         for task_id, state in self._tasks.states.items():  # it comes too late for these containers
-            if task_id in self._leases.claims and self._lease_remaining_s(task_id) <= STOP_GRACE_S:
-                self._signalled_container_ids[task_id] = state.container_id
+            is_guarded = task_id in self._leases.claims and state.state >= AttemptState.STARTING
+            if is_guarded and self._lease_remaining_s(task_id) <= STOP_GRACE_S:
+                self._signalled_attempts[task_id] = state.attempt
         self._leases.apply_reply(reply)
         self._leases_changed.notify()
 
@@ -243,7 +245,7 @@ class SingletonLeaseManager:
             ]
             self._leases.drop_claims(finished)
             for task_id in finished:
-                self._signalled_container_ids.pop(task_id, None)
+                self._signalled_attempts.pop(task_id, None)
 
     async def _update_guard(self) -> bool:
         """Write all lease deadlines for the guard; return whether that succeeded."""

@@ -162,8 +162,12 @@ class Fence:
         return next((volume for volume in volumes if volume in expiring), "")
 
     def has_stopped(self, container_id: str) -> bool:
-        """Return whether the fence has signalled a container during this boot."""
+        """Return whether the fence has signalled a container's latest run, during this boot."""
         return bool(container_id) and os.access(self._files.stopped / container_id, os.F_OK)
+
+    def forget_stop(self, container_id: str) -> None:
+        """Forget that the fence has signalled a container, which is about to run again."""
+        (self._files.stopped / container_id).unlink(missing_ok=True)
 
     def set_stop_signals(self, signals: Mapping[str, int]) -> None:
         """Replace the stop signals, by container id; the process gets them within a second."""

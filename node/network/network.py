@@ -471,6 +471,11 @@ class OverlayNetwork:
         self._ipv6_connector.forget(task_id)
         await self._task_addresses.release(task_id)
 
+    async def release_host_ports(self, task_id: TaskId) -> None:
+        """Give a stopped task's ports back; see `NodeNetwork.release_host_ports`."""
+        self._ipv6_connector.forget(task_id)
+        await self._task_addresses.release_ports(task_id)
+
     async def count_connections(self, pid: int) -> int:
         """Count the open connections to a container; see `NodeNetwork.count_connections`."""
         return await self._host_worker.run(count_open_connections, pid)

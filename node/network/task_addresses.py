@@ -199,6 +199,17 @@ class TaskAddressManager:
         await self._table_writer.set_task(task_id, None)
         await self._file_writer.run_and_wait()
 
+    async def release_ports(self, task_id: TaskId) -> None:
+        """Give a task's host-mode ports back, and keep its address."""
+        task = self.tasks.get(task_id)
+        if self._attachments is None or task is None or not task.host_ports:
+            return
+        tasks = {**self._attachments.tasks, task_id: replace(task, host_ports=())}
+        self._attachments = replace(self._attachments, tasks=tasks)
+        self._host_ports.release_unused_ports(task.service, tasks)
+        await self._table_writer.set_task(task_id, tasks[task_id])
+        await self._file_writer.run_and_wait()
+
     def _resolv_conf_path(self, task_id: TaskId) -> Path:
         return self._directory / "resolv" / task_id
 

@@ -106,7 +106,7 @@ class MemoryKills:
     ) -> MemoryKill | None:
         """Record and return the kill behind a container's exit: the logged one, or `presumed`."""
         await self.list_recent({task_id: container_id})
-        if container_id in self._by_container:
+        if self._by_container.pop(container_id, None):  # it explains no exit of a later run
             return self._by_task[task_id][1]
         if presumed is not None:
             self._by_task[task_id] = (self._clock.monotonic_s(), presumed)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -184,7 +185,7 @@ class HostMonitor:
         }
         at_s = self._clock.monotonic_s()
         measured = await asyncio.to_thread(
-            lambda: {task: read_task_counters(group, at_s) for task, (_, group) in known.items()}
+            lambda: {task: _read_same_run(group, at_s) for task, (_, group) in known.items()}
         )
         await self._measure_ports(at_s)
         self._replied_container_ids &= self._cgroup_by_container.keys()
@@ -376,6 +377,11 @@ def _make_sample(usage: TaskUsage, before: TaskReading | None, now: TaskReading)
     return UsageSample(
         usage.cpu_millis, usage.memory_bytes, received, sent, usage.connections_millis
     )
+
+
+def _read_same_run(group: CgroupFiles, at_s: float) -> TaskReading | None:
+    """Read a container's counters; None: it has ended. Its next run has the same cgroup."""
+    return read_task_counters(group, at_s) if os.path.exists(f"/proc/{group.pid}") else None
 
 
 def _compute_task_usage(task_id: TaskId, before: TaskReading | None, now: TaskReading) -> TaskUsage:

@@ -43,7 +43,7 @@ class ContainerIdentity:
     """The task that a container belongs to; stored in its labels, for adoption by a later daemon.
 
     Attributes:
-        attempt: Number of the container run, from 1.
+        attempt: Number of the container among those of its task, from 1.
         slot: The slot, with project and service.
     """
 
@@ -172,6 +172,10 @@ class Container:
         exposed_ports: Those of its image and its host ports, such as "80/tcp".
         is_ended_by_engine: It has EXITED because the engine was restarted.
         failed_check: The exit code and the unfiltered output behind `check_failure`.
+        is_dead: The engine is removing it, or has failed to, so it cannot start again.
+        requested_address: The IPv4 address that it was created with; empty: none.
+        mount_sources: The volume or the path of the node behind each mount, by target.
+        joined_ids: The containers whose network, PID or IPC namespace it shares.
     """
 
     container_id: str
@@ -196,6 +200,10 @@ class Container:
     exposed_ports: tuple[str, ...] = ()
     is_ended_by_engine: bool = False
     failed_check: tuple[int, str] | None = None
+    is_dead: bool = False
+    requested_address: str = ""
+    mount_sources: StringMap = ()
+    joined_ids: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -598,10 +606,15 @@ class Runtime(Protocol):
         """
         ...
 
-    async def start(self, container_id: str) -> StartResult | Refused:
-        """Start a created container.
+    async def start(
+        self, container_id: str, *, last_started_unix_s: float = 0.0
+    ) -> StartResult | Refused:
+        """Start a container, unless it runs or was started since `last_started_unix_s`.
 
-        For one that runs or has run this does nothing: no container runs twice.
+        So a repeated call causes no second run.
+
+        Args:
+            last_started_unix_s: Its `started_unix_s` before this start; 0: it has never run.
         """
         ...
 
@@ -825,6 +838,10 @@ class Runtime(Protocol):
 
         With sizes it reads the files of all volumes. Where that takes too long they are unknown.
         """
+        ...
+
+    def set_kept_containers(self, container_ids: frozenset[str]) -> None:
+        """Replace the stopped containers that `list_storage` does not list as users of volumes."""
         ...
 
     async def remove_image(self, name: str) -> Refused | None:

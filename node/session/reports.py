@@ -30,6 +30,7 @@ from dray.cluster.node_messages import (
     UsageReport,
     VolumeReport,
 )
+from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR, WIRE_MINOR
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.model import (
     AttemptReport,
@@ -115,6 +116,7 @@ class StatusReporter:
         self._faults = faults
         self._clock = clock
         self.feature_loops: list[ReportLoop] = []
+        self.leader_wire_minor = WIRE_MINOR
 
     async def run(self, send: SendToLeader) -> None:
         """Send everything, then what changes, until cancelled."""
@@ -139,7 +141,7 @@ class StatusReporter:
         while True:
             number = await tasks.reports_changed.wait(number)
             current = {
-                task_id: report
+                task_id: self._adapt_to_leader(report)
                 for task_id, report in tasks.reports.items()
                 if task_id not in tasks.orphan_ids
             }
@@ -150,6 +152,15 @@ class StatusReporter:
                 await send(self._build_attempt_reports(sent is None, changed, forgotten))
             sent = current
             await self._clock.sleep(ATTEMPT_REPORT_DEBOUNCE_S)
+
+    def _adapt_to_leader(self, report: AttemptReport) -> AttemptReport:
+        """Give an older leader the attempt that this node would report after a rollback.
+
+        That leader ignores a lower attempt than the last one, even from a new daemon.
+        """
+        if self.leader_wire_minor >= KEPT_CONTAINERS_WIRE_MINOR:
+            return report
+        return replace(report, attempt=report.container_number or report.attempt)
 
     def _build_attempt_reports(
         self,

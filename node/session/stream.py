@@ -449,6 +449,7 @@ class Session:
         self._parts.faults.set_fault_messages("session", {})
         await self._parts.on_config(config)
         self._unsaved_assignment = None  # this stream will bring the newest one
+        self._parts.reporter.leader_wire_minor = welcome.wire_minor
         self._agent.clear_cached_specs()
         self._agent.set_cluster_id(cluster_id)
 

@@ -56,9 +56,9 @@ def explain_foreign_container(container: Container, known: Collection[str]) -> s
 def find_newest_containers(
     containers: Iterable[Container], states: Mapping[TaskId, TaskState]
 ) -> dict[TaskId, Container]:
-    """Return the container of each task's highest attempt.
+    """Return each task's container with the highest number.
 
-    One that was made ahead of its attempt is left out: the attempt finds it when it begins.
+    One that an earlier release has created ahead of its attempt is left out.
 
     Args:
         states: The tasks, as stored.
@@ -68,7 +68,7 @@ def find_newest_containers(
         if container.identity is not None:
             state = states.get(container.identity.task_id)
             is_created = container.state is ContainerState.CREATED
-            if is_created and state is not None and _attempt_number(container) > state.attempt:
+            if is_created and state is not None and is_from_later_attempt(container, state):
                 continue
             other = newest.setdefault(container.identity.task_id, container)
             if _attempt_number(container) > _attempt_number(other):
@@ -94,7 +94,7 @@ def adopt_task(
 
     Args:
         state: The stored state; None if the file was lost.
-        container: The container of its highest attempt, if any.
+        container: Its container with the highest number, if any.
         is_reboot: Whether the host has rebooted since the state was written.
         has_lapsed: Whether it is a singleton whose lease has expired meanwhile.
         is_fenced: Whether the container was stopped because a volume's write lease expired.
@@ -102,13 +102,20 @@ def adopt_task(
     if state is None:
         return None if container is None else _state_from_container(container, now)
     state = rebase_monotonic_times(state, now)
-    if container is not None and _attempt_number(container) > state.attempt:
-        reconstructed = _state_from_container(container, now)
-        state = replace(reconstructed, is_wanted=state.is_wanted, ends_unix_s=state.ends_unix_s)
-    elif container is None or _attempt_number(container) < state.attempt:
+    if container is not None and is_from_later_attempt(container, state):
+        state = replace(
+            _state_from_container(container, now),
+            attempt=_attempt_number(container) - state.number_offset,
+            number_offset=state.number_offset,
+            is_wanted=state.is_wanted,
+            ends_unix_s=state.ends_unix_s,
+        )
+    elif container is None or _attempt_number(container) < state.container_number:
         return _adopt_missing_container(state, rules, now, is_reboot=is_reboot)
     if container.state is ContainerState.EXITED:
-        if state.state is AttemptState.CREATING:  # a start does not wait for the disk
+        if _awaits_next_run(state, container):
+            return state
+        if state.state is AttemptState.CREATING:  # a first start does not wait for the disk
             state = replace(state, state=AttemptState.STARTING)
         ended = replace(
             make_exit_event(container, is_reboot=is_reboot),
@@ -119,9 +126,17 @@ def adopt_task(
     return _adopt_live_container(state, container, rules, now)
 
 
+def _awaits_next_run(state: TaskState, container: Container) -> bool:
+    """Return whether a container's exit is that of an earlier attempt."""
+    if state.state < AttemptState.STARTING:
+        return bool(state.container_id)
+    is_unstarted = 0 < state.earlier_start_unix_s == container.started_unix_s
+    return state.state is AttemptState.STARTING and is_unstarted
+
+
 def is_from_later_attempt(container: Container | None, state: TaskState) -> bool:
     """Return whether a container belongs to a later attempt than the stored one."""
-    return container is not None and _attempt_number(container) > state.attempt
+    return container is not None and _attempt_number(container) > state.container_number
 
 
 def rebase_monotonic_times(state: TaskState, now: ClockReading) -> TaskState:
@@ -159,6 +174,8 @@ def _adopt_missing_container(
 ) -> TaskState:
     if state.state in (AttemptState.STARTING, AttemptState.RUNNING):
         return apply_event(state, ContainerGone(is_reboot=is_reboot), rules, now)
+    if state.is_kept or not state.is_finished:  # its next start reports the loss
+        return state
     return replace(state, container_id="") if state.container_id else state
 
 

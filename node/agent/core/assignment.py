@@ -154,6 +154,7 @@ def validate_assignment(
         assignment.mod_revision,
         assignment.tasks,
         tuple(known[key] for key in needed),
+        assignment.kept_task_ids,
     )
     return AssignedTasks(complete, {parts.project: parts for parts in projects})
 

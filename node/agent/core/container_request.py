@@ -69,7 +69,7 @@ class AttemptSpec:
         cluster_id: The node's cluster.
         spec_entry: The specification of its service revision.
         project_parts: Networks, volumes and contents of its project.
-        attempt: Number of the container run.
+        attempt: The number of its container; see `TaskState.container_number`.
         assignment_version: Of the assignment that it is from: epoch, and revision of the store.
     """
 

@@ -160,9 +160,9 @@ def has_endpoint(state: TaskState) -> bool:
 
 
 def is_restarting_soon(state: TaskState) -> bool:
-    """Return whether a task's container has exited and its replacement is about to start.
+    """Return whether a task's container has exited and is about to start again.
 
-    It gets the same address, so a client that finds no other endpoint can wait for it instead of
+    It has the same address, so a client that finds no other endpoint can wait for it instead of
     being refused.
     """
     if (
@@ -176,7 +176,8 @@ def is_restarting_soon(state: TaskState) -> bool:
         return True
     if state.has_attempt_ended:
         return 0.0 < state.next_attempt_unix_s <= state.since_unix_s + QUICK_RESTART_MAX_S
-    return state.attempt > 1 and state.state < AttemptState.RUNNING and not state.reason
+    has_run = state.attempt > 1 or state.earlier_start_unix_s > 0
+    return has_run and state.state < AttemptState.RUNNING and not state.reason
 
 
 def list_dns_clients(

@@ -47,6 +47,7 @@ class RestartRules:
     on_unhealthy: UnhealthyAction | None = None
     may_need_ports: bool = False
     has_known_image: bool = False
+    keeps_container: bool = False
 
 
 class StopCause(enum.Enum):
@@ -63,25 +64,27 @@ class StopCause(enum.Enum):
     """The host is shutting down; the task starts again after the boot."""
     IDLE = 6
     """It has no connections; the task starts again with the next one."""
+    NAMESPACE = 12
+    """The namespace that it shares is no longer that of its owner; the task starts again."""
     # A task is never STOPPING for the following, so they are never stored.
     REJECTED = 7
     """A step of its attempt was refused."""
     LEASE_EXPIRED = 8
     FENCED = 9
-    REVIVED = 10
-    """Its attempt is over, and a user has started it again."""
+    KEPT = 10
+    """Its task is stopped, and a user has started it with Docker."""
     DETACHED = 11
     """The client of an attached run went away before the end of its input."""
 
     @property
     def is_graceful(self) -> bool:
         """Whether this is a graceful stop: connections drain and pre_stop hooks run."""
-        return self in (StopCause.ORDERED, StopCause.MACHINE, StopCause.IDLE)
+        return self in (StopCause.ORDERED, StopCause.MACHINE, StopCause.IDLE, StopCause.NAMESPACE)
 
     @property
     def is_immediate(self) -> bool:
         """Whether there is no grace period, because the container could damage data."""
-        return self in (StopCause.FENCED, StopCause.REVIVED, StopCause.DETACHED)
+        return self in (StopCause.FENCED, StopCause.DETACHED)
 
 
 REASON_BY_CAUSE: Final[Mapping[StopCause, str]] = {
@@ -97,7 +100,8 @@ REASON_BY_CAUSE: Final[Mapping[StopCause, str]] = {
         "it was stopped because the write lease of its volume expired: "
         "the witnesses did not respond"
     ),
-    StopCause.REVIVED: "its previous container was started outside dray, and was stopped again",
+    StopCause.NAMESPACE: "the container whose namespace it shares was restarted or replaced",
+    StopCause.KEPT: "its service is stopped",
     StopCause.DETACHED: "its client went away before the end of the input",
 }
 

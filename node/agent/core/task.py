@@ -32,11 +32,12 @@ class TaskState:
     """The state of one task: its newest attempt, and the history that restarts depend on.
 
     Attributes:
-        is_wanted: False once it was told to stop; never True again.
+        is_wanted: False once it was told to stop, until it is resumed.
         attempt: Number of the container run, from 1.
         stop_cause: Why it is STOPPING; None otherwise.
         health: Result of its health check.
-        container_id: Docker's id; empty while there is no container.
+        container_id: Docker's id; empty while there is no container. An attempt that is to start
+            the container of the last one has it from its beginning.
         address: IPv4 address; empty without one.
         address6: IPv6 address; empty without one.
         exit_code: Exit status, once it ended by itself.
@@ -58,6 +59,11 @@ class TaskState:
         service_revision: Its revision, which its logs need once it is unassigned; 0: unknown.
         interruption: Why dray or a reboot ended the previous attempt; empty: it ended by itself.
         ports: Whether its container listens where its clients need it.
+        number_offset: What `container_number` differs by from `attempt`.
+        earlier_start_unix_s: When its container had last started before this attempt; 0: never.
+        log_starts_unix_s: Where the previous and the latest run begin in its container's log.
+        has_run_well: Its container has had a run that went well, and that has ended.
+        is_kept: It is not assigned, and its stopped container waits for it to be assigned again.
     """
 
     task_id: TaskId
@@ -88,6 +94,16 @@ class TaskState:
     service_revision: int = 0
     interruption: str = ""
     ports: PortCheck = NO_CHECK
+    number_offset: int = 0
+    earlier_start_unix_s: float = 0.0
+    log_starts_unix_s: tuple[float, float] = (0.0, 0.0)
+    has_run_well: bool = False
+    is_kept: bool = False
+
+    @property
+    def container_number(self) -> int:
+        """The number in its container's name and labels. It only grows, by one per container."""
+        return self.attempt + self.number_offset
 
     @property
     def has_attempt_ended(self) -> bool:
@@ -112,7 +128,7 @@ class TaskState:
 
     @property
     def version(self) -> tuple[int, AttemptState]:
-        """(attempt, state), which never decreases."""
+        """(attempt, state), which never decreases while the task is assigned."""
         return (self.attempt, self.state)
 
 
@@ -196,4 +212,6 @@ def build_attempt_report(state: TaskState) -> AttemptReport:
         interruption=state.interruption,
         # Nothing else gives a stopped task a reason.
         has_hook_failed=state.state is AttemptState.STOPPED and bool(state.reason),
+        container_number=state.container_number if state.number_offset else 0,
+        has_run_well=state.has_run_well,
     )

@@ -10,7 +10,6 @@ from dray.model import (
 )
 from dray.node.agent.core.stop_gate import (
     REASON_BY_CAUSE,
-    Stop,
     StopCause,
 )
 from dray.node.runtime.core.exits import KILLED_EXIT_CODE, SIGNAL_EXIT_CODE_BASE
@@ -54,12 +53,21 @@ class ContainerCreated:
         address: Its IPv4 address; empty without one.
         address6: Its IPv6 address; empty without one.
         warning: Settings that the node does not support; empty: none.
+        last_started_unix_s: When it started last; 0: it is new.
     """
 
     container_id: str
     address: str = ""
     address6: str = ""
     warning: str = ""
+    last_started_unix_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerDiscarded:
+    """The last attempt's container cannot start again; `reason` is empty if no user need know."""
+
+    reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +103,7 @@ class ContainerExited:
         is_fenced: It was stopped because a volume's write lease expired; not a failure either.
         is_over_limit: A kill for memory was due to its own limit, rather than to a full node.
         is_engine_restart: A restart of the Docker Engine ended it; not a failure either.
+        is_namespace_lost: It was killed with the PID namespace that it shares; nor is that one.
     """
 
     exit_code: int | None
@@ -107,11 +116,13 @@ class ContainerExited:
     is_fenced: bool = False
     is_over_limit: bool = False
     is_engine_restart: bool = False
+    is_namespace_lost: bool = False
 
     @property
     def is_interruption(self) -> bool:
         """Whether the node ended a program that would have gone on."""
-        return self.is_reboot or self.is_engine_restart or self.has_lease_expired or self.is_fenced
+        is_by_lease = self.has_lease_expired or self.is_fenced
+        return self.is_reboot or self.is_engine_restart or self.is_namespace_lost or is_by_lease
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,10 +148,8 @@ class RestartReviewed:
 
 
 @dataclass(frozen=True, slots=True)
-class PreviousContainerStopped:
-    """The container of an earlier attempt ran again, and was stopped."""
-
-    decision: Stop
+class NamespaceReplaced:
+    """A container whose namespace this one shares has been restarted or replaced."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,13 +210,14 @@ TaskEvent: TypeAlias = (
     | ImageReady
     | ImageSourceChanged
     | ContainerCreated
+    | ContainerDiscarded
     | ContainerStarted
     | HookFailed
     | ContainerExited
     | ContainerGone
     | HealthObserved
     | RestartReviewed
-    | PreviousContainerStopped
+    | NamespaceReplaced
     | ContainerStopped
     | BecameIdle
     | ConnectionArrived
@@ -234,6 +244,8 @@ def _describe_exit(event: ContainerExited) -> str:
         return REASON_BY_CAUSE[StopCause.FENCED]
     if event.is_engine_restart:
         return "the Docker Engine was restarted without live-restore"
+    if event.is_namespace_lost:
+        return "it was killed, as happens when the container whose PID namespace it shares ends"
     if event.oom_killed and event.is_over_limit:
         return "it was killed: out of memory, over its limit (raise that, or reduce its memory use)"
     if event.oom_killed:

@@ -14,6 +14,8 @@ Rules
 - (attempt, state) never goes back. An event without an entry for the state came late: ignored.
 - A container that may run goes through STOPPING before its attempt ends, so that no task ever has
   two running containers. Before a refusal ends an attempt, its runner stops what runs of it.
+- The next attempt starts the same container, unless the service says otherwise. CREATING then only
+  prepares its volumes, files and address.
 - An error that Docker reports for this container ends the attempt, with Docker's message as the
   reason. While Docker does not respond, nothing ends: the step is repeated.
 """
@@ -60,6 +62,7 @@ from dray.node.agent.core.task_events import (
     ClockReading,
     ConnectionArrived,
     ContainerCreated,
+    ContainerDiscarded,
     ContainerExited,
     ContainerGone,
     ContainerStarted,
@@ -70,7 +73,7 @@ from dray.node.agent.core.task_events import (
     HostShuttingDown,
     ImageReady,
     ImageSourceChanged,
-    PreviousContainerStopped,
+    NamespaceReplaced,
     RestartReviewed,
     StartDeadlineExceeded,
     StepFailed,
@@ -89,6 +92,7 @@ _SCALED_TO_ZERO_REASON: Final = "scaled to zero until a client connects"
 _Attempt: TypeAlias = AttemptState
 _END_CAUSE_BY_STOP_CAUSE: Final[Mapping[StopCause | None, EndCause]] = {
     StopCause.MACHINE: EndCause.INTERRUPTION,
+    StopCause.NAMESPACE: EndCause.INTERRUPTION,
     StopCause.DEADLINE: EndCause.OUTAGE,  # it has waited for a port, disk space or a lease
 }
 
@@ -111,12 +115,31 @@ def predict_restart_delay_s(
     return after.wait_until_at_s - now.monotonic_s if after.next_attempt_unix_s else None
 
 
-def would_restart_at_once_on_any_exit(
-    state: TaskState, rules: RestartRules, now: ClockReading
-) -> bool:
-    """Return whether the next attempt starts as soon as the container ends, however it does."""
-    return all(
-        predict_restart_delay_s(state, ContainerExited(code), rules, now) == 0.0 for code in (0, 1)
+def resume_task(state: TaskState, now: ClockReading) -> TaskState:
+    """Return a kept task that is assigned again; its attempts count from 1, as for a new one."""
+    assert state.is_kept, state
+    fresh = TaskState(
+        state.task_id,
+        state.slot,
+        address=state.address,
+        address6=state.address6,
+        since_unix_s=now.unix_s,
+        service_revision=state.service_revision,
+    )
+    return _pass_on_container(state, fresh, is_reused=True)
+
+
+def _pass_on_container(last: TaskState, fresh: TaskState, *, is_reused: bool) -> TaskState:
+    """Return a new attempt with the container of the last one, or with the next number."""
+    if not (is_reused and last.container_id):
+        return replace(fresh, number_offset=last.container_number + 1 - fresh.attempt)
+    return replace(
+        fresh,
+        container_id=last.container_id,
+        number_offset=last.container_number - fresh.attempt,
+        earlier_start_unix_s=last.earlier_start_unix_s,
+        log_starts_unix_s=last.log_starts_unix_s,
+        has_run_well=last.has_run_well,
     )
 
 
@@ -157,12 +180,32 @@ def _on_created(
     state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
 ) -> TaskState:
     assert isinstance(event, ContainerCreated)
+    log_starts_unix_s = state.log_starts_unix_s
+    if event.last_started_unix_s != state.earlier_start_unix_s:  # else its last start was refused
+        log_starts_unix_s = (log_starts_unix_s[1], now.unix_s)
     return replace(
         _enter_state(state, _Attempt.STARTING, now, event.warning),
         remark=event.warning,
         container_id=event.container_id,
         address=event.address,
         address6=event.address6,
+        earlier_start_unix_s=event.last_started_unix_s,
+        log_starts_unix_s=log_starts_unix_s,
+    )
+
+
+def _on_discarded(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, _now: ClockReading
+) -> TaskState:
+    assert isinstance(event, ContainerDiscarded)
+    return replace(
+        state,
+        container_id="",
+        number_offset=state.number_offset + 1,
+        earlier_start_unix_s=0.0,
+        log_starts_unix_s=(0.0, 0.0),
+        has_run_well=False,
+        interruption=event.reason or state.interruption,
     )
 
 
@@ -187,7 +230,7 @@ def _on_started(
 def _on_stop_requested_before_create(
     state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
 ) -> TaskState:
-    """Stop an attempt that has no container yet."""
+    """Stop an attempt that has not started a container yet."""
     assert isinstance(event, DesiredStateChanged)
     if event.is_wanted or not state.is_wanted:
         return state
@@ -314,11 +357,11 @@ def _handle_unhealthy(
     return state if reason == state.reason else replace(state, reason=reason)
 
 
-def _on_previous_container_stopped(
-    state: TaskState, event: TaskEvent, _rules: RestartRules, _now: ClockReading
+def _on_namespace_replaced(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
 ) -> TaskState:
-    assert isinstance(event, PreviousContainerStopped)
-    return replace(state, interruption=event.decision.reason)
+    assert isinstance(event, NamespaceReplaced)
+    return _enter_stopping(state, decide_stop(StopCause.NAMESPACE), now)
 
 
 def _on_exited(
@@ -362,6 +405,9 @@ def _on_stopped(
 ) -> TaskState:
     """End an attempt whose container was stopped: on request, or because it had failed."""
     assert isinstance(event, ContainerStopped)
+    was_ready = state.ports.apply_to_report(state.health) in (Health.NONE, Health.HEALTHY)
+    if rules.keeps_container and state.started_unix_s and was_ready and not state.failures:
+        state = replace(state, has_run_well=True)
     if state.stop_cause is StopCause.IDLE and state.is_wanted:
         return _enter_scaled_to_zero(state, now)
     if state.stop_cause in (StopCause.ORDERED, None) or not state.is_wanted:
@@ -425,7 +471,8 @@ def _end_attempt(
     """
     is_interrupted = cause is EndCause.INTERRUPTION
     ran_s = now.unix_s - state.started_unix_s if state.started_unix_s else 0.0
-    failures = 0 if is_interrupted or has_run_stably(rules.restart, ran_s) else state.failures + 1
+    is_stable = has_run_stably(rules.restart, ran_s)
+    failures = 0 if is_interrupted or is_stable else state.failures + 1
     exit_times = exits_in_window(rules.restart, state.ends_unix_s, now.unix_s)
     if cause.is_counted(is_job=rules.is_job):
         exit_times = (*exit_times, now.unix_s)[-EXIT_HISTORY_MAX:]
@@ -438,6 +485,7 @@ def _end_attempt(
         deadline_at_s=None,
         short_runs_s=runs_s if has_crashed else (),
         interruption=reason[:REASON_LENGTH_MAX] if is_interrupted else "",
+        has_run_well=rules.keeps_container and (state.has_run_well or is_stable),
     )
     if not state.is_wanted:
         return ended
@@ -463,13 +511,13 @@ def _end_attempt(
 
 
 def _begin_next_attempt(
-    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
 ) -> TaskState:
     """Begin the next attempt, if one is due."""
     assert isinstance(event, WaitElapsed)
     if not state.next_attempt_unix_s or not state.is_wanted:
         return state
-    return TaskState(
+    fresh = TaskState(
         state.task_id,
         state.slot,
         attempt=state.attempt + 1,
@@ -484,6 +532,7 @@ def _begin_next_attempt(
         service_revision=state.service_revision,
         interruption=state.interruption,
     )
+    return _pass_on_container(state, fresh, is_reused=rules.keeps_container)
 
 
 def _retry_pull(
@@ -513,6 +562,7 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _TransitionHandler]] = Ma
         (_Attempt.PULLING, StepFailed): _on_step_failed,
         (_Attempt.PULLING, DesiredStateChanged): _on_stop_requested_before_create,
         (_Attempt.CREATING, ContainerCreated): _on_created,
+        (_Attempt.CREATING, ContainerDiscarded): _on_discarded,
         (_Attempt.CREATING, StepRejected): _on_step_refused,
         (_Attempt.CREATING, StepFailed): _on_step_failed,
         (_Attempt.CREATING, StartDeadlineExceeded): _on_start_deadline,
@@ -521,7 +571,6 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _TransitionHandler]] = Ma
         (_Attempt.STARTING, ContainerStarted): _on_started,
         (_Attempt.STARTING, HookFailed): _on_hook_failed,
         (_Attempt.STARTING, HealthObserved): _on_health_observed,
-        (_Attempt.STARTING, PreviousContainerStopped): _on_previous_container_stopped,
         (_Attempt.STARTING, ContainerExited): _on_exited,
         (_Attempt.STARTING, ContainerGone): _on_container_gone,
         (_Attempt.STARTING, StepRejected): _on_step_refused,
@@ -531,7 +580,7 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _TransitionHandler]] = Ma
         (_Attempt.STARTING, HostShuttingDown): _on_host_shutdown,
         (_Attempt.RUNNING, HealthObserved): _on_health_observed,
         (_Attempt.RUNNING, RestartReviewed): _on_restart_reviewed,
-        (_Attempt.RUNNING, PreviousContainerStopped): _on_previous_container_stopped,
+        (_Attempt.RUNNING, NamespaceReplaced): _on_namespace_replaced,
         (_Attempt.RUNNING, ContainerExited): _on_exited,
         (_Attempt.RUNNING, ContainerGone): _on_container_gone,
         (_Attempt.RUNNING, StepFailed): _on_step_failed,

@@ -225,13 +225,14 @@ def unpack_tasks(data: bytes) -> StoredTasks:
 
 
 _JSON_NATIVE_FIELDS: Final = (
-    "is_wanted", "attempt", "container_id", "address", "address6", "exit_code", "reason",
+    "is_wanted", "container_id", "address", "address6", "exit_code", "reason",
     "since_unix_s", "started_unix_s", "image_digest", "failures", "next_attempt_unix_s",
 )  # fmt: skip
 """Fields that JSON takes as they are. Monotonic times are left out: they are void after a boot."""
 
 
-_LEGACY_STOP_CAUSES: Final = {StopCause.IDLE: StopCause.MACHINE}  # what older releases know
+# What older releases know.
+_LEGACY_STOP_CAUSES: Final = dict.fromkeys((StopCause.IDLE, StopCause.NAMESPACE), StopCause.MACHINE)
 
 
 def _task_to_fields(state: TaskState) -> dict[str, Any]:
@@ -239,6 +240,13 @@ def _task_to_fields(state: TaskState) -> dict[str, Any]:
     return {
         **{name: getattr(state, name) for name in _JSON_NATIVE_FIELDS},
         "task_id": state.task_id,
+        # An older release looks for the container that has this number in its labels.
+        "attempt": state.container_number,
+        "number_offset": state.number_offset,
+        "earlier_start_unix_s": state.earlier_start_unix_s,
+        "log_starts_unix_s": list(state.log_starts_unix_s),
+        "has_run_well": state.has_run_well,
+        "is_kept": state.is_kept,
         "slot": [slot.project, slot.service, slot.slot],
         "state": state.state.name,
         "stop_cause": None if cause is None else _LEGACY_STOP_CAUSES.get(cause, cause).name,
@@ -274,10 +282,12 @@ def _port_check_from_fields(fields: Mapping[str, Any]) -> PortCheck:
 
 def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
     project, service, number = fields["slot"]
-    cause = fields["stop_cause"]
+    cause, number_offset = fields["stop_cause"], int(fields.get("number_offset") or 0)
+    previous_unix_s, latest_unix_s = map(float, fields.get("log_starts_unix_s") or (0, 0))
     base = TaskState(
         TaskId(str(fields["task_id"])),
         SlotKey(str(project), str(service), int(number)),
+        attempt=int(fields["attempt"]) - number_offset,
         state=AttemptState[fields["state"]],
         stop_cause=None if cause is None else StopCause[cause],
         health=Health[fields["health"]],
@@ -290,6 +300,11 @@ def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
         service_revision=int(fields.get("service_revision") or 0),
         interruption=str(fields.get("interruption") or ""),
         ports=_port_check_from_fields(fields["ports"]) if "ports" in fields else NO_CHECK,
+        number_offset=number_offset,
+        earlier_start_unix_s=float(fields.get("earlier_start_unix_s") or 0),
+        log_starts_unix_s=(previous_unix_s, latest_unix_s),
+        has_run_well=bool(fields.get("has_run_well")),
+        is_kept=bool(fields.get("is_kept")),
     )
     return replace(base, **{name: fields[name] for name in _JSON_NATIVE_FIELDS})
 

@@ -1,7 +1,7 @@
 """Merges the logs of several containers into one stream, in time order and without gaps.
 
 Existing lines come first, merged by time; then, with `follow`, new lines as they arrive. An exited
-container is read to its last line; a new attempt, or another task of the slot, from its first.
+container is read to its last line, and from there when it starts again; a new one from its first.
 Removed containers are read from the archive.
 """
 
@@ -30,6 +30,7 @@ from dray.node.agent.logs.sources import (
     filter_sources,
     group_by_slot,
     list_archived_sources,
+    narrow_to_ended_run,
     predates_project,
     query_matches_revision,
     query_matches_slot,
@@ -88,7 +89,8 @@ class LogReader:
             (position.task_id, position.attempt): (position.unix_ns, position.lines)
             for position in query.read_to
         }
-        self._follow_tasks: dict[str, asyncio.Task[None]] = {}
+        # By container: the start of the latest run that is followed, and the task that does so.
+        self._followers: dict[str, tuple[float, asyncio.Task[None]]] = {}
         self._reader_holds = contextlib.ExitStack()  # keeps containers until they are followed
         self._tail_lines = None if query.tail is None else min(query.tail, TAIL_LINES_MAX)
         since, until = query.since_unix_s, query.until_unix_s
@@ -155,12 +157,13 @@ class LogReader:
             ):
                 self._foreign_task_ids.add(task_id)
             elif state is not None and query_matches_slot(query, state.slot):
-                sources.append(
-                    LogSource(
-                        *(container.container_id, task_id, identity.slot, identity.attempt),
-                        *(node.get_revision(task_id), ended_unix_s),
-                    )
+                source = LogSource(
+                    *(container.container_id, task_id, identity.slot, identity.attempt),
+                    *(node.get_revision(task_id), ended_unix_s),
                 )
+                if query.previous and container.container_id == state.container_id:
+                    source = narrow_to_ended_run(source, container, state.log_starts_unix_s)
+                sources.append(source)
         return sources[:CONTAINERS_PER_QUERY_MAX]
 
     async def _describe_missing_lines(self, sources: list[LogSource]) -> list[LogNotice]:
@@ -255,7 +258,8 @@ class LogReader:
         self, source: LogSource, times: ContainerLogs, lines: int
     ) -> deque[int]:
         """Return the times of the last selected lines of an existing container."""
-        query = times if self._pattern else replace(times, tail_lines=lines)
+        is_filtered = self._pattern or source.span_unix_ns[1]
+        query = times if is_filtered else replace(times, tail_lines=lines)
         last: deque[int] = deque(maxlen=lines)
         async with self._open_log(source, query) as chunks:
             async for chunk in chunks:
@@ -274,6 +278,7 @@ class LogReader:
             until_unix_ns=self._until_ns,
             tail_lines=None if at_ns else tail,
         )
+        query = _limit_to_span(query, source.span_unix_ns)
         searched_ns = self._searched_ns_by_container.get(source.container_id, 0)
         if follow and searched_ns > at_ns:
             query = replace(query, since_unix_ns=searched_ns)
@@ -284,7 +289,8 @@ class LogReader:
             if query.tail_lines:
                 last = await archive.find_tail(log, query, self._pattern, query.tail_lines)
                 source = replace(source, tail=last)
-        if self._pattern and query.tail_lines and source.archived is None:
+        is_filtered = self._pattern or source.span_unix_ns[1]
+        if is_filtered and query.tail_lines and source.archived is None:
             # The engine's tail would count all lines. Times take less memory than the matches.
             lines_max, query = query.tail_lines, replace(query, tail_lines=None)
             if not (times := await self._list_last_times(source, query, lines_max)):
@@ -370,30 +376,36 @@ class LogReader:
             number = await self._tasks.changed.wait(number)
             for state in tuple(self._tasks.states.values()):
                 container_id, revision = state.container_id, self._node.get_revision(state.task_id)
+                followed_unix_s, follower = self._followers.get(container_id, (0.0, None))
                 if (
                     not container_id
-                    or not state.started_unix_s
-                    or container_id in self._follow_tasks
+                    or state.started_unix_s in (0.0, followed_unix_s)
                     or state.task_id in self._foreign_task_ids
                     or not query_matches_slot(self._query, state.slot)
                     or not query_matches_revision(self._query, state.slot, revision)
                 ):
                     continue
-                if len(self._follow_tasks) >= CONTAINERS_PER_QUERY_MAX:
+                if follower is None and len(self._followers) >= CONTAINERS_PER_QUERY_MAX:
                     await queue.put(LogNotice(state.task_id, message=_TOO_MANY_CONTAINERS_NOTICE))
                     return
-                source = LogSource(container_id, state.task_id, state.slot, state.attempt)
-                self._follow_tasks[container_id] = group.create_task(
-                    self._follow_container(source, queue), name=f"follow {container_id}"
+                source = LogSource(container_id, state.task_id, state.slot, state.container_number)
+                follower = group.create_task(
+                    self._follow_container(source, queue, follower), name=f"follow {container_id}"
                 )
+                self._followers[container_id] = (state.started_unix_s, follower)
                 await asyncio.sleep(0)  # the reader is counted now, so the container stays
             self._reader_holds.close()
 
     async def _follow_container(
-        self, source: LogSource, queue: asyncio.Queue[LogLine | LogNotice]
+        self,
+        source: LogSource,
+        queue: asyncio.Queue[LogLine | LogNotice],
+        earlier: asyncio.Task[None] | None,
     ) -> None:
-        """Put a container's new lines into the queue until it ends."""
+        """Put a container's new lines into the queue until it ends, after those of its last run."""
         with self._register_reader(source):
+            if earlier is not None:
+                await cancel_and_wait(earlier)  # its position stays, so no line is lost or repeated
             while True:
                 try:
                     await self._enqueue_unread_lines(source, queue)
@@ -413,6 +425,17 @@ class LogReader:
             async for chunk in chunks:
                 await queue.put(source.to_log_line(chunk))
                 self._advance_position(source, chunk)
+
+
+def _limit_to_span(
+    query: ContainerLogs, span_unix_ns: tuple[int | None, int | None]
+) -> ContainerLogs:
+    since_unix_ns, until_unix_ns = span_unix_ns
+    return replace(
+        query,
+        since_unix_ns=max(filter(None, (query.since_unix_ns, since_unix_ns)), default=None),
+        until_unix_ns=min(filter(None, (query.until_unix_ns, until_unix_ns)), default=None),
+    )
 
 
 async def _read_batch(chunks: AsyncIterator[LogChunk], lines_max: int) -> list[LogChunk]:

@@ -7,7 +7,7 @@ import contextlib
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Final
 
@@ -15,7 +15,7 @@ from dray.model import ServiceKey, SlotKey
 from dray.names import TaskId, is_run_of
 from dray.node.agent.logs.archive import LogTail
 from dray.node.agent.logs.core import ArchivedLog, get_owner
-from dray.node.runtime.interface import LogChunk, LogStream
+from dray.node.runtime.interface import Container, LogChunk, LogStream
 from dray.node.system.signals import ChangeSignal
 from dray.views import LogLine, LogNotice, LogQuery
 from dray.views import LogStream as LineStream
@@ -43,6 +43,8 @@ class LogSource:
         ended_unix_s: When it ended; infinite while it runs.
         archived: Its log, if it was removed.
         tail: The part of `archived` to read; None: all.
+        span_unix_ns: The part of an existing container's log to read: after the first time, and
+            up to the second; None: no limit.
     """
 
     container_id: str
@@ -53,6 +55,7 @@ class LogSource:
     ended_unix_s: float = math.inf
     archived: ArchivedLog | None = None
     tail: LogTail | None = None
+    span_unix_ns: tuple[int | None, int | None] = (None, None)
 
     @property
     def key(self) -> tuple[TaskId, int]:
@@ -112,6 +115,19 @@ def list_archived_sources(query: LogQuery, logs: Iterable[ArchivedLog]) -> Itera
             yield LogSource(
                 log.file_name, log.task_id, log.slot, log.attempt, log.revision, ended_unix_s, log
             )
+
+
+def narrow_to_ended_run(
+    source: LogSource, container: Container, log_starts_unix_s: tuple[float, float]
+) -> LogSource:
+    """Return the last run that has ended, of a container that may have run several times."""
+    previous_unix_ns, latest_unix_ns = (int(at_s * _NS_PER_S) for at_s in log_starts_unix_s)
+    if not latest_unix_ns:
+        return source
+    if container.exit_code is not None and container.finished_unix_s > log_starts_unix_s[1]:
+        return replace(source, span_unix_ns=(latest_unix_ns, None))
+    span_unix_ns = (previous_unix_ns or None, latest_unix_ns)
+    return replace(source, ended_unix_s=container.finished_unix_s, span_unix_ns=span_unix_ns)
 
 
 def filter_sources(query: LogQuery, sources: Iterable[LogSource]) -> list[LogSource]:

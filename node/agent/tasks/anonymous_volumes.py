@@ -120,7 +120,7 @@ class AnonymousVolumeManager:
             text = "waits for the previous container to stop, to inherit its anonymous volumes"
             return Refused(RefusalKind.OTHER, text, retryable=True)
         for state in others:  # an ended task may not have been cleaned up yet
-            for attempt in range(max(1, state.attempt - 2), state.attempt + 1):
+            for attempt in range(max(1, state.container_number - 2), state.container_number + 1):
                 name = format_attempt_container_name(state.task_id, state.slot, attempt)
                 if (container := await self._runtime.inspect(name)) is not None:
                     await self._label_volumes(container)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from dataclasses import replace
 from typing import Final, Protocol
 
 from dray.clock import Clock
@@ -16,6 +14,7 @@ from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.stop_gate import StopCause, decide_stop
 from dray.node.agent.core.task import Command, CommandKind, TaskState, next_command
 from dray.node.agent.core.task_events import (
+    DesiredStateChanged,
     StartDeadlineExceeded,
     StepFailed,
     StepRejected,
@@ -46,6 +45,10 @@ class TaskContext(Protocol):
 
     def is_assigned(self, task_id: TaskId) -> bool:
         """Return whether the task is assigned to the node."""
+        ...
+
+    def is_kept(self, task_id: TaskId) -> bool:
+        """Return whether the leader may assign the task again, so that its container must stay."""
         ...
 
     async def wait_until_startable(self, task_id: TaskId) -> None:
@@ -177,53 +180,65 @@ class TaskRunner:
                     await self._context.wait_until_startable(self.task_id)
                 return WaitElapsed()
             case CommandKind.PULL:
-                return await self._pull_image(work)
+                return await self._pull_image(work, state)
             case CommandKind.CREATE:
-                await self._tasks.flush()  # the attempt's number, before its container exists
-                # Usually already gone: `Agent.on_attempt_ended` removes it in the background.
-                await self._steps.remove_outdated_container(replace(work, attempt=work.attempt - 1))
-                return await self._steps.create(work)
+                if not state.container_id:
+                    await self._tasks.flush()  # the container's number, before it exists
+                return await self._steps.create(work, state)
             case CommandKind.START:
+                if state.earlier_start_unix_s:
+                    await self._tasks.flush()  # or the next daemon could not tell its runs apart
                 return await self._steps.start(work, state)
             case CommandKind.WAIT_FOR_EXIT:
                 return await self._steps.wait_for_exit(work, state)
             case CommandKind.STOP | CommandKind.NONE:
                 raise AssertionError(kind)
 
-    async def _pull_image(self, work: AttemptSpec) -> TaskEvent:
+    async def _pull_image(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         reference = work.spec_entry.template.container.image.reference
 
         def note(progress: PullProgress) -> None:
             self._context.set_pull_progress(reference, progress)
 
         try:
-            return await self._steps.pull(work, note)
+            return await self._steps.pull(work, state, note)
         finally:
             self._context.set_pull_progress(reference, None)
 
     async def _wait_or_remove_finished_task(self, state: TaskState) -> bool:
         """Wait for a change of an ended task; remove it if no longer listed, and return whether."""
-        if self._context.is_assigned(self.task_id) or self.task_id in self._tasks.orphan_ids:
-            try:
-                async with asyncio.timeout(None) as self._interrupt_scope:
-                    with contextlib.suppress(DrayError):  # `forget` retries
-                        await self._steps.remove_precreated_container(
-                            self._context.get_attempt_spec(state)
-                        )
-                    await asyncio.get_running_loop().create_future()
-            except TimeoutError:
-                return False
-            finally:
-                self._interrupt_scope = None
+        context, task_id = self._context, self.task_id
+        work = context.get_attempt_spec(state)
+        if state.is_kept and context.is_assigned(task_id) and work.task.service_revision:
+            self._tasks.resume(task_id, work.task.service_revision)
+            self._tasks.apply_event(task_id, DesiredStateChanged(not work.task.stop))
+            return False
+        if context.is_assigned(task_id) or task_id in self._tasks.orphan_ids:
+            await self._wait_until_woken()
+            return False
+        is_kept = context.is_kept(task_id)
         try:
             await self._tasks.flush()
-            await self._steps.clean_up_task(self._context.get_attempt_spec(state), state)
+            await (self._steps.keep_task if is_kept else self._steps.clean_up_task)(work, state)
         except DrayError as error:
             if not error.retryable:
                 raise
             await self._clock.sleep(1.0)
             return False
-        if self._context.is_assigned(self.task_id):
-            return False  # an assignment listed it again meanwhile
-        self._tasks.remove(self.task_id)
+        if context.is_assigned(task_id) or context.is_kept(task_id) != is_kept:
+            return False  # an assignment has arrived meanwhile
+        if is_kept:
+            self._tasks.keep(task_id)
+            await self._wait_until_woken()
+            return False
+        self._tasks.remove(task_id)
         return True
+
+    async def _wait_until_woken(self) -> None:
+        try:
+            async with asyncio.timeout(None) as self._interrupt_scope:
+                await asyncio.get_running_loop().create_future()
+        except TimeoutError:
+            return
+        finally:
+            self._interrupt_scope = None

@@ -39,11 +39,18 @@ from dray.node.agent.core.container_request import (
     resolve_non_cluster_network,
 )
 from dray.node.agent.core.held_connections import is_store
+from dray.node.agent.core.reuse import (
+    REMOVED_REASON,
+    describe_replacement,
+    find_replacement_cause,
+    may_have_lost_pid_namespace,
+)
 from dray.node.agent.core.stop_gate import RestartRules, Stop, StopCause, decide_stop
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.core.task_events import (
     ClockReading,
     ContainerCreated,
+    ContainerDiscarded,
     ContainerExited,
     ContainerGone,
     ContainerStarted,
@@ -54,10 +61,7 @@ from dray.node.agent.core.task_events import (
     StepRejected,
     TaskEvent,
 )
-from dray.node.agent.core.task_transitions import (
-    predict_restart_delay_s,
-    would_restart_at_once_on_any_exit,
-)
+from dray.node.agent.core.task_transitions import predict_restart_delay_s
 from dray.node.agent.tasks.anonymous_volumes import AnonymousVolumeManager
 from dray.node.agent.tasks.attach_gate import AttachGate
 from dray.node.agent.tasks.contents import ContentFileStore
@@ -66,7 +70,6 @@ from dray.node.agent.tasks.images import (
     PeerImageFetcher,
     PlatformChecker,
     TaskImageProvider,
-    can_use_local_image,
 )
 from dray.node.agent.tasks.known_secrets import KnownSecrets
 from dray.node.agent.tasks.lifecycle import describe_hook, run_hook, stop_container
@@ -109,6 +112,7 @@ LOG_TAIL_LINES: Final = 60  # an error and its stack
 LOG_TAIL_BYTES_MAX: Final = 16_384
 LOG_TAIL_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
 LOG_TAIL_QUICK_TIMEOUT_S: Final = 0.5  # of one that is; reading usually takes about 10 ms
+LOG_TAIL_MARGIN_S: Final = 0.001  # far less than the next start takes
 REMOVAL_WAIT_S: Final = 1.0  # of a restart, for an outdated container: archiving may take longer
 NO_LEASE_REASON: Final = "waits for the leader, which is unreachable: a singleton needs a lease"
 RIVAL_POLL_INTERVAL_S: Final = 2.0  # while another server uses a task's database
@@ -121,17 +125,20 @@ VolumePreparer = Callable[
 
 
 @dataclass(frozen=True, slots=True)
-class _Precreated:
-    """A container that is created in advance of its attempt, to speed up a restart.
+class _PreparedContainer:
+    """The container that an attempt needs, once its volumes, files and addresses exist.
 
     Attributes:
-        image_digest: Of its image, which is on the node.
-        create_task: Ends with `ContainerCreated`, unless it failed.
+        work: The attempt, with its placeholders expanded.
+        owner_ids: The containers whose namespaces it shares.
+        warning: A remark for users; empty: none.
     """
 
-    attempt_spec: AttemptSpec
-    image_digest: str
-    create_task: asyncio.Task[TaskEvent | None]
+    work: AttemptSpec
+    request: ContainerRequest
+    attachment: TaskNetworkAttachment
+    owner_ids: Collection[str]
+    warning: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,12 +168,6 @@ def _forbid_pull(work: AttemptSpec) -> AttemptSpec:
     return replace(work, spec_entry=replace(work.spec_entry, template=template))
 
 
-def _can_precreate(work: AttemptSpec, state: TaskState) -> bool:
-    """Return whether the next container waits neither for a registry nor for another container."""
-    is_local = can_use_local_image(work.spec_entry.template.container.image)
-    return is_local and bool(state.image_digest) and not list_namespace_providers(work)
-
-
 def _is_set_member(work: AttemptSpec) -> bool:
     service = work.task.slot.service
     return any(member.service == service for member in work.project_parts.member_services)
@@ -177,8 +178,8 @@ class StepContext(Protocol):
 
     volume_keeping: VolumeKeeping
 
-    def find_running_container_id(self, service: ServiceKey) -> str | None:
-        """Return the container id of a running task of a service; None: there is none here."""
+    def list_running_container_ids(self, service: ServiceKey) -> list[str]:
+        """Return the container ids of a service's running tasks on this node."""
         ...
 
     def get_attempt_spec(self, state: TaskState) -> AttemptSpec:
@@ -207,10 +208,6 @@ class StepContext(Protocol):
 
     async def wait_for_endpoint_withdrawal(self, state: TaskState) -> bool:
         """Wait until clients stop using withdrawn endpoints; return whether others remain."""
-        ...
-
-    def on_previous_container_stopped(self, task_id: TaskId, decision: Stop) -> None:
-        """Report that the container of a task's earlier attempt was stopped."""
         ...
 
     def on_process_exited(self, container_id: str, *, may_return: bool) -> None:
@@ -287,15 +284,14 @@ class TaskStepExecutor:
         self._context = services
         self._clock = clock
         self._memory_kills = memory_kills or MemoryKills(clock)
-        self._precreated_by_task: dict[TaskId, _Precreated] = {}
         self._removals: dict[ContainerIdentity | None, asyncio.Task[TaskEvent | None]] = {}
 
-    async def pull(self, work: AttemptSpec, progress: Callable[[PullProgress], None]) -> TaskEvent:
-        """Bring the image to the node."""
-        if (
-            precreated := self._precreated_by_task.get(work.task.task_id)
-        ) and precreated.attempt_spec.attempt == work.attempt:
-            return ImageReady(precreated.image_digest)
+    async def pull(
+        self, work: AttemptSpec, state: TaskState, progress: Callable[[PullProgress], None]
+    ) -> TaskEvent:
+        """Bring the image to the node, unless the task has a container to start again."""
+        if (container := await self._find_reusable(work, state)) is not None:
+            return ImageReady(container.image_digest)
         image = work.spec_entry.template.container.image
         if not image.reference:  # an adopted container whose service no assignment has described
             return StepRejected(
@@ -313,64 +309,65 @@ class TaskStepExecutor:
 
     # ---- create ----------------------------------------------------------------------------------
 
-    async def create(self, work: AttemptSpec) -> TaskEvent:
-        """Create volumes, files, addresses and the container, or find the existing container."""
-        precreated = await self._pop_precreated_result(work)
-        if isinstance(precreated, ContainerCreated):
-            return precreated
-        previous = replace(work, attempt=work.attempt - 1)
-        before = await self.find_container(previous) if previous.attempt else None
-        return await self._create_container(work, before.container_id if before is not None else "")
+    async def create(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
+        """Create volumes, files and addresses, and the container unless the task has one."""
+        if state.container_id:
+            return await self._reuse_container(work, state)
+        await self._remove_outdated_container(replace(work, attempt=work.attempt - 2))
+        previous = await self._find_previous_container(work)
+        prepared = await self._prepare_container(work, previous)
+        if isinstance(prepared, Refused):
+            return StepRejected(prepared)
+        created = await self._images.create_container(prepared.work, prepared.request)
+        if isinstance(created, Refused) and created.kind is RefusalKind.NAME_TAKEN:
+            existing = await self.find_container(work)
+            created = CreateResult(existing.container_id) if existing is not None else created
+        if isinstance(created, Refused):
+            return StepRejected(created)
+        return await self._finish_creation(prepared, created)
 
-    def _start_precreate(self, work: AttemptSpec, previous: TaskState) -> None:
-        """Start creating the next container while the engine still cleans up the previous one."""
-        create_task = self._context.run_in_background(self._precreate(work, previous.container_id))
-        self._precreated_by_task[work.task.task_id] = _Precreated(
-            work, previous.image_digest, create_task
-        )
-
-    async def _precreate(self, work: AttemptSpec, previous_id: str) -> TaskEvent | None:
-        with contextlib.suppress(DrayError):  # `create` retries later
-            return await self._create_container(work, previous_id)
-        return None
-
-    async def _pop_precreated_result(self, work: AttemptSpec) -> TaskEvent | None:
-        """Return the result of creating an attempt's container in advance, if there is one."""
-        precreated = self._precreated_by_task.get(work.task.task_id)
-        if precreated is None:
+    async def _find_reusable(self, work: AttemptSpec, state: TaskState) -> Container | None:
+        container = await self._runtime.inspect(state.container_id) if state.container_id else None
+        if container is None or container.is_dead:
             return None
-        create_task = precreated.create_task
-        # It is not cancelled with this: it might take effect anyway.
-        await asyncio.wait({create_task})
-        self._precreated_by_task.pop(work.task.task_id, None)
-        if create_task.cancelled() or create_task.exception() is not None:
-            return None  # the agent's loop has restarted since
-        return create_task.result() if precreated.attempt_spec.attempt == work.attempt else None
+        # One that has not exited is this attempt's own, which an earlier daemon has created.
+        has_exited = container.state is ContainerState.EXITED
+        return container if work.spec_entry.keeps_container or not has_exited else None
 
-    async def remove_precreated_container(self, work: AttemptSpec) -> None:
-        """Remove a container that was created in advance for an attempt that will not run."""
-        precreated = await self._pop_precreated_result(replace(work, attempt=work.attempt + 1))
-        if isinstance(precreated, ContainerCreated):
-            await self._runtime.remove(precreated.container_id)
+    async def _find_previous_container(self, work: AttemptSpec) -> Container | None:
+        previous = replace(work, attempt=work.attempt - 1)
+        return await self.find_container(previous) if previous.attempt else None
 
-    async def _create_container(self, work: AttemptSpec, previous_id: str) -> TaskEvent:
-        """Create a container.
+    async def _reuse_container(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
+        """Prepare the last attempt's container for another run; a reboot has erased its secrets."""
+        if (container := await self._find_reusable(work, state)) is None:
+            is_lost = work.spec_entry.keeps_container
+            return ContainerDiscarded(describe_replacement(REMOVED_REASON) if is_lost else "")
+        prepared = await self._prepare_container(work, container)
+        if isinstance(prepared, Refused):
+            return StepRejected(prepared)
+        if cause := find_replacement_cause(container, prepared.request, prepared.owner_ids):
+            return ContainerDiscarded(describe_replacement(cause))
+        await self._write_leases.forget_stop(work, container.container_id)
+        event = await self._finish_creation(prepared, CreateResult(container.container_id))
+        return replace(event, last_started_unix_s=container.started_unix_s)
 
-        Args:
-            previous_id: The previous attempt's container; empty if there is none. It is not looked
-                up here, because the engine does not respond about a container while cleaning it up.
-        """
+    async def _prepare_container(
+        self, work: AttemptSpec, previous: Container | None
+    ) -> _PreparedContainer | Refused:
+        """Create all that a container needs; `previous` is the one that the task had last."""
+        previous_id = previous.container_id if previous is not None else ""
         values = build_placeholder_values(work, await self._platform_checker.get_node_platform())
         filled = expand_placeholders(work, values)
         if isinstance(filled, Refused):
-            return StepRejected(filled)
+            return filled
         work = filled
         volumes = await self._ensure_volumes(work, is_restart=bool(previous_id))
         if isinstance(volumes, Refused):
-            return StepRejected(volumes)
+            return volumes
         requests = list_file_requests(work)
         if isinstance(requests, Refused):
-            return StepRejected(requests)
+            return requests
         files = await self._contents.write_task_files(
             work.task.task_id,
             work.task.slot.project,
@@ -378,24 +375,23 @@ class TaskStepExecutor:
             partial(expand_file_content, values, work.spec_entry.template.container),
         )
         if isinstance(files, Refused):
-            return StepRejected(files)
+            return files
         await self.secrets.remember(work.task.task_id, work.spec_entry.template.container)
         anonymous = await self._anonymous_volumes.ensure_volumes(
             work, previous_id, (path for _, path in files)
         )
         if isinstance(anonymous, Refused):
-            return StepRejected(anonymous)
-        shared = self._find_namespace_providers(work)
+            return anonymous
+        shared = self._find_namespace_providers(work, previous.joined_ids if previous else ())
         if isinstance(shared, Refused):
-            return StepRejected(shared)
+            return shared
         mounts = await self._replace_docker_socket(work, volumes.mounts)
         if mounts is None and work.spec_entry.confinement is not None:
             text = "this node does not serve the cluster's Docker API, which a tenant's task needs"
-            return StepRejected(Refused(RefusalKind.MOUNT_MISSING, text, retryable=True))
+            return Refused(RefusalKind.MOUNT_MISSING, text, retryable=True)
         attached = await self._attach_network(work, shared)
         if isinstance(attached, AttachRefused):
-            refused = Refused(RefusalKind.ADDRESS_TAKEN, attached.message, attached.retryable)
-            return StepRejected(refused)
+            return Refused(RefusalKind.ADDRESS_TAKEN, attached.message, attached.retryable)
         request = build_container_request(
             work,
             attached.network,
@@ -407,36 +403,34 @@ class TaskStepExecutor:
             # Docker loses track of a volume's user if it is both inherited and mounted by name.
             previous_id="" if anonymous.names_by_path else previous_id,
         )
-        created = await self._images.create_container(work, request)
-        if isinstance(created, Refused) and created.kind is RefusalKind.NAME_TAKEN:
-            existing = await self.find_container(work)
-            created = CreateResult(existing.container_id) if existing is not None else created
-        if isinstance(created, Refused):
-            return StepRejected(created)
         warning = API_NOT_SERVED_WARNING if mounts is None else anonymous.warning
-        warning = await self._finish_creation(work, created) or warning
-        return ContainerCreated(created.container_id, attached.address, attached.address6, warning)
+        return _PreparedContainer(work, request, attached, shared.values(), warning)
 
-    async def _finish_creation(self, work: AttemptSpec, created: CreateResult) -> str:
-        """Do what needs the container to exist; return a warning for its task, or ""."""
-        warning = ""
+    async def _finish_creation(
+        self, prepared: _PreparedContainer, created: CreateResult
+    ) -> ContainerCreated:
+        """Do what needs the container to exist."""
+        work, attached, warning = prepared.work, prepared.attachment, ""
         if self._directories is not None:
             warning = await self._directories.prepare_container(
                 created.container_id, work.spec_entry.template.container, work.project_parts
             )
         if created.dropped_settings and not warning:
             warning = f"this node does not support {', '.join(created.dropped_settings)}"
-        return warning
+        warning = warning or prepared.warning
+        return ContainerCreated(created.container_id, attached.address, attached.address6, warning)
 
-    def _find_namespace_providers(self, work: AttemptSpec) -> dict[ServiceKey, str] | Refused:
+    def _find_namespace_providers(
+        self, work: AttemptSpec, preferred_ids: Collection[str]
+    ) -> dict[ServiceKey, str] | Refused:
         """Return the ids of the containers whose namespaces an attempt shares, by service."""
         shared = {}
         for service in list_namespace_providers(work):
-            container_id = self._context.find_running_container_id(service)
-            if container_id is None:
+            running = self._context.list_running_container_ids(service)
+            if not running:
                 text = f"no container of {service.service} runs on this node"
                 return Refused(RefusalKind.NETWORK_MISSING, text, retryable=True)
-            shared[service] = container_id
+            shared[service] = next((key for key in running if key in preferred_ids), running[0])
         return shared
 
     async def _replace_docker_socket(
@@ -593,6 +587,8 @@ class TaskStepExecutor:
             obstacle := await self.attach_gate.wait_for_client(state.task_id)
         ):
             return obstacle
+        if not state.earlier_start_unix_s:
+            await self._remove_previous_container(work)
         entry = work.spec_entry
         if not has_data(entry.template.container):
             return await self._start_with_leases(work, state)
@@ -622,9 +618,9 @@ class TaskStepExecutor:
 
     async def _start_container(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         hidden = self.secrets.get_values(state.task_id)
-        result = await self._runtime.start(state.container_id)
-        if isinstance(result, Refused) and result.kind is RefusalKind.ADDRESS_TAKEN:
-            await self._stop_previous_container(work)
+        result = await self._runtime.start(
+            state.container_id, last_started_unix_s=state.earlier_start_unix_s
+        )
         if isinstance(result, Refused) and self._context.has_lease_expired(work.task.task_id):
             # The lease ended while the container started.
             result = Refused(RefusalKind.OTHER, NO_LEASE_REASON, retryable=True)
@@ -649,19 +645,6 @@ class TaskStepExecutor:
         check_failure = self.secrets.hide_in_check(container).check_failure
         return ContainerStarted(started_unix_s, container.health, check_failure)
 
-    async def _stop_previous_container(self, work: AttemptSpec) -> None:
-        """Free the task's address if `docker restart` revived the container that had exited."""
-        if work.attempt > 1:
-            previous = await self.find_container(replace(work, attempt=work.attempt - 1))
-            if previous is not None and previous.state is not ContainerState.EXITED:
-                await self.stop_revived_container(work, previous.container_id)
-
-    async def stop_revived_container(self, work: AttemptSpec, container_id: str) -> None:
-        """Stop the container of an earlier attempt, which a user has started again."""
-        decision = decide_stop(StopCause.REVIVED)
-        await self._stop_container(work, container_id, decision)
-        self._context.on_previous_container_stopped(work.task.task_id, decision)
-
     async def _connect_ipv6(self, work: AttemptSpec, state: TaskState) -> None:
         # A state that was rebuilt from its container lacks `address6`.
         if state.address6 or any(network.enable_ipv6 for network in work.project_parts.networks):
@@ -677,8 +660,6 @@ class TaskStepExecutor:
 
         If another attempt follows, it does not wait for the reason: see `add_exit_cause`.
         """
-        # The container had exited, and a user ran `docker restart`.
-        await self.remove_precreated_container(work)
         await self._connect_ipv6(work, state)  # also if the daemon died while it started
         container_id = state.container_id
         with contextlib.suppress(DrayError):  # repeated before the container is removed
@@ -687,14 +668,9 @@ class TaskStepExecutor:
         await self._track_journals(work, container_id)
         rules = RestartRules(work.spec_entry.template.restart, is_job=work.spec_entry.is_job)
         may_return = not rules.is_job and rules.restart.condition is not RestartCondition.NONE
-
-        def process_ended() -> None:
-            self._context.on_process_exited(container_id, may_return=may_return)
-            if _can_precreate(work, state) and would_restart_at_once_on_any_exit(
-                state, rules, self._now()
-            ):
-                self._start_precreate(replace(work, attempt=work.attempt + 1), state)
-
+        process_ended = partial(
+            self._context.on_process_exited, container_id, may_return=may_return
+        )
         container = await self._runtime.wait(container_id, process_ended)
         if container is None:
             return ContainerGone()
@@ -703,7 +679,10 @@ class TaskStepExecutor:
         has_lapsed = self._context.has_lease_expired(work.task.task_id)
         is_fenced = await self._write_leases.has_stopped(work, container_id)
         ended = replace(
-            make_exit_event(container), has_lease_expired=has_lapsed, is_fenced=is_fenced
+            make_exit_event(container),
+            has_lease_expired=has_lapsed,
+            is_fenced=is_fenced,
+            is_namespace_lost=may_have_lost_pid_namespace(work, container),
         )
         ended = self.attach_gate.correct_exit(state.task_id, ended)
         if (
@@ -751,6 +730,8 @@ class TaskStepExecutor:
             timeout_s: Limit for reading its output.
         """
         task_id, container_id = state.task_id, state.container_id
+        if ended.exit_code and not ended.detail:  # first, since the container may print again soon
+            ended = replace(ended, detail=await self._read_log_tail(state, timeout_s))
         if ended.exit_code == KILLED_EXIT_CODE and not ended.oom_killed:
             with contextlib.suppress(DrayError):  # the exit is reported without this detail
                 ended = replace(ended, oom_killed=await self._runtime.was_oom_killed(container_id))
@@ -760,16 +741,18 @@ class TaskStepExecutor:
             presumed = MemoryKill(task_id, 0, ended.is_over_limit) if is_killed else None
             if kill := await self._memory_kills.explain_exit(task_id, container_id, presumed):
                 ended = replace(ended, oom_killed=True, is_over_limit=kill.is_over_limit)
-        if ended.exit_code and not ended.detail:
-            ended = replace(ended, detail=await self._read_log_tail(state, timeout_s))
         return ended
 
     async def _read_log_tail(self, state: TaskState, timeout_s: float) -> str:
-        """Return the end of a container's output; empty when it cannot be read in time."""
+        """Return the end of an attempt's output; empty when it cannot be read in time."""
         output = b""
+        query = LogQuery(
+            since_unix_ns=int(state.log_starts_unix_s[1] * 1e9) or None,
+            until_unix_ns=int((self._clock.unix_s() + LOG_TAIL_MARGIN_S) * 1e9),
+            tail_lines=LOG_TAIL_LINES,
+        )
         with contextlib.suppress(DrayError, TimeoutError):  # the log tail is optional
             async with asyncio.timeout(timeout_s):
-                query = LogQuery(tail_lines=LOG_TAIL_LINES)
                 async with self._runtime.logs(state.container_id, query) as chunks:
                     async for chunk in chunks:
                         output = (output + chunk.data + b"\n")[-LOG_TAIL_BYTES_MAX:]
@@ -848,11 +831,17 @@ class TaskStepExecutor:
 
     # ---- clean up --------------------------------------------------------------------------------
 
-    async def remove_outdated_container(self, work: AttemptSpec) -> None:
-        """Remove the container of the attempt before the previous one, waiting only briefly."""
-        outdated = replace(work, attempt=work.attempt - 2)
+    async def _remove_outdated_container(self, outdated: AttemptSpec) -> None:
+        """Remove a container whose successor never got to start, waiting only briefly."""
         if outdated.attempt >= 1 and (container := await self.find_container(outdated)) is not None:
             await asyncio.wait({self.start_removal(container)}, timeout=REMOVAL_WAIT_S)
+
+    async def _remove_previous_container(self, work: AttemptSpec) -> None:
+        """Remove the container that a new one replaces; wait if a user has started it again."""
+        if (previous := await self._find_previous_container(work)) is not None:
+            removal = self.start_removal(previous)
+            if previous.pid:
+                await asyncio.wait({removal})
 
     def start_removal(self, container: Container) -> asyncio.Task[TaskEvent | None]:
         """Remove a task's outdated container in the background, unless that has begun."""
@@ -867,9 +856,20 @@ class TaskStepExecutor:
             self._removals[identity].add_done_callback(lambda _: self._removals.pop(identity))
         return self._removals[identity]
 
+    async def keep_task(self, work: AttemptSpec, state: TaskState) -> None:
+        """Leave a task only its stopped container, its address and its files."""
+        if state.container_id:  # a user may have started it, unknown to the leader
+            await self.stop(work, replace(state, started_unix_s=0.0), decide_stop(StopCause.KEPT))
+        await self._network.release_host_ports(state.task_id)
+
+    async def remove_kept_container(self, state: TaskState, volume: str) -> None:
+        """Remove a kept task's container if it has a volume, which is to be removed."""
+        container = await self._runtime.inspect(state.container_id) if state.container_id else None
+        if container and not container.pid and volume in dict(container.mount_sources).values():
+            await self._remove_container(container)
+
     async def clean_up_task(self, work: AttemptSpec, state: TaskState) -> None:
         """Remove a task's containers, address and files from the node. Volumes stay."""
-        await self.remove_precreated_container(work)
         await self._wait_for_removals(state.task_id)
         # Quick crashes and daemon restarts can leave containers of any earlier attempt.
         containers = await self._runtime.list_containers(work.cluster_id, task_id=state.task_id)

@@ -7,6 +7,9 @@ short time share one write.
 A container may be restarted before the cause of its exit is known. So the exit is reported once the
 cause is known, and the next attempt only after that: `freeze_report`, `report_exit`,
 `unfreeze_report`.
+
+A kept task is not reported. The leader assigns it again only once its report is gone, so that no
+report of its earlier attempts can be taken for one of the new.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ from dray.node.agent.core.port_check import may_need_ports
 from dray.node.agent.core.stop_gate import AWAITS_SUCCESSOR_REASON, RestartRules
 from dray.node.agent.core.task import TaskState, build_attempt_report
 from dray.node.agent.core.task_events import REASON_LENGTH_MAX, ClockReading, TaskEvent
-from dray.node.agent.core.task_transitions import apply_event
+from dray.node.agent.core.task_transitions import apply_event, resume_task
 from dray.node.agent.disk.disk_format import pack_task, pack_tasks
 from dray.node.system.signals import ChangeSignal
 from dray.views import TaskTarget
@@ -44,7 +47,9 @@ from dray.views import TaskTarget
 _WRITE_DEBOUNCE_S = 0.01
 _WRITE_RETRY_INTERVAL_S = 1.0  # after a failed write
 # Such a task waits for an assignment before it starts again, and may have data.
-_DEFAULT_RESTART_RULES = RestartRules(RestartPolicy(delay_s=0.0), on_unhealthy=UnhealthyAction.KEEP)
+_DEFAULT_RESTART_RULES = RestartRules(
+    RestartPolicy(delay_s=0.0), on_unhealthy=UnhealthyAction.KEEP, keeps_container=True
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +145,7 @@ class TaskTable:
                 entry.on_unhealthy,
                 may_need_ports(entry),
                 has_known_image="@" in reference or is_sent(reference),
+                keeps_container=entry.keeps_container,
             )
 
     def get_restart_rules(self, task_id: TaskId) -> RestartRules:
@@ -169,6 +175,18 @@ class TaskTable:
         if state != before:
             self._states[state.task_id] = state
             self.changed.notify()
+
+    def keep(self, task_id: TaskId) -> None:
+        """Stop reporting a finished task that is no longer assigned, but do not forget it."""
+        self._frozen_reports.pop(task_id, None)
+        self.replace_state(replace(self._states[task_id], is_wanted=False, is_kept=True))
+
+    def resume(self, task_id: TaskId, service_revision: int) -> None:
+        """Begin the first attempt of a kept task that is assigned again."""
+        state = replace(self._states[task_id], service_revision=service_revision)
+        self._states[task_id] = resume_task(state, self.now())
+        self._log_state(self._states[task_id])
+        self.changed.notify()
 
     def set_wait_reason(self, task_id: TaskId, reason: str) -> None:
         """Set the reason for which a pending task waits."""
@@ -360,6 +378,7 @@ class TaskTable:
         self._reports = {
             task_id: self._build_report(task_id, entry)
             for task_id, entry in self._persisted_tasks.items()
+            if not entry.state.is_kept
         }
         for task_id in self._awaiting_successor & self._reports.keys():
             report = self._reports[task_id]

@@ -30,6 +30,10 @@ class VolumeFence(Protocol):
         """Return whether the fence has signalled a container; may block briefly."""
         ...
 
+    def forget_stop(self, container_id: str) -> None:
+        """Forget that it has, before the container runs again; may block briefly."""
+        ...
+
     def set_stop_signals(self, signals: Mapping[str, int]) -> None:
         """Replace the stop signals, by container id."""
         ...
@@ -45,6 +49,9 @@ class NullFence:
     def has_stopped(self, container_id: str) -> bool:
         """Return False."""
         return False
+
+    def forget_stop(self, container_id: str) -> None:
+        """Do nothing."""
 
     def set_stop_signals(self, signals: Mapping[str, int]) -> None:
         """Do nothing."""
@@ -77,6 +84,11 @@ class WriteLeaseGate:
     async def has_stopped(self, work: AttemptSpec, container_id: str) -> bool:
         """Return whether the fence has signalled an attempt's container."""
         return bool(_list_volume_names(work) and await self.filter_stopped([container_id]))
+
+    async def forget_stop(self, work: AttemptSpec, container_id: str) -> None:
+        """Keep the fence's stop of an earlier run from explaining a container's next exit."""
+        if await self.has_stopped(work, container_id):
+            await asyncio.to_thread(self._fence.forget_stop, container_id)
 
     async def filter_stopped(self, container_ids: Collection[str]) -> set[str]:
         """Return those of the containers that the fence has signalled."""

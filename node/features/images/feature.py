@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.node_messages import ProjectImageRequest, TaskImageTarget
 from dray.errors import (
     DrayError,
@@ -24,6 +25,7 @@ from dray.node.agent.tasks.images import PlatformChecker
 from dray.node.daemon.node import Feature, Node
 from dray.node.features.images.emulation import find_emulated_architectures
 from dray.node.runtime.core.images import parse_credentials
+from dray.node.runtime.core.volumes import LABEL_VOLUME_KEY
 from dray.node.runtime.interface import (
     PullProgress,
     PullResult,
@@ -136,6 +138,10 @@ async def _remove_storage(node: Node, relay: Relay, removal: StorageRemoval) -> 
         await relay.send(StorageRemoved(name, refused.message if refused else ""))
     for name in removal.volumes:
         try:
+            volume = await node.runtime.find_volume(name)
+            # `dray prune` removes anonymous volumes, and must not cost a service its container.
+            if volume and not parse_anonymous_key(dict(volume.labels).get(LABEL_VOLUME_KEY, "")):
+                await node.agent.remove_kept_containers(name)
             refused = await node.runtime.remove_volume(name)
         finally:  # the engine may have removed it despite an error
             node.agent.volumes_changed.notify()

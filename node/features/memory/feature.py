@@ -26,20 +26,21 @@ def declare_memory(node: Node) -> Feature:
 
 
 async def _settle_scores(node: Node) -> None:
-    settled: set[str] = set()
+    settled: set[tuple[str, float]] = set()  # runs of containers
     while True:
         await sleep_in_step(node.clock, POLL_INTERVAL_S)
         assigned, states = node.agent.assigned, tuple(node.agent.tasks.states.values())
-        settled &= {state.container_id for state in states}
+        settled &= {(state.container_id, state.started_unix_s) for state in states}
         if assigned is None:
             continue
         for state in states:
             task = assigned.tasks.get(state.task_id)
             cgroup = node.host_monitor.get_cgroup(state.container_id)
             is_new = abs(node.clock.unix_s() - state.started_unix_s) < NEW_FOR_S
-            if task is None or cgroup is None or is_new or state.container_id in settled:
+            run = (state.container_id, state.started_unix_s)
+            if task is None or cgroup is None or is_new or run in settled:
                 continue
-            settled.add(state.container_id)
+            settled.add(run)
             entry = assigned.get_spec_entry(task)
             first, lasting = (choose_oom_score(entry, is_new=new) for new in (True, False))
             if lasting:

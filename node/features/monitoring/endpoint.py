@@ -64,7 +64,7 @@ class MetricsEndpoints:
 
     async def run(self) -> None:
         """Follow the node's tasks until cancelled."""
-        servers: dict[tuple[TaskId, str], asyncio.Task[None]] = {}
+        servers: dict[tuple[TaskId, str, float], asyncio.Task[None]] = {}
         version = -1
         async with asyncio.TaskGroup() as group:
             while True:
@@ -73,16 +73,16 @@ class MetricsEndpoints:
                 for ended in servers.keys() - readers:
                     servers.pop(ended).cancel()
                 for reader in readers - servers.keys():
-                    servers[reader] = group.create_task(self._serve(*reader), name="metrics")
+                    servers[reader] = group.create_task(self._serve(*reader[:2]), name="metrics")
                 await self._clock.sleep(DEBOUNCE_S)
 
-    def _find_readers(self) -> set[tuple[TaskId, str]]:
-        """Return the task and container ids of the running containers that may read metrics."""
+    def _find_readers(self) -> set[tuple[TaskId, str, float]]:
+        """Return the task, id and start of the running containers that may read metrics."""
         assigned = self._agent.assigned
         if assigned is None:
             return set()
         return {
-            (task_id, container_id)
+            (task_id, container_id, self._agent.tasks.states[task_id].started_unix_s)
             for task_id, container_id in self._agent.container_ids.items()
             if (task := assigned.tasks.get(task_id)) is not None
             and (template := assigned.get_spec_entry(task).template).container.read_metrics

@@ -96,6 +96,7 @@ from dray.node.runtime.docker.pull import (
     resolve_image,
     retry_with_node_login,
 )
+from dray.node.runtime.docker.reconnection import reconnect_network
 from dray.node.runtime.docker.storage import (
     MountLister,
     VolumeKeepers,
@@ -198,6 +199,7 @@ class DockerRuntime:
         self._mounts = MountLister(self._client)
         self._keepers = VolumeKeepers(self._client)
         self._volume_recreate_lock = asyncio.Lock()  # a volume
+        self._kept_container_ids: frozenset[str] = frozenset()
         self._unstarted_container_ids: set[str] = set()  # created here and not started yet
         self._event_hub = EventHub(self._open_events, asyncio.sleep, self._inspect_cache)
         self._puller = ImagePuller(
@@ -342,12 +344,22 @@ class DockerRuntime:
             return Refused(RefusalKind.IMAGE_NOT_FOUND, f"No such image: {reference}")
         return tuple((image.get("Config") or {}).get(key) or ())
 
-    async def start(self, container_id: str) -> StartResult | Refused:
-        """Start a created container; does nothing if it has run."""
+    async def start(
+        self, container_id: str, *, last_started_unix_s: float = 0.0
+    ) -> StartResult | Refused:
+        """Start a container, unless it runs or was started since `last_started_unix_s`."""
         if container_id not in self._unstarted_container_ids:
             container = await self.inspect(container_id)
-            if container is not None and container.state is not ContainerState.CREATED:
+            if container and (container.pid or container.started_unix_s != last_started_unix_s):
                 return StartResult(container_id)
+        result = await self._start(container_id)
+        if isinstance(result, Refused) and result.kind is RefusalKind.NETWORK_MISSING:
+            details = await self._inspect_raw(container_id)
+            if details is not None and await reconnect_network(self._client, details):
+                return await self._start(container_id)
+        return result
+
+    async def _start(self, container_id: str) -> StartResult | Refused:
         try:
             async with self._acquire_start_slot():
                 self._unstarted_container_ids.discard(container_id)
@@ -485,7 +497,8 @@ class DockerRuntime:
         at_s, sequence = asyncio.get_running_loop().time(), self._inspect_cache.current_sequence()
         if seen_within_s:
             cached = self._inspect_cache.get_if_fresh(container_id, at_s - seen_within_s)
-            if cached is not None:
+            # The event of a new start may still be on its way.
+            if cached is not None and cached.state is not ContainerState.EXITED:
                 return cached
         details = await self._inspect_raw(container_id)
         if details is None:
@@ -692,7 +705,11 @@ class DockerRuntime:
 
     async def list_storage(self, *, with_sizes: bool) -> StorageAnswer:
         """Return all images and volumes of the engine."""
-        return await read_storage(self._client, with_sizes=with_sizes)
+        return await read_storage(self._client, self._kept_container_ids, with_sizes=with_sizes)
+
+    def set_kept_containers(self, container_ids: frozenset[str]) -> None:
+        """Replace the stopped containers that are not listed as users of volumes."""
+        self._kept_container_ids = container_ids
 
     async def remove_image(self, name: str) -> Refused | None:
         """Remove a name of an image, or an image by its id; refused while a container uses it."""

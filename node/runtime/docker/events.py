@@ -149,6 +149,8 @@ class EventHub:
                 if event is not None:
                     if event.kind is RuntimeEventKind.OOM:
                         self._record_oom_kill(event.container_id)
+                    elif event.kind is RuntimeEventKind.STARTED:
+                        self._oom_killed_ids.pop(event.container_id, None)
                     self._cache.invalidate_for_event(event)
                     self._dispatch(event)
         finally:

@@ -48,7 +48,9 @@ _EXISTING_ONLY: Final[JsonObject] = {
 }
 
 
-async def read_storage(client: EngineClient, *, with_sizes: bool) -> StorageAnswer:
+async def read_storage(
+    client: EngineClient, kept_ids: Collection[str] = (), *, with_sizes: bool
+) -> StorageAnswer:
     """Return all images and volumes of the engine; see `Runtime.list_storage`."""
     images, volumes, containers = await asyncio.gather(
         client.call("GET", "/images/json"),
@@ -58,7 +60,7 @@ async def read_storage(client: EngineClient, *, with_sizes: bool) -> StorageAnsw
     usage = await _read_disk_usage(client) if with_sizes else {}
     users = await _remove_stale_helpers(client, containers)
     images = [image for image in images if image.get("RepoTags") != [f"{HELPER_IMAGE}:latest"]]
-    return build_storage_report(images, volumes.get("Volumes") or (), users, usage)
+    return build_storage_report(images, volumes.get("Volumes") or (), users, usage, kept_ids)
 
 
 async def _remove_stale_helpers(
@@ -191,7 +193,7 @@ async def _remove_container(client: EngineClient, container_id: str) -> None:
 # ---- keepers -------------------------------------------------------------------------------------
 # Protects unused volumes from `docker volume prune`, each with a container that never runs. The
 # engine prunes local volumes without options that no container has, and dray removes the containers
-# of stopped tasks. Like a container that Compose has stopped, a keeper is removed by `docker
+# of replaced tasks. Like a container that Compose has stopped, a keeper is removed by `docker
 # container prune` and `docker system prune`; `keep_unused` creates it again. A volume that the
 # leader has released gets none (`node/volumes/keeping.py`).
 #

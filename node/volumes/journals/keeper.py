@@ -1,7 +1,7 @@
 """Writes the journal of a mounted database file into that file when its container has exited.
 
 With `./app.db:/srv/app.db`, SQLite keeps the latest commits in `/srv/app.db-wal`, which belongs to
-the container. Compose restarts that container, but dray creates a new one. So the node records each
+the container. An update or a move replaces that container. So the node records each
 container with such a file before it starts, and neither removes it nor starts another one on the
 file until its journal is recovered. The file is then complete for any reader, and no journal is
 left that could meet a restored database.
@@ -91,10 +91,11 @@ class JournalKeeper:
             await clock.sleep(RETRY_INTERVAL_S)
 
     async def prepare_start(self, container_id: str) -> str:
-        """Complete the files of a container that has never run, and record it.
+        """Complete the files of a container that is about to start, and record it.
 
         Returns a warning for its task if a journal of one of those files is set aside, or "".
         """
+        await self.recover(container_id)  # of its last run, which a power cut may have ended
         if (record := await self._describe(container_id)) is None:
             return ""
         self._records.pop(container_id, None)  # of a start that has failed

@@ -50,9 +50,11 @@ class PoolRuntime(DockerRuntime):
         self._engine_volumes = EngineVolumes(pool, self)
         self._readability_lock = threading.Lock()  # a disk that hangs takes only one thread
 
-    async def start(self, container_id: str) -> StartResult | Refused:
-        """Start a created container; its end will not unmount the host's disks."""
-        result = await super().start(container_id)
+    async def start(
+        self, container_id: str, *, last_started_unix_s: float = 0.0
+    ) -> StartResult | Refused:
+        """Start a container; its end will not unmount the host's disks."""
+        result = await super().start(container_id, last_started_unix_s=last_started_unix_s)
         await self.host_paths.protect_disks()
         return result
 

@@ -29,7 +29,7 @@ from dray.model import (
     TaskSpecEntry,
     TaskTemplate,
 )
-from dray.names import ClusterId, NodeId, id_text
+from dray.names import ClusterId, NodeId, TaskId, id_text
 from dray.node.agent.agent import Agent, AgentDependencies, AgentSettings
 from dray.node.agent.core.assignment import RejectedAssignment
 from dray.node.agent.disk.data_directory import DataDirectory
@@ -163,11 +163,13 @@ class Rig:
         entries: tuple[TaskSpecEntry, ...] = (),
         parts: ProjectParts | None = None,
         epoch: Epoch = EPOCH,
+        kept: tuple[TaskId, ...] = (),
     ) -> RejectedAssignment | None:
         """Tell the agent what to run."""
         self.revision += 1
         specs = entries or (an_entry(),)
-        assignment = Assignment(CLUSTER, NODE, epoch, StoreRevision(self.revision), tasks, specs)
+        revision = StoreRevision(self.revision)
+        assignment = Assignment(CLUSTER, NODE, epoch, revision, tasks, specs, kept)
         return await self.agent.apply_assignment(assignment, [parts or ProjectParts("shop")])
 
     def report(self, number: int = 1) -> AttemptReport | None:

@@ -145,6 +145,8 @@ class FakeContainer:
 
     def seen(self) -> Container:
         """Return it as the runtime's interface describes it."""
+        security = self.request.spec.security
+        modes = (self.request.network.name, security.pid_mode, security.ipc_mode)
         return Container(
             container_id=self.container_id,
             name=self.request.name,
@@ -163,6 +165,11 @@ class FakeContainer:
             failed_check=self.failed_check,
             volumes=self.volumes,
             has_task_scoped_volumes=self.request.has_task_scoped_volumes,
+            requested_address=self.request.network.ipv4_address,
+            mount_sources=tuple((m.target, m.source) for m in self.request.spec.mounts if m.source),
+            joined_ids=frozenset(
+                mode.removeprefix("container:") for mode in modes if mode.startswith("container:")
+            ),
         )
 
 
@@ -402,14 +409,15 @@ class FakeEngine:
         return None
 
     def start(self, container: FakeContainer) -> Refused | None:
-        """Start a created container."""
+        """Start a container that does not run."""
         refused = self._start_refusal(container)
         if refused is not None:
             container.error = refused.message
             return refused
         container.state = ContainerState.RUNNING
-        container.error = ""
-        container.started_unix_s = self.now_unix_s()
+        container.error, container.exit_code, container.oom_killed = "", None, False
+        # As on a real engine, the runs of a container have different times.
+        container.started_unix_s = max(self.now_unix_s(), container.started_unix_s + 1e-6)
         container.pid = _PID_FIRST + self._made
         self.emit(RuntimeEventKind.STARTED, container)
         for origin, line in container.program.output:

@@ -153,6 +153,7 @@ class FakeRuntime:
         self._engine = engine
         self._listeners: set[EventListener] = set()
         self._is_closed = False
+        self._kept_ids: frozenset[str] = frozenset()
 
     async def _get_engine(self) -> FakeEngine:
         """Return the engine, or raise if it is unreachable; yields to other tasks."""
@@ -245,12 +246,14 @@ class FakeRuntime:
             else CreateResult(created.container_id, engine.drops)
         )
 
-    async def start(self, container_id: str) -> StartResult | Refused:
-        """Start a created container; does nothing if it has run."""
+    async def start(
+        self, container_id: str, *, last_started_unix_s: float = 0.0
+    ) -> StartResult | Refused:
+        """Start a container, unless it runs or was started since `last_started_unix_s`."""
         container = await self._find(container_id)
         if container is None:
             return Refused(RefusalKind.NOT_FOUND, f"No such container: {container_id}")
-        if container.state is not ContainerState.CREATED:
+        if container.is_running or container.started_unix_s != last_started_unix_s:
             return StartResult(container_id)
         refused = self._engine.next_refusal(Call.START) or self._engine.start(container)
         return refused or StartResult(container_id)
@@ -554,7 +557,11 @@ class FakeRuntime:
         volumes = []
         for name in sorted(engine.volumes):
             labels = dict(engine.volume_labels.get(name, ()))
-            slots = (user.request.identity.slot for user in engine.users(name))
+            slots = (
+                user.request.identity.slot
+                for user in engine.users(name)
+                if user.is_running or user.container_id not in self._kept_ids
+            )
             volumes.append(
                 StoredVolume(
                     name,
@@ -567,6 +574,10 @@ class FakeRuntime:
                 )
             )
         return StorageAnswer(tuple(images), tuple(volumes), 0 if with_sizes else None)
+
+    def set_kept_containers(self, container_ids: frozenset[str]) -> None:
+        """Replace the stopped containers that are not listed as users of volumes."""
+        self._kept_ids = container_ids
 
     async def remove_image(self, name: str) -> Refused | None:
         """Remove a name of an image, or an image by its id; refused while a container uses it."""

@@ -97,7 +97,7 @@ def list_container_samples(
     slot, limits = task.slot, template.container.limits
     labels = (
         counters.cgroup,
-        format_attempt_container_name(task.task_id, slot, task.attempt),
+        format_attempt_container_name(task.task_id, slot, task.container_number),
         template.container.image.reference,
         slot.project,
         slot.service,

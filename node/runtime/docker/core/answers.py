@@ -103,7 +103,27 @@ def container_from_inspect(data: EngineJson) -> Container:
         volumes=_parse_volumes(data),
         has_task_scoped_volumes=LABEL_TASK_VOLUMES in labels,
         failed_checks_unix_s=_parse_failed_checks(data) if health is Health.UNHEALTHY else (),
+        is_dead=state["Status"] in ("removing", "dead"),
+        requested_address=_parse_requested_address(data),
+        mount_sources=string_map(
+            {
+                m["Destination"]: m.get("Name") or m.get("Source", "")
+                for m in data.get("Mounts") or ()
+            }
+        ),
+        joined_ids=_parse_joined_ids(data.get("HostConfig") or {}),
     )
+
+
+def _parse_requested_address(data: EngineJson) -> str:
+    networks = (data.get("NetworkSettings") or {}).get("Networks") or {}
+    configs = ((endpoint or {}).get("IPAMConfig") or {} for endpoint in networks.values())
+    return next(filter(None, (config.get("IPv4Address") for config in configs)), "")
+
+
+def _parse_joined_ids(host: EngineJson) -> frozenset[str]:
+    modes = (str(host.get(key) or "") for key in ("NetworkMode", "PidMode", "IpcMode"))
+    return frozenset(mode.partition(":")[2] for mode in modes if mode.startswith("container:"))
 
 
 def _parse_failed_checks(data: EngineJson) -> tuple[tuple[float, float], ...]:

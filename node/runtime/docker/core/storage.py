@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from dray.node.runtime.core.volumes import (
@@ -65,6 +65,7 @@ def build_storage_report(
     volumes: Iterable[EngineJson],
     containers: Iterable[EngineJson],
     usage: Mapping[str, Any],
+    kept_ids: Collection[str] = (),
 ) -> StorageAnswer:
     """Return what an engine stores.
 
@@ -73,17 +74,23 @@ def build_storage_report(
         volumes: Those in the response of `GET /volumes`.
         containers: The response of `GET /containers/json` for all containers.
         usage: That of `GET /system/df`, as far as it is known.
+        kept_ids: Containers that are no users of their volumes while they are stopped.
     """
     counts: Counter[str] = Counter()
     users: defaultdict[str, list[str]] = defaultdict(list)
     stopped: set[str] = set()
+    kept: set[str] = set()
     for container in containers:
         counts[container.get("ImageID") or ""] += 1
+        is_stopped = container.get("State") in ("created", "exited", "dead")
         if KEEPER_LABEL in (container.get("Labels") or {}):
+            continue
+        if is_stopped and container.get("Id") in kept_ids:
+            kept.update(mount.get("Name") or "" for mount in container.get("Mounts") or ())
             continue
         # A task's container may be restarted at any time.
         is_task = bool((container.get("Labels") or {}).get(LABEL_PROJECT))
-        if not is_task and container.get("State") in ("created", "exited", "dead"):
+        if is_stopped and not is_task:
             stopped.add(_container_display_name(container))
         for mount in container.get("Mounts") or ():
             if mount.get("Type") == "volume":
@@ -108,7 +115,7 @@ def build_storage_report(
             for image in images
         ),
         tuple(
-            _to_stored_volume(volume, sizes, users[volume["Name"]], stopped)
+            _to_stored_volume(volume, sizes, users[volume["Name"]], stopped, kept)
             for volume in merge_companion_labels(volumes)
         ),
         None if "BuildCache" not in usage else sum(int(entry["Size"]) for entry in cache or ()),
@@ -116,7 +123,7 @@ def build_storage_report(
 
 
 def _to_stored_volume(
-    data: EngineJson, sizes: Mapping[str, int], users: list[str], stopped: set[str]
+    data: EngineJson, sizes: Mapping[str, int], users: list[str], stopped: set[str], kept: set[str]
 ) -> StoredVolume:
     # Those that may write come first, so that the limit hides none of them.
     listed = sorted(
@@ -133,6 +140,7 @@ def _to_stored_volume(
         _size_or_none(sizes.get(volume.name, -1)),
         tuple(listed),
         stopped_users=tuple(user for user in listed if user in stopped),
+        has_kept_container=volume.name in kept,
     )
 
 

@@ -43,9 +43,7 @@ from dray.node.agent.tasks.contents import Content
 from dray.node.agent.tasks.task_steps import LOG_TAIL_LINES
 from dray.node.runtime.interface import (
     Container,
-    ContainerRequest,
     ContainerState,
-    CreateResult,
     LogChunk,
     LogQuery,
     LogStream,
@@ -62,7 +60,6 @@ from tests.support.clusters.node_agent import (
     an_entry,
     task_id,
 )
-from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.engine import Call
 from tests.support.fakes.runtime import FakeRuntime
 from tests.unit.node.agent.agent_harness import (
@@ -163,7 +160,8 @@ async def test_unassigning_a_crash_looping_task_removes_all_its_containers(
         pass
 
     async with rig.daemon() as agent:
-        monkeypatch.setattr(agent.steps, "remove_outdated_container", skip_removal)
+        monkeypatch.setattr(agent.steps, "_remove_previous_container", skip_removal)
+        monkeypatch.setattr(agent.steps, "_remove_outdated_container", skip_removal)
         await rig.assign(a_task(1), entries=(an_entry(command=CRASHES),))
         await rig.reached(S.FAILED, attempt=5)
         await rig.assign()
@@ -355,7 +353,7 @@ async def test_a_restart_is_not_delayed_by_a_hanging_log_tail_read(
         container_id = (await rig.reached(S.RUNNING)).container_id
         rig.engine.end(container_id, 3)
         await rig.reached(S.RUNNING, attempt=2)
-        assert _MuteLogs.asked == 1
+        assert _MuteLogs.asked
 
 
 class _LearnsLate(FakeRuntime):
@@ -737,25 +735,6 @@ async def test_an_externally_removed_container_is_recreated(rig: FakeRig) -> Non
         assert states == [ContainerState.RUNNING]
 
 
-async def test_an_old_container_started_by_hand_is_stopped_if_its_successor_runs(
-    rig: FakeRig,
-) -> None:
-    """The next attempt has taken its place by then."""
-    async with rig.daemon():
-        await rig.assign(a_task(1))
-        report = await rig.reached(S.RUNNING)
-        container = rig.engine.containers[report.container_id]
-        rig.engine.end(report.container_id, 0)
-        await rig.reached(S.RUNNING, attempt=2)
-        rig.engine.start(container)
-        rig.engine.go_away()
-        rig.engine.come_back()
-        async with asyncio.timeout(HANG_TIMEOUT_S):
-            while container.is_running:
-                await rig.engine.change()
-        assert len(running(rig)) == 1
-
-
 async def test_a_stop_order_stops_a_paused_container(rig: FakeRig) -> None:
     """It would go on once somebody unpauses it, beside what has replaced it."""
     async with rig.daemon():
@@ -848,134 +827,26 @@ async def test_containers_stop_at_shutdown_and_return_after_boot(rig: FakeRig) -
         await rig.reached(S.RUNNING, 2, attempt=2)
 
 
-class _TellsEnds(FakeRuntime):
-    """An engine that tidies up for a while after a container's process has ended."""
+class _RevivesFirst(FakeRuntime):
+    """An engine on which a user starts the first container while the second one is created."""
 
-    async def wait(
-        self, container_id: str, process_ended: Callable[[], None] = lambda: None
-    ) -> Container | None:
-        """Return the container once the next one is there."""
-        found = await super().wait(container_id, process_ended)
-        process_ended()
-        while len(self._engine.containers) < 2:
-            await self._engine.change()
-        return found
-
-
-async def test_the_next_container_is_precreated_during_engine_cleanup(rig: FakeRig) -> None:
-    """It is the one that runs, and nothing else is left when the task goes."""
-    rig.connect = lambda: _TellsEnds(rig.engine)
-    async with rig.daemon() as agent:
-        await rig.assign(a_task(1), entries=(an_entry(restart=AT_ONCE),))
-        before = await rig.reached(S.RUNNING)
-        started_unix_s = agent.tasks.now().unix_s - 60.0  # it has run well
-        state = agent.tasks.states[task_id(1)]
-        agent.tasks.replace_state(dataclasses.replace(state, started_unix_s=started_unix_s))
-        rig.engine.end(before.container_id, 1)
-        after = await rig.reached(S.RUNNING, attempt=2)
-        assert rig.engine.containers.keys() == {before.container_id, after.container_id}
-        await rig.assign()
-        await rig.gone()
-        assert not rig.engine.containers
-
-
-class _BreaksOff(FakeRuntime):
-    """What makes the next container ahead of its attempt is cancelled, as when the agent fails."""
-
-    has_broken_off = False
-
-    async def wait(
-        self, container_id: str, process_ended: Callable[[], None] = lambda: None
-    ) -> Container | None:
-        """Return the container when the next one is being made."""
-        found = await super().wait(container_id)
-        process_ended()
-        return found
-
-    async def create(self, request: ContainerRequest) -> CreateResult | Refused:
-        """Create a container, unless it is the first one ahead."""
-        task = asyncio.current_task()
-        assert task is not None
-        if task.get_name() == "ahead" and not self.has_broken_off:
-            self.has_broken_off = task.cancel()
-            await asyncio.sleep(0)
+    async def create(self, request):
+        """Start every container before another one is created."""
+        for container in self._engine.containers.values():
+            self._engine.start(container)
         return await super().create(request)
 
 
-async def test_a_failed_precreation_falls_back_to_normal_creation(rig: FakeRig) -> None:
-    """The task goes on."""
-    runtime = _BreaksOff(rig.engine)
-    rig.connect = lambda: runtime
-    async with rig.daemon() as agent:
-        await rig.assign(a_task(1), entries=(an_entry(restart=AT_ONCE),))
-        before = await rig.reached(S.RUNNING)
-        state = agent.tasks.states[task_id(1)]
-        long_ago = agent.tasks.now().unix_s - 60.0  # it has run well
-        agent.tasks.replace_state(dataclasses.replace(state, started_unix_s=long_ago))
-        rig.engine.end(before.container_id, 1)
-        await rig.reached(S.RUNNING, attempt=2)
-        assert runtime.has_broken_off
-
-
-class _Restarts(FakeRuntime):
-    """An engine of whose container the process ends once, and is started again by somebody."""
-
-    has_ended = False
-
-    async def wait(
-        self, container_id: str, process_ended: Callable[[], None] = lambda: None
-    ) -> Container | None:
-        """Tell of the end of the process, but not of the container's."""
-        if not _Restarts.has_ended:
-            _Restarts.has_ended = True
-            process_ended()
-        return await super().wait(container_id, process_ended)
-
-
-async def test_a_manual_restart_discards_the_precreated_container(rig: FakeRig) -> None:
-    """`docker restart` keeps the container, and the task its attempt."""
-    rig.connect = lambda: _Restarts(rig.engine)
-    async with rig.daemon():
-        await rig.assign(a_task(1), entries=(an_entry(restart=AT_ONCE),))
-        report = await rig.reached(S.RUNNING)
-        async with asyncio.timeout(HANG_TIMEOUT_S):
-            while len(rig.engine.containers) < 2:
-                await rig.engine.change()
-            rig.engine.emit(RuntimeEventKind.STARTED, rig.engine.containers[report.container_id])
-            while len(rig.engine.containers) > 1:
-                await rig.engine.change()
-        assert (await rig.reached(S.RUNNING)).container_id == report.container_id
-        await rig.published(1)
-
-
-class _RevivesFirst(FakeRuntime):
-    """An engine on which `docker restart` of the first container wins against the second."""
-
-    first = None
-    is_revived = False
-
-    async def start(self, container_id):
-        """Refuse to start another container while the first one runs."""
-        self.first = self.first or self._engine.containers[container_id]
-        if container_id != self.first.container_id and not self.is_revived:
-            self.is_revived, self.first.state = True, ContainerState.RUNNING
-        if container_id != self.first.container_id and self.first.is_running:
-            return Refused(RefusalKind.ADDRESS_TAKEN, "Address already in use", retryable=True)
-        return await super().start(container_id)
-
-
-async def test_an_old_container_that_starts_again_is_stopped_so_the_next_attempt_runs(
+async def test_a_replaced_container_that_runs_again_is_removed_before_its_successor_starts(
     rig: FakeRig,
 ) -> None:
-    """It has the task's address; the periodic check would stop it only after half a minute."""
-    runtime = _RevivesFirst(rig.engine)
-    rig.connect = lambda: runtime
+    """It has the task's address and volumes."""
+    rig.connect = lambda: _RevivesFirst(rig.engine)
     async with rig.daemon():
         await rig.assign(a_task(1), entries=(an_entry(restart=AT_ONCE),))
         rig.engine.end((await rig.reached(S.RUNNING)).container_id, 0)
-        await rig.reached(S.RUNNING, attempt=2)
-        assert runtime.is_revived
-        assert not runtime.first.is_running
+        report = await rig.reached(S.RUNNING, attempt=2)
+        assert list(rig.engine.containers) == [report.container_id]
 
 
 async def test_a_paused_container_is_reported_and_left_alone(rig: FakeRig) -> None:

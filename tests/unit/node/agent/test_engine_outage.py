@@ -70,7 +70,7 @@ async def test_after_a_reboot_tasks_report_starting_while_the_engine_is_down(rig
 async def test_a_start_that_a_reboot_interrupted_ends_in_a_serving_task(rig, monkeypatch):
     """The same container starts after the reboot, so it must not stay marked as not running."""
     with monkeypatch.context() as patch:
-        patch.setattr(FakeRuntime, "start", lambda *_: asyncio.get_running_loop().create_future())
+        patch.setattr(FakeRuntime, "start", lambda *_, **__: asyncio.Future())
         async with rig.daemon():
             await rig.assign(a_task(1))
             await rig.reached(AttemptState.STARTING)

@@ -34,13 +34,14 @@ async def test_a_create_or_start_refused_after_a_daemon_restart_leaves_one_conta
         await machine.reached(AttemptState.RUNNING)
     await asyncio.to_thread(set_back, machine.folder / "tasks.json", stored)
 
-    async def refuse_once(*_):
+    async def refuse_once(*_, **__):
         monkeypatch.undo()
         return Refused(RefusalKind.OTHER, "no")
 
     monkeypatch.setattr(FakeRuntime, call, refuse_once)
     async with machine.daemon():
         await machine.share(frozenset({1}))
-        await machine.reached(AttemptState.RUNNING, attempt=2)
+        attempt = 1 if call == "create" else 2  # a container that exists is not created again
+        await machine.reached(AttemptState.RUNNING, attempt=attempt)
     containers = machine.engine.containers.values()
-    assert [each.request.identity.attempt for each in containers if each.is_running] == [2]
+    assert [each.request.identity.attempt for each in containers if each.is_running] == [attempt]

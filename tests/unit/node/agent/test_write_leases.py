@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import time
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -48,6 +49,10 @@ class FakeFence:
     def has_stopped(self, container_id: str) -> bool:
         """Return whether the container was stopped."""
         return container_id in self.stopped
+
+    def forget_stop(self, container_id: str) -> None:
+        """Forget that the container was stopped."""
+        self.stopped.discard(container_id)
 
     def set_stop_signals(self, signals: Mapping[str, int]) -> None:
         """Record the signals."""
@@ -111,15 +116,28 @@ async def test_a_fenced_container_is_restarted(rig: Rig, engine: FakeEngine) -> 
         assert not (await rig.reached(AttemptState.COMPLETED, attempt=3)).next_attempt_unix_s
 
 
+async def test_the_fence_mark_of_one_run_does_not_apply_to_the_next(rig, engine):
+    """The container's own exit would otherwise count as an interruption, and restart it."""
+    async with rig.daemon():
+        entry = dataclasses.replace(ENTRY, keeps_container=True)
+        await rig.assign(a_task(), entries=(entry,), parts=PARTS)
+        container_id = (await rig.reached(AttemptState.RUNNING)).container_id
+        rig.fence.stopped.add(container_id)
+        engine.end(container_id, 0)
+        assert (await rig.reached(AttemptState.RUNNING, attempt=2)).container_id == container_id
+        engine.end(container_id, 0)
+        assert not (await rig.reached(AttemptState.COMPLETED, attempt=2)).next_attempt_unix_s
+
+
 async def test_a_start_killed_by_the_fence_is_retried_and_not_counted_as_a_restart(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Docker's error would otherwise reject the task."""
     start = FakeRuntime.start
 
-    async def kill_first_start(runtime: FakeRuntime, container_id: str):
+    async def kill_first_start(runtime: FakeRuntime, container_id: str, **options):
         if rig.fence.stopped:
-            return await start(runtime, container_id)
+            return await start(runtime, container_id, **options)
         rig.fence.stopped.add(container_id)
         return Refused(RefusalKind.OTHER, "the container's process was killed")
 
