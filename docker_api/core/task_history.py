@@ -87,6 +87,8 @@ def has_written_line(task: Task, line: LogLine) -> bool:
         return True
     if line.task_id != report.task_id:
         return False
+    if report.container_number:  # one container has served several attempts
+        return line.attempt == report.container_number
     if task.task_id != report.task_id:  # an earlier container
         return line.attempt == report.attempt
     return line.attempt >= report.attempt + is_awaiting_restart(task)

@@ -56,7 +56,8 @@ class Dispatcher:
         else:
             changed = _changed_projects(self._last_snapshot, snapshot)
             due = _nodes_with_newer_assignment(snapshot, pushes)
-            due |= _nodes_running_changed_projects(snapshot, pushes, changed)
+            keepers = _nodes_with_changed_kept_tasks(self._last_snapshot, snapshot)
+            due |= _nodes_with_outdated_parts(snapshot, pushes, changed, keepers)
         await self._push_to_nodes(self._streams.get_push_cache(snapshot), sorted(due))
         self._last_snapshot = snapshot
         return len(due)
@@ -115,16 +116,33 @@ def _nodes_with_newer_assignment(
     }
 
 
-def _nodes_running_changed_projects(
-    snapshot: Snapshot, pushes: Mapping[NodeId, AssignmentPush], changed: set[str]
+def _nodes_with_changed_kept_tasks(before: Snapshot, after: Snapshot) -> set[NodeId]:
+    return {
+        tasks[slot].node_id
+        for slot in differing_keys(before.kept_tasks, after.kept_tasks)
+        for tasks in (before.kept_tasks, after.kept_tasks)
+        if slot in tasks
+    }
+
+
+def _nodes_with_outdated_parts(
+    snapshot: Snapshot,
+    pushes: Mapping[NodeId, AssignmentPush],
+    changed: set[str],
+    keepers: set[NodeId],
 ) -> set[NodeId]:
-    """Return the nodes that have the stored assignment, with tasks of projects that changed."""
-    if not changed:
+    """Return the nodes that have the stored assignment, but not what now goes with it.
+
+    Args:
+        changed: The projects that have changed.
+        keepers: The nodes whose kept tasks have changed.
+    """
+    if not changed and not keepers:
         return set()
     return {
         node_id
         for node_id, push in pushes.items()
-        if not changed.isdisjoint([parts.project for parts in push.projects])
+        if (node_id in keepers or not changed.isdisjoint([p.project for p in push.projects]))
         and (stored := snapshot.assignments.get(node_id)) is not None
         and stored.mod_revision == push.assignment.mod_revision
         and node_id in snapshot.nodes

@@ -183,6 +183,20 @@ class ReplacementStarting:
 
 
 @dataclass(frozen=True, slots=True)
+class KeptContainerWaits:
+    """The node with a slot's stopped container is not ready, and not known to be down."""
+
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class RestartUnsupported:
+    """A node's release would replace a container that is to restart in place."""
+
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
 class HostTieBroken:
     """A service that is reached through the host runs on another node."""
 
@@ -199,6 +213,8 @@ NodeReason: TypeAlias = (
     | SingletonLease
     | DrainOverBudget
     | ReplacementStarting
+    | KeptContainerWaits
+    | RestartUnsupported
     | HostTieBroken
 )
 

@@ -155,7 +155,10 @@ def _build_container(
     is_alive = report.state in (AttemptState.RUNNING, AttemptState.STOPPING)
     return replace(
         container,
-        name=container.name or format_attempt_container_name(task.task_id, slot, report.attempt),
+        name=container.name
+        or format_attempt_container_name(
+            task.task_id, slot, report.container_number or report.attempt
+        ),
         container_id=report.container_id,
         image_id=report.image_digest,
         address=definition.node_address or report.address,

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
 from dray.compose.changes.diff import CONTENT_PATH_PATTERN, RESTART_PATH
-from dray.errors import FailedPrecondition, InvalidRequest
+from dray.errors import FailedPrecondition, InvalidRequest, Unimplemented
 from dray.model import (
     JOB_KINDS,
     ConfigSpec,
@@ -669,14 +669,18 @@ def restart_services(
     call: WriteContext,
     *,
     skip_dependents: bool = False,
+    in_place: bool = False,
 ) -> Draft:
     """Replace all tasks by new ones of the spec that they run; no service named: of all.
 
+    With `in_place` they stop and start again instead, except those of jobs.
     Services that say so (`depends_on: … restart: true`) go with those that they depend on.
 
     Raises:
         DrayError: A service does not exist, or is the run of a job.
     """
+    if in_place and snapshot.leader is not None and not snapshot.leader.record.restarts_in_place:
+        raise Unimplemented("the leader cannot restart in place", hint="upgrade it first")
     record = _writable_project(snapshot, project, call)
     specs = {
         name: service_record.spec for name, service_record in services_of(snapshot, project).items()
@@ -689,7 +693,9 @@ def restart_services(
     if not skip_dependents:
         named |= _dependents_to_restart(specs.values(), named)
     edits = {
-        name: _restart_edit(snapshot, record, find_service(snapshot, project, name))
+        name: _restart_edit(
+            snapshot, record, find_service(snapshot, project, name), in_place=in_place
+        )
         for name in named
     }
     reply_of = _services_reply_maker(RestartServicesResponse)
@@ -698,13 +704,20 @@ def restart_services(
     return project_draft(snapshot, call, record, edits, reply_of)
 
 
-def _restart_edit(snapshot: Snapshot, record: ProjectRecord, newest: ServiceRecord) -> ServiceEdit:
+def _restart_edit(
+    snapshot: Snapshot, record: ProjectRecord, newest: ServiceRecord, *, in_place: bool
+) -> ServiceEdit:
     """Return the edit that restarts a service; after a rollback, not with the failed revision."""
     running, spec = find_running_spec(snapshot, record, newest)
-    spec = _with_force_counter(spec, newest.spec.task.force + 1)
+    if in_place and spec.mode.kind not in JOB_KINDS:
+        force = find_revision(snapshot, newest, running).spec.task.force
+        edit = ServiceEdit(ChangeKind.UPDATED, _with_force_counter(spec, force), is_in_place=True)
+    else:
+        force = newest.spec.task.force + 1
+        edit = ServiceEdit(ChangeKind.REPLACED, _with_force_counter(spec, force))
     if running == newest.revision:
-        return ServiceEdit(ChangeKind.REPLACED, spec, is_restart=True)
-    return ServiceEdit(ChangeKind.REPLACED, spec, reverted_from=running)
+        return dataclasses.replace(edit, is_restart=True)
+    return dataclasses.replace(edit, reverted_from=running)
 
 
 def find_running_spec(

@@ -100,6 +100,7 @@ class ServiceEdit:
         is_restart: It has the content of the last one.
         stopped_replicas: As in `ServiceRecord`; a service that was stopped keeps its own.
         stays_stopped: Likewise; read only if the edit removes the last replica.
+        is_in_place: Its tasks stop, and start again in their containers.
     """
 
     kind: ChangeKind
@@ -109,6 +110,7 @@ class ServiceEdit:
     is_restart: bool = False
     stopped_replicas: int = 0
     stays_stopped: bool = True
+    is_in_place: bool = False
 
 
 def project_draft(
@@ -195,6 +197,8 @@ class _ProjectWrite:
         number = self._last_revision_by_service[key.service] = ServiceRevision(last + 1)
         restored = self._snapshot.service_revision(key, ServiceRevision(edit.reverted_from))
         stop = old if old and old.spec.is_stopped and spec.is_stopped else edit
+        # A restart in place goes on through later revisions that leave the tasks as they are.
+        restarted = old.restarted_revision if old and spec.keeps_tasks_of(old.spec) else 0
         record = ServiceRecord(
             self._project,
             spec,
@@ -212,6 +216,7 @@ class _ProjectWrite:
             stopped_replicas=stop.stopped_replicas,
             stays_stopped=old is not None and spec.is_stopped and stop.stays_stopped,
             changed_contents=list_changed_contents(edit.changes),
+            restarted_revision=number if edit.is_in_place else restarted,
         )
         record = assign_socket_users(
             self._snapshot, record, (old, restored), self._write_context.task_id

@@ -314,12 +314,17 @@ class ProjectWriteHandlers(Handlers):
 
     @Rpc("RestartServices", Right.DEPLOY)
     async def restart_services(self, request: cluster_pb2.RestartServicesRequest) -> HandlerResult:
-        """Replace all tasks of services by new ones of the same spec."""
+        """Replace all tasks of services by new ones of the same spec, or restart them in place."""
         services = tuple(request.services)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.restart_services(
-                snapshot, request.project, services, call, skip_dependents=request.skip_dependents
+                snapshot,
+                request.project,
+                services,
+                call,
+                skip_dependents=request.skip_dependents,
+                in_place=request.in_place,
             )
 
         return await self._writer.commit_or_dry_run(

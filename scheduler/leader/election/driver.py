@@ -400,6 +400,7 @@ class Election:
             self._clock.unix_s(),
             lease,
             checks_deputy_leases=True,
+            restarts_in_place=True,
         )
         compares = (
             Compare(LEADER_KEY, CompareField.CREATE_REVISION, StoreRevision(0)),

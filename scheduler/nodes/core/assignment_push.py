@@ -36,7 +36,7 @@ from dray.model import (
     VolumeSpec,
     keeps_data,
 )
-from dray.names import NodeId
+from dray.names import NodeId, TaskId
 from dray.scheduler.nodes.core.held_services import index_paused_projects, list_held_services
 from dray.scheduler.nodes.core.volume_owners import is_lent_by_admin, may_adopt
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
@@ -64,6 +64,13 @@ class PushCache:
         self._revisions: dict[_RevisionKey, tuple[ServiceRecord, TaskSpecEntry] | None] = {}
         self._parts: dict[tuple[str, tuple[_RevisionKey, ...]], ProjectParts] = {}
         self._paused_projects: dict[NodeId, set[str]] | None = None
+        self._kept_task_ids: dict[NodeId, list[TaskId]] = {}
+        for task in snapshot.kept_tasks.values():
+            self._kept_task_ids.setdefault(task.node_id, []).append(task.task_id)
+
+    def list_kept_task_ids(self, node_id: NodeId) -> tuple[TaskId, ...]:
+        """Return the tasks whose stopped containers a node is to keep."""
+        return tuple(sorted(self._kept_task_ids.get(node_id, ())))
 
     def find_revision(self, key: _RevisionKey) -> tuple[ServiceRecord, TaskSpecEntry] | None:
         """Return a revision as it is stored and as nodes get it; None: it is not stored."""
@@ -132,7 +139,8 @@ def build_assignment_push(
         for project, own in groupby(keys, itemgetter(0))
     )
     return AssignmentPush(
-        replace(assignment, specs=specs), cache.add_paused_services(node_id, projects)
+        replace(assignment, specs=specs, kept_task_ids=cache.list_kept_task_ids(node_id)),
+        cache.add_paused_services(node_id, projects),
     )
 
 
@@ -159,7 +167,9 @@ def _with_requested_grace(snapshot: Snapshot, entry: TaskSpecEntry) -> TaskSpecE
         # Tasks that the write has left running, or that a rollback has kept, have their own.
         target = snapshot.service_revision(key, target_revision(newest, snapshot.rollouts.get(key)))
         own = snapshot.service_revision(key, entry.service_revision)
-        if target is None or own is None or target.spec.keeps_tasks_of(own.spec):
+        if target is None or own is None:
+            return entry
+        if target.spec.keeps_tasks_of(own.spec) and not target.awaits_restart(own.revision):
             return entry
     container = replace(entry.template.container, stop_grace_s=grace_s)
     return replace(entry, template=replace(entry.template, container=container))

@@ -677,7 +677,10 @@ class Observations:
             self._drop_attempt(task_id)
         for reported in message.attempts:
             last = self._attempts.get(reported.task_id)
-            if last is not None and (reported.attempt, reported.state) < (last.attempt, last.state):
+            # After a rollback, a node's first report has its container's number as the attempt.
+            is_renumbered = message.is_complete and last is not None and last.container_number
+            is_late = last and (reported.attempt, reported.state) < (last.attempt, last.state)
+            if is_late and not is_renumbered:
                 continue
             report = to_leader_clock(reported, last, message.sent_unix_s, now_unix_s)
             node.tasks.add(report.task_id)

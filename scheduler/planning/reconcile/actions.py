@@ -25,6 +25,7 @@ from dray.scheduler.planning.reconcile.node_checks import NodeNeed
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
+    KeptTask,
     NodeVerdict,
     RolloutVerdict,
     RunVerdict,
@@ -40,6 +41,7 @@ class ActionReason(enum.Enum):
 
     NEW_SLOT = "new slot"
     SCALED_DOWN = "scaled down"
+    RESTARTED = "restarted in place"
     SERVICE_REMOVED = "service removed"
     NEW_REVISION = "new revision"
     CANARY_STARTED = "new revision next to the old one"
@@ -81,6 +83,7 @@ class CreateTask:
         household: The tasks that it shares a node with, while its own data has none; or None.
         among: The nodes that its data allows: with its network data mounted, and without a stale
             copy. None: any.
+        kept: The stopped task that takes the new one's place if that goes to its node, or None.
     """
 
     slot: SlotKey
@@ -91,6 +94,7 @@ class CreateTask:
     pins: tuple[VolumeKey, ...] = ()
     household: ColocationGroup | None = None
     among: frozenset[NodeId] | None = None
+    kept: KeptTask | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +168,7 @@ Verdict: TypeAlias = (
     CronVerdict
     | DatabasePin
     | JobVerdict
+    | KeptTask
     | NodeVerdict
     | PortsVerdict
     | RolloutVerdict

@@ -71,6 +71,7 @@ def find_completed_slots(
         if (
             is_replicated
             and number in completed
+            and not target.awaits_restart(verdict.service_revision)
             and _is_success_final(context, target, verdict)
             and number in wanted
             and not any(_is_reported_alive(context, item) for item in held.get(number, ()))
@@ -85,6 +86,7 @@ def find_completed_slots(
         revision = target.revision if is_target else task.service_revision
         result = read_result(context, revision, items[0]) if is_target or is_paused else None
         is_new = task.slot not in context.snapshot.job_verdicts
+        is_new &= not target.awaits_restart(task.service_revision)
         if result and is_new and _is_success_final(context, target, result):
             found.new.add(task.slot)
             found.changes.append(StoreVerdict(result, "it has exited with 0"))

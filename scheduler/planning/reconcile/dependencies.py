@@ -75,6 +75,13 @@ def unmet_dependency_for_update(
     return _first_unmet_dependency(context, record, record, is_update=True)
 
 
+def unmet_dependency_for_restart(
+    context: PlanningContext, record: ServiceRecord
+) -> DependencyWait | None:
+    """Return what a service would wait for once its tasks have stopped; None: nothing."""
+    return _first_unmet_dependency(context, record, record, is_update=False)
+
+
 def _revision_being_deployed(
     context: PlanningContext, record: ServiceRecord
 ) -> ServiceRecord | None:

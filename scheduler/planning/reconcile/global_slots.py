@@ -37,10 +37,12 @@ def global_slot_nodes(
     """
     homes = {}
     range_cidr = context.snapshot.cluster.range_cidr
+    kept = context.list_kept_tasks(ServiceKey(record.project, record.spec.name)).values()
+    restarting = {task.node_id for task in kept if task.is_restarting}
     for node_id in sorted(context.snapshot.nodes):
         node = context.snapshot.nodes[node_id]
         number = subnet_number(range_cidr, node.subnet) + 1
-        has_task = any(
+        has_task = node_id in restarting or any(
             item.node_id == node_id and not item.task.stop for item in held.get(number, [])
         )
         revision = record if has_task or before is None else before

@@ -22,6 +22,7 @@ Guarantees, whatever the input:
 - No task starts beside the containers of `docker compose` that it takes over (`takeovers`).
 - A scheduled job runs once for each scheduled time (`jobs`).
 - Services that stop together do so in reverse dependency order (`stop_order`).
+- A slot that stops for a while starts again in the container that it had (`kept_tasks`).
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.jobs import plan_run, plan_scheduled_job
+from dray.scheduler.planning.reconcile.kept_tasks import keep_stopped_tasks
 from dray.scheduler.planning.reconcile.project_removal import plan_project_removals
 from dray.scheduler.planning.reconcile.services import (
     ServicePlan,
@@ -116,10 +118,11 @@ def reconcile(
         restrict_to_takeover(context, key, plan)
         if context.corrupt_records.assignment_revision_by_node:
             _skip_possibly_assigned_slots(context, key, plan)
+        located = colocation.annotate_new_tasks(plan.start_actions)
+        plan.start_actions = list(host_groups.annotate_new_tasks(key, located))
+        keep_stopped_tasks(context, key, plan, guard.list_volume_pins)
         stops += plan.stop_actions
-        starts += host_groups.annotate_new_tasks(
-            key, colocation.annotate_new_tasks(plan.start_actions)
-        )
+        starts += plan.start_actions
         verdicts += plan.verdicts
         notes += (*plan.notes, *host_groups.list_notes(key))
     context.current_project = ""

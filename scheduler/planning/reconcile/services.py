@@ -55,6 +55,7 @@ from dray.scheduler.planning.reconcile.data.volumes import (
     pinning_volume_keys,
 )
 from dray.scheduler.planning.reconcile.dependencies import (
+    unmet_dependency_for_restart,
     unmet_dependency_for_start,
     unmet_dependency_for_update,
 )
@@ -110,18 +111,26 @@ from dray.scheduler.planning.rollout import (
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
 from dray.views import RolloutState
 
+_ACTIVE_ROLLOUT_STATES: Final = (RolloutState.RUNNING, RolloutState.ROLLING_BACK)
+NO_REVISION: Final = ServiceRevision(0)
 PAUSED_ROLLOUT_RECOVERY_S: Final = 60.0  # a paused update is over once its tasks have run this long
 
 
 @dataclass(slots=True)
 class ServicePlan:
-    """The plan of one service; `has_unfinished_rollout`: it has a rollout that is not over."""
+    """The plan of one service.
+
+    Attributes:
+        has_unfinished_rollout: It has a rollout that is not over.
+        target_revision: The revision that its tasks are updated to; 0 for scheduled jobs and runs.
+    """
 
     stop_actions: list[Action] = field(default_factory=list)
     start_actions: list[Action] = field(default_factory=list)
     verdicts: list[VerdictChange] = field(default_factory=list)
     notes: list[StatusNote] = field(default_factory=list)
     has_unfinished_rollout: bool = False
+    target_revision: ServiceRevision = NO_REVISION
 
     def add_actions(self, ends: list[Action], begins: list[Action]) -> None:
         """Add the actions of one slot."""
@@ -152,6 +161,7 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
     target_record = (
         context.snapshot.service_revision(key, target_revision(record, rollout)) or record
     )
+    plan.target_revision = target_record.revision
     before = _revision_before_pause(context, record, rollout)
     wanted, pinning, per_slot = _desired_slots(context, record, target_record, before)
     pinnings = (pinning, *per_slot.values())
@@ -188,6 +198,9 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         plan.stop_actions, plan.start_actions = withhold_new_tasks(
             context, completed, plan.stop_actions, plan.start_actions
         )
+        # A task that could not start again keeps running, and an update finishes first.
+        if base.may_create_task and not (rollout and rollout.state in _ACTIVE_ROLLOUT_STATES):
+            _stop_restarting_tasks(context, target_record, wanted, plan)
     if per_slot:
         plan.start_actions = list(_with_per_slot_pins(plan.start_actions, per_slot))
     _stop_surplus_tasks(context, record, target_record, wanted, plan)
@@ -241,6 +254,32 @@ def _with_per_slot_pins(
         data = per_slot.get(action.slot.slot, VolumePinning())
         if not data.is_unsatisfiable:
             yield replace(action, pins=(*action.pins, *data.volumes_to_pin))
+
+
+def _stop_restarting_tasks(
+    context: PlanningContext, target: ServiceRecord, wanted: Collection[int], plan: ServicePlan
+) -> None:
+    """Stop the tasks that a restart in place has yet to reach; a later plan starts them again."""
+    if not target.restarted_revision:
+        return
+    key = ServiceKey(target.project, target.spec.name)
+    changing = {action.slot.slot for action in (*plan.stop_actions, *plan.start_actions)}
+    for number, (item, *others) in context.assigned_tasks.get(key, {}).items():
+        is_due = target.awaits_restart(item.task.service_revision) and number in wanted
+        if not is_due or others or number in changing or item.task.stop:
+            continue
+        if wait := unmet_dependency_for_restart(context, target):
+            plan.add_note(key, wait)
+            return
+        is_replaced = target.spec.keeps_containers and not context.can_keep_containers(item.node_id)
+        if is_replaced and not context.has_reported_final_exit(item):
+            plan.add_note(key, reasons.RestartUnsupported(context.node_name(item.node_id)))
+        elif context.has_current_reports(item.node_id) and context.matches_revision(
+            item, target.revision
+        ):
+            plan.stop_actions += stop_or_forget_tasks(
+                context, [item], ActionReason.RESTARTED, is_singleton=target.spec.dray.singleton
+            )
 
 
 def _stop_surplus_tasks(

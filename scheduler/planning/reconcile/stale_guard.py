@@ -125,14 +125,14 @@ class StaleCopyGuard:
             pin.is_given_up and is_waiting
             if pin.node_id == item.node_id
             else stale_copy_on(context.snapshot, pin, item.node_id) is not None
-            for pin in self._volume_pins_of_slot(
+            for pin in self.list_volume_pins(
                 slot.service_key, item.task.service_revision, slot.slot
             )
         )
 
     def _uses_held_volume(self, item: AssignedTask) -> bool:
         slot = item.task.slot
-        pins = self._volume_pins_of_slot(slot.service_key, item.task.service_revision, slot.slot)
+        pins = self.list_volume_pins(slot.service_key, item.task.service_revision, slot.slot)
         return any(
             pin.is_held and (item.task.stop or not awaits_other_moves(self._context.snapshot, pin))
             for pin in pins
@@ -143,7 +143,7 @@ class StaleCopyGuard:
         slot, revision = item.task.slot, item.task.service_revision
         operations = [
             pin.running_operation
-            for pin in self._volume_pins_of_slot(slot.service_key, revision, slot.slot)
+            for pin in self.list_volume_pins(slot.service_key, revision, slot.slot)
             if pin.is_held
         ]
         ids = {op.operation_id for op in operations if op and op.kind in _POSTPONABLE_KINDS}
@@ -157,14 +157,14 @@ class StaleCopyGuard:
         return bool(ids and others) and not any(
             pin.running_operation and pin.running_operation.operation_id in ids
             for other in others
-            for pin in self._volume_pins_of_slot(*other)
+            for pin in self.list_volume_pins(*other)
         )
 
     def _restrict_to_data_nodes(self, action: Action) -> Action | None:
         """Return a new task with the nodes that its data allows; None: there are none."""
         assert isinstance(action, CreateTask | MoveTask), action
         context, key, slot = self._context, action.slot.service_key, action.slot.slot
-        pins = self._volume_pins_of_slot(key, action.service_revision, slot)
+        pins = self.list_volume_pins(key, action.service_revision, slot)
         if any(pin.is_held for pin in pins):
             return None
         released = pins_to_restart_empty(context, key, pins, slot)
@@ -179,7 +179,7 @@ class StaleCopyGuard:
         among = empty if home is None else None
         return replace(action, pinned_to=home, pins=(*new, *renewed), among=among)
 
-    def _volume_pins_of_slot(
+    def list_volume_pins(
         self, key: ServiceKey, revision: ServiceRevision, slot: int
     ) -> list[VolumePin]:
         """Return the pins of the data that a slot's task of a revision mounts."""

@@ -26,6 +26,7 @@ from dray.scheduler.store.core.keys import (
     cron_key,
     database_key,
     job_key,
+    kept_task_key,
     listeners_key,
     node_verdict_key,
     project_key,
@@ -37,6 +38,7 @@ from dray.scheduler.store.core.keys import (
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
+    KeptTask,
     NodeVerdict,
     RolloutVerdict,
     RunVerdict,
@@ -82,6 +84,8 @@ def _store_key_of_verdict(verdict: Verdict) -> str:
             return database_key(verdict.slot)
         case JobVerdict():
             return job_key(verdict.slot)
+        case KeptTask():
+            return kept_task_key(verdict.slot)
         case NodeVerdict():
             return node_verdict_key(verdict.node_id)
         case PortsVerdict():
@@ -130,7 +134,8 @@ def _obsolete_rollouts_and_results(context: PlanningContext) -> Iterable[Verdict
     for key in sorted(context.snapshot.port_verdicts.keys() - services.keys()):
         if key.project not in unreadable:
             yield DeleteVerdict(context.snapshot.port_verdicts[key], _SUBJECT_DELETED_REASON)
-    for verdicts in (context.snapshot.job_verdicts, context.snapshot.database_pins):
+    snapshot = context.snapshot
+    for verdicts in (snapshot.job_verdicts, snapshot.database_pins, snapshot.kept_tasks):
         for slot in sorted(verdicts):
             if slot.service_key not in services and slot.project not in unreadable:
                 yield DeleteVerdict(verdicts[slot], _SUBJECT_DELETED_REASON)

@@ -2,6 +2,7 @@
 
 This concerns the volumes that have no pin (`reconcile/data/anonymous_pins`), such as caches and
 those of several replicas. Their services still fail over and leave a drained node.
+A slot's kept container (`reconcile/kept_tasks`) draws it in the same way.
 """
 
 from __future__ import annotations
@@ -49,6 +50,9 @@ def anonymous_volume_nodes(
         if isinstance(action, ForgetTask) and action.node_id in homes.get(action.slot, ()):
             homes[action.slot].remove(action.node_id)
             homes[action.slot].insert(0, action.node_id)
+    for action in plan.actions if snapshot.kept_tasks else ():
+        if isinstance(action, CreateTask) and action.kept is not None:
+            homes[action.slot] = [action.kept.node_id]
     return homes
 
 

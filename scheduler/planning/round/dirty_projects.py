@@ -125,8 +125,9 @@ class DirtyProjects:
         touched = self._task_index.update(snapshot)
         before, self._last_snapshot = self._last_snapshot, snapshot
         hold = self.hold = self.hold or ReconnectionHold(snapshot, self._task_index.task_count)
-        confirmed, reported = self._projects_with_new_reports(observed)
         nodes = self._changed_nodes(snapshot, observed)
+        _enqueue(self._changed_projects, self._projects_with_kept_news(snapshot, observed, nodes))
+        confirmed, reported = self._projects_with_new_reports(observed)
         routine = hold.take_routine_nodes(nodes, snapshot, observed)
         for node_id in nodes:
             projects = self._task_index.projects_on(node_id)
@@ -234,6 +235,18 @@ class DirtyProjects:
                 (confirmed if first and is_attempt_ready(first) else others).add(slot.project)
         return confirmed, others
 
+    def _projects_with_kept_news(
+        self, snapshot: Snapshot, observed: ObservedState, nodes: Iterable[NodeId]
+    ) -> set[str]:
+        """Return the projects with a kept task whose node has changed, or no longer reports it."""
+        changed, before = set(nodes), self._last_attempts
+        return {
+            slot.project
+            for slot, task in snapshot.kept_tasks.items()
+            if task.node_id in changed
+            or (task.task_id in before and task.task_id not in observed.attempts)
+        }
+
     def _changed_nodes(self, snapshot: Snapshot, observed: ObservedState) -> list[NodeId]:
         """Return the nodes whose entry, condition or reports have changed."""
         fingerprints = {
@@ -316,6 +329,7 @@ def _projects_changed_in_store(before: Snapshot, after: Snapshot) -> set[str]:
     projects |= {key.project for key in services}
     projects |= {key.project for key in differing_keys(before.job_verdicts, after.job_verdicts)}
     projects |= {key.project for key in differing_keys(before.database_pins, after.database_pins)}
+    projects |= {key.project for key in differing_keys(before.kept_tasks, after.kept_tasks)}
     if before.moves is not after.moves:
         projects |= {
             slot.project for slot in (*moving_slots(before.moves), *moving_slots(after.moves))

@@ -46,7 +46,7 @@ from dray.scheduler.planning.round.anonymous_volumes import (
 )
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.project_ties import ProjectTies
-from dray.scheduler.planning.round.steps import AssignmentStep, build_steps, needs_node
+from dray.scheduler.planning.round.steps import AssignmentStep, build_steps, is_restart, needs_node
 from dray.scheduler.planning.round.stop_first import fall_back_to_stop_first
 from dray.scheduler.planning.round.stop_gate import GateDecision, StopGate
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -112,6 +112,7 @@ def plan_round(
         action
         for action in plan.actions
         if isinstance(action, CreateTask | MoveTask) and needs_node(snapshot, observed, action)
+        if not is_restart(action)
     ]
     context = PlanningContext(snapshot, observed, now_unix_s, ids, held)
     context.wake_at_unix_s = plan.wake_at_unix_s
@@ -137,8 +138,8 @@ def plan_round(
     placement = replace(placement, unplaced=(*placement.unplaced, *gate.unplaced))
     steps = build_steps(snapshot, observed, gate, placement, epoch=epoch, now_unix_s=now_unix_s)
     steps, left = _limit_steps(snapshot, steps, steps_max)
-    begun = {step.action.task_id for step in steps} if wanted else set()
-    waiting = tuple(action.slot for action in wanted if action.task_id not in begun)
+    begun = {s.action.slot for s in steps if isinstance(s.action, CreateTask | MoveTask)}
+    waiting = tuple(action.slot for action in wanted if action.slot not in begun)
     waiting += tuple(slot for group in gate.unplaced for slot in group.slots)
     needs = plan.node_needs | gate.node_needs
     return RoundPlan(

@@ -64,6 +64,8 @@ class ReplacedTasks:
                         history[key] = _prepend_and_trim(past, history.pop(key, ()))
                 elif not isinstance(edit, AddTaskEdit):
                     self._stop_reasons[edit.task_id] = reason
+                elif key in history:  # a kept task that starts again was not replaced
+                    history[key] = tuple(t for t in history[key] if t.task_id != edit.task.task_id)
         while len(self._stop_reasons) > STOP_REASONS_MAX:
             del self._stop_reasons[next(iter(self._stop_reasons))]
         self.by_service = dict(list(history.items())[-TRACKED_SERVICES_MAX:])

@@ -15,7 +15,7 @@ How much of a move happens in one round:
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import repeat, starmap
 from typing import NamedTuple, TypeAlias, assert_never
 
@@ -137,17 +137,13 @@ def build_steps(
                     AssignmentStep(action, (RemoveTaskEdit(action.node_id, action.task_id),))
                 )
             case CreateTask() | MoveTask():
-                target = targets.get(action.slot)
-                edits = _edits_for_action(snapshot, observed, action, target, epoch)
+                start, target = _resume_kept_task(action, targets.get(action.slot))
+                edits = _edits_for_action(snapshot, observed, start, target, epoch)
                 node_id = None if target is None else target.node_id
-                if edits and (
-                    node_id is None or _are_pins_consistent(action.pins, node_id, pinned)
-                ):
-                    pins = _claim_new_volume_pins(
-                        snapshot, action.pins, node_id, pinned, now_unix_s
-                    )
+                if edits and (node_id is None or _are_pins_consistent(start.pins, node_id, pinned)):
+                    pins = _claim_new_volume_pins(snapshot, start.pins, node_id, pinned, now_unix_s)
                     steps.append(
-                        AssignmentStep(action, edits, pins, target.choice if target else None)
+                        AssignmentStep(start, edits, pins, target.choice if target else None)
                     )
             case _:
                 assert_never(action)
@@ -160,6 +156,24 @@ class _PlacementTarget(NamedTuple):
     node_id: NodeId
     gpu_ids: tuple[str, ...] = ()
     choice: NodeChoice | None = None
+
+
+def is_restart(action: Action) -> bool:
+    """Return whether a task only returns to the place that it has left for a restart."""
+    return isinstance(action, CreateTask) and action.kept is not None and action.kept.is_restarting
+
+
+def _resume_kept_task(
+    action: CreateTask | MoveTask, target: _PlacementTarget | None
+) -> tuple[CreateTask | MoveTask, _PlacementTarget | None]:
+    """Return an action and its target, with the id of the kept task if its container will do."""
+    if not isinstance(action, CreateTask) or (kept := action.kept) is None:
+        return action, target
+    if kept.is_restarting:
+        target = _PlacementTarget(kept.node_id, kept.gpu_ids)
+    if target is None or (target.node_id, target.gpu_ids) != (kept.node_id, kept.gpu_ids):
+        return action, target
+    return replace(action, task_id=kept.task_id), target
 
 
 def _targets_by_slot(placement: PlacementResult) -> dict[SlotKey, _PlacementTarget]:

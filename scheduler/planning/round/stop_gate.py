@@ -102,7 +102,12 @@ def classify_stop(reason: ActionReason) -> StopKind:
             return StopKind.PREEMPTION
         case ActionReason.MEMBER_VOLUME_MOVED:
             return StopKind.VOLUME_MOVE
-        case ActionReason.SCALED_DOWN | ActionReason.SERVICE_REMOVED | ActionReason.NODE_REMOVED:
+        case (
+            ActionReason.SCALED_DOWN
+            | ActionReason.RESTARTED
+            | ActionReason.SERVICE_REMOVED
+            | ActionReason.NODE_REMOVED
+        ):
             return StopKind.REQUESTED
         case ActionReason.STALE_DATA | ActionReason.VOLUME_HELD:
             return StopKind.PROTECTION

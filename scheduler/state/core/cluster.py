@@ -239,7 +239,7 @@ class ClusterState:
         record = self.snapshot.service_revision(key, ServiceRevision(revision))
         if newest is None or record is None:
             return False
-        return newest.spec.keeps_tasks_of(record.spec)
+        return newest.spec.keeps_tasks_of(record.spec) and not newest.awaits_restart(revision)
 
     def tasks_of(
         self, key: ServiceKey, *, with_ended: bool = False, with_usage: bool = False
@@ -319,8 +319,8 @@ class ClusterState:
     def _desired_slots(self, key: ServiceKey) -> Iterable[int]:
         """Return the slots that a service should have.
 
-        A global service has the slots of its tasks, so none are returned; for a global job those
-        that have ended, since their tasks are forgotten.
+        A global service has the slots of its tasks, so only those that restart in place are
+        returned; for a global job those that have ended, since their tasks are forgotten.
         """
         record = self.snapshot.services.get(key)
         if record is None or record.spec.dray.schedule:  # then only its runs have tasks
@@ -328,7 +328,7 @@ class ClusterState:
         if record.spec.mode.kind in _REPLICATED_KINDS:
             return range(1, record.spec.mode.replicas + 1)
         if record.spec.mode.kind is not ServiceModeKind.GLOBAL_JOB:
-            return ()
+            return sorted(slot.slot for slot in self.snapshot.kept_tasks if slot.service_key == key)
         ended = (slot for slot in self.snapshot.job_verdicts if slot.service_key == key)
         return sorted(slot.slot for slot in ended if self._job_verdict(slot) is not None)
 
@@ -372,6 +372,8 @@ class ClusterState:
         record, rollout = self.snapshot.services[key], self.snapshot.rollouts.get(key)
         ran = self.snapshot.service_revision(key, verdict.service_revision)
         target = self.snapshot.service_revision(key, target_revision(record, rollout)) or record
+        if target.awaits_restart(verdict.service_revision):
+            return None
         if ran is not None and target.spec.keeps_tasks_of(ran.spec):
             return target
         return ran if is_update_paused(record, rollout) else None
@@ -675,7 +677,7 @@ class ClusterState:
         monitor_s = record.spec.update.monitor_s
         rollout = self.snapshot.rollouts.get(key)
         uptime_s = LAST_WATCH_S if _was_watched_by_rollout(record, rollout) else monitor_s
-        stable_times = [self._stable_at_unix_s(task, uptime_s) for task in tasks]
+        stable_times = [self._stable_at_unix_s(task, record, uptime_s) for task in tasks]
         if rollout is not None and rollout.state is RolloutState.RUNNING and rollout.batches:
             settled = [self.wall_clock.to_date(batch.settled_unix_s) for batch in rollout.batches]
             stable_times.append(max(settled) + monitor_s if all(settled) else NEVER_UNIX_S)
@@ -689,11 +691,12 @@ class ClusterState:
             return True
         return f"{key.project}/{key.service}" in self.leader_state.planning_notes
 
-    def _stable_at_unix_s(self, task: Task, monitor_s: float) -> float:
+    def _stable_at_unix_s(self, task: Task, record: ServiceRecord, monitor_s: float) -> float:
         """Return from when on a task counts as stable.
 
         A task with a health check is stable once that has succeeded, any other one after
-        `monitor_s`. After a crash it has to outlast its last runs as well.
+        `monitor_s`. A container that has run well before is no new release, so by default it is
+        watched only briefly. After a crash it has to outlast its last runs as well.
         """
         report = task.observed
         if report is None or task.state is SlotState.COMPLETED:
@@ -701,6 +704,8 @@ class ClusterState:
         watch_s = required_stable_uptime_s(report.short_runs_s)
         if report.health is Health.HEALTHY:
             return report.started_unix_s + watch_s if watch_s else 0.0
+        if report.has_run_well and record.spec.update.has_default_monitor:
+            monitor_s = LAST_WATCH_S
         return report.started_unix_s + max(monitor_s, watch_s)
 
     def project_view(self, name: str) -> Project:

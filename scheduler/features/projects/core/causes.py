@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.cluster.crash_loops import restart_count
+from dray.cluster.crash_loops import STABLE_UPTIME_MIN_S, restart_count
 from dray.cluster.memory import format_memory
 from dray.images import is_imported
 from dray.model import (
@@ -133,7 +133,11 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
         return _add_failing_dependency(state, key, _blame_attempt(state, key, task, failure))
     if task.is_crash_looping or task.state is SlotState.FAILED:  # a new leader has no history
         return Cause(
-            "keeps crashing", text, (logs,), _count_failures(task), may_follow_dependency=True
+            "keeps crashing",
+            text,
+            (logs, *_suggest_new_container(key, report)),
+            _count_failures(task),
+            may_follow_dependency=True,
         )
     is_stuck = state.now_unix_s - report.since_unix_s >= RETRY_PATIENCE_S
     if report.state in _PREPARING_ATTEMPTS and report.reason and is_stuck:
@@ -157,13 +161,14 @@ def _blame_attempt(
 ) -> Cause:
     text, count = failure.reason or task.reason, max(1, _count_failures(task))
     logs = suggest_for_service("logs", key, "read its output")
+    actions = (logs, *_suggest_new_container(key, failure))
     if failure.state is AttemptState.REJECTED:
         if not failure.image_digest:
             return _blame_image(text, task.image)
-        return Cause("cannot start", text, (suggest("dray up", "after correcting the file"),))
+        fix = suggest("dray up", "after correcting the file")
+        return Cause("cannot start", text, (fix, *_suggest_new_container(key, failure)))
     if failure.state is AttemptState.COMPLETED:
-        return Cause("keeps exiting", CLEAN_EXIT_LOOP_WARNING, (logs,), count)
-    actions: tuple[NextAction, ...] = (logs,)
+        return Cause("keeps exiting", CLEAN_EXIT_LOOP_WARNING, actions, count)
     limit_bytes = state.snapshot.services[key].spec.task.container.limits.memory_bytes
     if failure.exit_code == _KILLED_EXIT_CODE and limit_bytes:
         purpose = f"after raising its memory limit of {format_memory(limit_bytes)}"
@@ -171,10 +176,22 @@ def _blame_attempt(
     if task.is_crash_looping:
         return Cause("keeps crashing", text, actions, count)
     if failure is task.observed and not failure.next_attempt_unix_s:
-        restart = suggest_for_service("restart", key, "start it again unchanged")
-        return Cause("has failed and is not restarted", text, (*actions, restart), count)
+        if not _suggest_new_container(key, failure):
+            actions += (suggest_for_service("restart", key, "start it again unchanged"),)
+        return Cause("has failed and is not restarted", text, actions, count)
     effect = "has failed and runs again" if is_ready(task) else "has failed and is restarted"
     return Cause(effect, text, actions, count)
+
+
+def _suggest_new_container(key: ServiceKey, failure: AttemptReport) -> tuple[NextAction, ...]:
+    """Return the remedies for a container that ran well once, and now fails as it starts."""
+    is_short = any(ran_s < STABLE_UPTIME_MIN_S for ran_s in failure.short_runs_s[-1:])
+    if not (failure.has_run_well and (is_short or failure.state is AttemptState.REJECTED)):
+        return ()
+    return (
+        suggest_for_service("restart", key, "replace it, if it refuses a second start"),
+        NextAction(purpose="for a new container at every start, set x-dray.on_restart: replace"),
+    )
 
 
 def _add_failing_dependency(state: ClusterState, key: ServiceKey, cause: Cause) -> Cause:

@@ -2,7 +2,7 @@
 
 A move would delete that database with the container. Nodes report such databases, but may be late,
 so the node inspects the container again before each move. Until it has responded, the task stays.
-Updates, restarts and the failover from a lost node are not held: waiting would not save the data.
+Updates and the failover from a lost node are not held: waiting would not save the data.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Final
 
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.cluster.notices import DELETED_DATABASE_WARNING
+from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR
 from dray.model import JOB_KINDS, AttemptState, ServiceKey, TaskAssignment, VolumeLoss
 from dray.names import NodeId
 from dray.scheduler.planning import reasons
@@ -62,6 +63,11 @@ def list_deletion_warnings(
             old, record = before.services[key].spec, after.services.get(key)
             is_replaced = record is None or not record.spec.keeps_tasks_of(old)
             replicas = record.spec.mode.replicas if record else 0
+            is_new_release = not node.info or node.info.wire_minor >= KEPT_CONTAINERS_WIRE_MINOR
+            if record and record.spec.keeps_containers and is_new_release:
+                replicas = replicas or record.stopped_replicas
+            elif record and not record.spec.keeps_containers:
+                is_replaced |= record.awaits_restart(task.service_revision)
             if is_replaced or replicas < min(task.slot.slot, old.mode.replicas):
                 warnings.add(
                     f"{DELETED_DATABASE_WARNING} {key.project}/{key.service}, at {database.path}; "

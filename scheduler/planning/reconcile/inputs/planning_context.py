@@ -16,6 +16,7 @@ from functools import cached_property
 from typing import Final
 
 from dray.cluster.node_messages import GRANT_S
+from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR
 from dray.model import (
     JOB_KINDS,
     TERMINAL_ATTEMPT_STATES,
@@ -39,7 +40,7 @@ from dray.scheduler.planning.reconcile.inputs.observed import (
 )
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.reconcile.node_checks import NodeNeed
-from dray.scheduler.store.core.records import JobVerdict, MovesRecord
+from dray.scheduler.store.core.records import JobVerdict, KeptTask, MovesRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 
 SINGLETON_FAILOVER_WAIT_S = (
@@ -203,6 +204,22 @@ class PlanningContext:
             )
         return self._keeps_tasks_by_node[node_id]
 
+    def has_current_reports(self, node_id: NodeId) -> bool:
+        """Return whether a node is ready, and has reported all its tasks."""
+        node = self.node_observation(node_id)
+        return (
+            node is not None
+            and node.condition is NodeCondition.READY
+            and node.has_reported_all_attempts
+            and not (node.is_catching_up or node.engine_unresponsive_since_unix_s)
+        )
+
+    def can_keep_containers(self, node_id: NodeId) -> bool:
+        """Return whether a node keeps stopped containers; one that is unknown is taken to."""
+        node = self.node_observation(node_id)
+        info = node.info if node is not None else None
+        return info is None or info.wire_minor >= KEPT_CONTAINERS_WIRE_MINOR
+
     def is_schedulable(self, node_id: NodeId) -> bool:
         """Return whether a node may get new tasks."""
         return is_node_schedulable(self.snapshot, self.observed, node_id)
@@ -218,6 +235,17 @@ class PlanningContext:
         for slot in sorted(reported.union(self.snapshot.database_pins)):
             slots.setdefault(slot.service_key, []).append(slot)
         return slots
+
+    def list_kept_tasks(self, service: ServiceKey) -> Mapping[SlotKey, KeptTask]:
+        """Return the stopped tasks of a service whose containers are kept."""
+        return self._kept_tasks_by_service.get(service, {})
+
+    @cached_property
+    def _kept_tasks_by_service(self) -> dict[ServiceKey, dict[SlotKey, KeptTask]]:
+        tasks: dict[ServiceKey, dict[SlotKey, KeptTask]] = {}
+        for slot, task in sorted(self.snapshot.kept_tasks.items()):
+            tasks.setdefault(slot.service_key, {})[slot] = task
+        return tasks
 
     def latest_attempt(self, item: AssignedTask) -> AttemptReport | None:
         """Return the newest attempt of a task; None: unknown."""

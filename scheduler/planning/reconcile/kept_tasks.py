@@ -1,0 +1,144 @@
+"""Lets a slot that stops for a while start again in the container that it had.
+
+Such a task leaves its node's assignment like any other, so it holds no capacity and delays no
+operation on its volumes. A `KeptTask` is stored first, which tells the node to keep the container.
+The slot's next task then has the same id, provided that it goes to the same node. It is assigned
+once the node has stopped reporting the old one, so the rest of the planner sees a new task.
+
+The record is deleted, and with it the container, when the slot's definition or node changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import Final, TypeAlias
+
+from dray.model import GLOBAL_KINDS, ServiceKey, ServiceRevision, SlotKey
+from dray.names import TaskId
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reconcile.actions import (
+    Action,
+    ActionReason,
+    CreateTask,
+    DeleteVerdict,
+    ForgetTask,
+    StopTask,
+    StoreVerdict,
+)
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.services import ServicePlan
+from dray.scheduler.store.core.records import KeptTask, VolumePin
+
+_PAUSE_REASONS: Final = frozenset(
+    {
+        ActionReason.SCALED_DOWN,
+        ActionReason.RESTARTED,
+        ActionReason.VOLUME_HELD,
+        ActionReason.MEMBER_VOLUME_MOVED,
+    }
+)
+_PinLister: TypeAlias = Callable[[ServiceKey, ServiceRevision, int], Sequence[VolumePin]]
+
+
+def keep_stopped_tasks(
+    context: PlanningContext, key: ServiceKey, plan: ServicePlan, list_pins: _PinLister
+) -> None:
+    """Add the changes of a service's kept tasks to its plan, and have new tasks resume them."""
+    stored = context.list_kept_tasks(key)
+    if not stored and not plan.stop_actions:
+        return
+    ending = {action.task_id for action in plan.stop_actions}
+    kept = {
+        task.slot: replace(task, service_revision=plan.target_revision)
+        for task in (*stored.values(), *_list_pausing_tasks(context, plan))
+        if _can_resume(context, task, plan.target_revision, ending)
+        and _has_volumes(task, list_pins(key, task.service_revision, task.slot.slot))
+    }
+    for slot, task in stored.items():
+        if slot not in kept:
+            plan.verdicts.append(DeleteVerdict(task, "it runs again, or its container is outdated"))
+    new = {slot: task for slot, task in kept.items() if task != stored.get(slot)}
+    plan.verdicts += [StoreVerdict(task, "it may start again") for task in new.values()]
+    unrecorded = {task.task_id for task in new.values()} - {t.task_id for t in stored.values()}
+    plan.stop_actions = [
+        action
+        for action in plan.stop_actions
+        if not (isinstance(action, ForgetTask) and action.task_id in unrecorded)
+    ]
+    starts = (
+        _resume(context, action, kept.get(action.slot), plan) for action in plan.start_actions
+    )
+    plan.start_actions = [action for action in starts if action is not None]
+
+
+def _list_pausing_tasks(context: PlanningContext, plan: ServicePlan) -> Iterator[KeptTask]:
+    for action in plan.stop_actions:
+        is_end = isinstance(action, StopTask | ForgetTask) and action.reason in _PAUSE_REASONS
+        for item in _list_slot_tasks(context, action.slot) if is_end else ():
+            task = item.task
+            if task.task_id == action.task_id and context.can_keep_containers(item.node_id):
+                is_restarting = action.reason is ActionReason.RESTARTED
+                yield KeptTask(
+                    *(task.slot, task.task_id, item.node_id, task.service_revision),
+                    *(task.gpu_ids, is_restarting),
+                )
+
+
+def _list_slot_tasks(context: PlanningContext, slot: SlotKey) -> Sequence[AssignedTask]:
+    return context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, ())
+
+
+def _can_resume(
+    context: PlanningContext, task: KeptTask, target: ServiceRevision, ending: set[TaskId]
+) -> bool:
+    """Return whether a slot has no running task, and its next one could be this one."""
+    key = task.slot.service_key
+    record = context.snapshot.services[key]
+    if record.spec.mode.kind in GLOBAL_KINDS:
+        is_wanted = task.is_restarting and context.keeps_tasks(task.node_id)
+    else:
+        is_wanted = task.slot.slot <= max(record.spec.mode.replicas, record.stopped_replicas)
+    items = _list_slot_tasks(context, task.slot)
+    return (
+        is_wanted
+        and record.spec.keeps_containers
+        and context.is_registered(task.node_id)
+        and all(item.task.stop or item.task.task_id in ending for item in items)
+        and context.are_revisions_equivalent(key, task.service_revision, target)
+    )
+
+
+def _has_volumes(task: KeptTask, pins: Sequence[VolumePin]) -> bool:
+    """Return whether a task's volumes are still on its node, and are to stay in its engine."""
+    for pin in pins:
+        operation = pin.running_operation
+        # The engine must remove the volume for that, and refuses while a container has it.
+        is_converted = pin.is_held and operation is not None and operation.kind == "conversion"
+        if is_converted or pin.node_id != task.node_id:
+            return False
+    return True
+
+
+def _resume(
+    context: PlanningContext, action: Action, task: KeptTask | None, plan: ServicePlan
+) -> Action | None:
+    """Return a slot's new task with its kept one; None: it waits for that task or its node."""
+    if task is None or not isinstance(action, CreateTask):
+        return action
+    key, node_id = task.slot.service_key, task.node_id
+    is_allowed = action.pinned_to in (None, node_id) and node_id in (action.among or {node_id})
+    is_lost = not context.keeps_tasks(node_id) or context.is_engine_unavailable(node_id)
+    is_same = context.are_revisions_equivalent(key, task.service_revision, action.service_revision)
+    if is_lost or not is_allowed or not is_same:
+        return action
+    if not context.has_current_reports(node_id):
+        plan.add_note(key, reasons.KeptContainerWaits(context.node_name(node_id)))
+        return None
+    is_assigned = any(
+        item.task.task_id == task.task_id for item in _list_slot_tasks(context, task.slot)
+    )
+    if is_assigned or task.task_id in context.observed.attempts:
+        return None
+    return replace(action, kept=task)

@@ -1,0 +1,259 @@
+"""A slot that stops for a while gets its task back, so that its node starts the same container."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    Availability,
+    NodeCondition,
+    ServiceKey,
+)
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reconcile import DeleteVerdict, NodeObservation, StoreVerdict
+from dray.scheduler.store.core.records import JobVerdict, KeptTask, ProjectRecord, VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeOperation
+from tests.support.builders import a_record, node_id
+from tests.unit.dray.compose.loading import load_project
+from tests.unit.scheduler.planning.round.in_memory_leader import ROOM, Leader
+
+WEB = ServiceKey("shop", "web")
+DATA = VolumeKey("shop", "data")
+
+
+class Cluster(Leader):
+    """Three nodes that report a task until the round after it has left their assignment."""
+
+    def __init__(self, options="", others=""):
+        super().__init__(3, ROOM)
+        text = f"services:\n  web: {{image: web, {options}}}\n  {others}\n"
+        project = replace(load_project(text + "volumes: {data: {name: data}}"), name="shop")
+        self.snapshot = replace(self.snapshot, projects={"shop": ProjectRecord(project)})
+        self.conditions, self.exits, self.lingering, self.notes = {}, {}, {}, []
+        self.is_slow_to_forget = False
+        self.ask(*map(a_record, project.services))
+        self.settle()
+
+    def adjust(self, observed):
+        """Return the nodes' conditions and reports as the test has set them."""
+        attempts = {
+            task_id: AttemptReport(task_id, 1, self.exits.get(task_id, report.state))
+            for task_id, report in observed.attempts.items()
+        }
+        reported = self.lingering | attempts
+        self.exits = {key: state for key, state in self.exits.items() if key in attempts}
+        self.lingering = reported if self.is_slow_to_forget else attempts
+        nodes = {
+            key: NodeObservation(
+                self.conditions.get(key, NodeCondition.READY),
+                0.0,
+                info,
+                has_reported_all_attempts=True,
+            )
+            for key, info in self.infos.items()
+        }
+        return replace(observed, nodes=nodes, attempts=reported)
+
+    def round(self):
+        """Plan a round, and store its records."""
+        before, planned = self.snapshot, super().round()
+        stored = {KeptTask: dict(before.kept_tasks), JobVerdict: dict(before.job_verdicts)}
+        for change in planned.plan.verdicts:
+            if (records := stored.get(type(getattr(change, "verdict", None)))) is not None:
+                if isinstance(change, StoreVerdict):
+                    records[change.verdict.slot] = change.verdict
+                elif isinstance(change, DeleteVerdict):
+                    del records[change.verdict.slot]
+        pins = [(DATA, pin) for step in planned.steps for _, pin in step.volume_pins]
+        self.snapshot = replace(
+            self.snapshot,
+            kept_tasks=stored[KeptTask],
+            job_verdicts=stored[JobVerdict],
+            volume_pins={**before.volume_pins, **dict(pins)},
+        )
+        # What a node gets right after the commit is built from the records before it.
+        assigned = {t.task_id for a in before.assignments.values() for t in a.tasks}
+        left = assigned - set(self.locate())
+        for slot, task in self.snapshot.kept_tasks.items():
+            assert task.task_id not in left or slot in before.kept_tasks
+        self.notes = [note.reason for note in planned.plan.notes]
+        return planned
+
+    def locate(self, service=None):
+        """Return the nodes of the tasks, by id."""
+        return {
+            task.task_id: node
+            for node, assignment in self.snapshot.assignments.items()
+            for task in assignment.tasks
+            if service in (None, task.slot.service)
+        }
+
+    def list_kept(self):
+        """Return the tasks that nodes are told to keep."""
+        pushes = (build_assignment_push(self.snapshot, node) for node in self.snapshot.assignments)
+        return {task_id for push in pushes for task_id in push.assignment.kept_task_ids}
+
+    def revise(self, spec=None, **fields):
+        """Store the next revision of web."""
+        old = self.snapshot.services[WEB]
+        self.ask(replace(old, spec=spec or old.spec, revision=old.revision + 1, **fields))
+
+    def stop(self):
+        """Stop web."""
+        spec = self.snapshot.services[WEB].spec
+        self.revise(spec.scaled(0), stopped_replicas=spec.mode.replicas)
+        self.settle()
+
+    def start(self, **task_changes):
+        """Start web, with changes to its definition."""
+        record = self.snapshot.services[WEB]
+        spec = record.spec.scaled(record.stopped_replicas)
+        self.revise(replace(spec, task=replace(spec.task, **task_changes)), stopped_replicas=0)
+        self.settle()
+
+    def restart(self):
+        """Restart web in place; return how often each task was assigned again."""
+        self.revise(restarted_revision=self.snapshot.services[WEB].revision + 1)
+        steps = [step for _ in range(12) for step in self.round().steps]
+        return sorted(step.action.task_id for step in steps if getattr(step.action, "kept", None))
+
+    def set_availability(self, node, availability):
+        """Change a node's availability."""
+        record = replace(self.snapshot.nodes[node], availability=availability)
+        self.snapshot = replace(self.snapshot, nodes={**self.snapshot.nodes, node: record})
+
+    def set_pin(self, **changes):
+        """Change the pin of the volume."""
+        pin = replace(self.snapshot.volume_pins[DATA], **changes)
+        self.snapshot = replace(self.snapshot, volume_pins={DATA: pin})
+        self.settle()
+
+
+def test_stopped_replicas_return_to_their_containers():
+    """Meanwhile they are not assigned, and hold no capacity."""
+    cluster = Cluster("deploy: {replicas: 4}")
+    before = cluster.locate()
+    cluster.stop()
+    assert (cluster.locate(), cluster.list_kept()) == ({}, set(before))
+    cluster.start()
+    assert (cluster.locate(), cluster.list_kept()) == (before, set())
+
+
+def test_a_task_is_not_assigned_again_while_its_node_reports_its_end():
+    """The leader would take that report for one of the new run."""
+    cluster = Cluster()
+    before, cluster.is_slow_to_forget = cluster.locate(), True
+    cluster.stop()
+    cluster.start()
+    assert not cluster.locate()
+    cluster.is_slow_to_forget = False
+    cluster.settle()
+    assert cluster.locate() == before
+
+
+@pytest.mark.parametrize("options", ["x-dray: {on_restart: replace}", ""])
+def test_a_service_that_replaces_or_has_changed_gets_a_new_container(options):
+    """The old one is not kept any longer."""
+    cluster = Cluster(options)
+    before = cluster.locate()
+    cluster.stop()
+    assert bool(cluster.list_kept()) == (not options)
+    cluster.start(force=int(not options))
+    assert len(cluster.locate().keys() - before.keys()) == 1
+    assert not cluster.list_kept()
+
+
+def test_scaling_down_and_removal_keep_nothing():
+    """No start follows."""
+    cluster = Cluster("deploy: {replicas: 2}")
+    cluster.revise(cluster.snapshot.services[WEB].spec.scaled(1))
+    cluster.settle()
+    assert not cluster.list_kept()
+    cluster.stop()
+    cluster.snapshot = replace(cluster.snapshot, services={})
+    cluster.settle()
+    assert not cluster.snapshot.kept_tasks
+
+
+def test_a_start_waits_for_a_node_that_may_return_and_not_for_one_that_is_down():
+    """Its container is worth the wait of a failover, and no more."""
+    cluster = Cluster()
+    [(task_id, node)] = cluster.locate().items()
+    cluster.stop()
+    cluster.conditions[node] = NodeCondition.AGENT_DOWN
+    cluster.start()
+    assert not cluster.locate()
+    assert cluster.notes == [reasons.KeptContainerWaits(cluster.snapshot.nodes[node].name)]
+    cluster.conditions[node] = NodeCondition.DOWN
+    cluster.settle()
+    [(new_id, new_node)] = cluster.locate().items()
+    assert (new_id != task_id, new_node != node, cluster.list_kept()) == (True, True, set())
+
+
+@pytest.mark.parametrize(
+    "options", ["deploy: {replicas: 2}", "deploy: {mode: global}", "x-dray: {singleton: true}"]
+)
+def test_a_restart_in_place_restarts_each_task_once_even_on_a_paused_node(options):
+    """Such a node takes no new task, and this is not one."""
+    cluster = Cluster(options)
+    before = cluster.locate()
+    cluster.set_availability(next(iter(before.values())), Availability.PAUSE)
+    assert cluster.restart() == sorted(before)
+    assert (cluster.locate(), cluster.list_kept()) == (before, set())
+
+
+@pytest.mark.parametrize("state", [AttemptState.COMPLETED, AttemptState.FAILED])
+def test_a_restart_in_place_runs_a_container_again_that_has_exited(state):
+    """Its stored result does not hold it back."""
+    cluster = Cluster()
+    before = cluster.locate()
+    cluster.exits = dict.fromkeys(before, state)
+    cluster.settle()
+    assert cluster.restart() == sorted(before)
+    assert (cluster.locate(), cluster.snapshot.job_verdicts) == (before, {})
+
+
+def test_a_restart_in_place_stops_nothing_that_could_not_start_again():
+    """A service without tasks waits for its dependencies."""
+    cluster = Cluster("depends_on: [db]", "db: {image: db}")
+    before = cluster.locate()
+    cluster.exits = dict.fromkeys(cluster.locate("db"), AttemptState.PULLING)
+    assert (cluster.restart(), cluster.locate()) == ([], before)
+
+
+def test_an_older_node_is_not_restarted_in_place():
+    """It would replace the container."""
+    cluster = Cluster()
+    [node] = (before := cluster.locate()).values()
+    cluster.infos[node] = replace(cluster.infos[node], wire_minor=18)
+    assert (cluster.restart(), cluster.locate()) == ([], before)
+    assert cluster.notes == [reasons.RestartUnsupported(cluster.snapshot.nodes[node].name)]
+
+
+@pytest.mark.parametrize(("kind", "is_kept"), [("restore", True), ("conversion", False)])
+def test_a_pause_keeps_the_container_unless_the_engine_must_remove_its_volume(kind, is_kept):
+    """A restore writes into the volume; a conversion replaces it."""
+    cluster = Cluster("volumes: [data:/data]")
+    before = cluster.locate()
+    cluster.set_pin(operation=VolumeOperation("1", kind, "copying", is_holding=True))
+    assert not cluster.locate()
+    cluster.set_pin(operation=None)
+    assert len(cluster.locate()) == 1
+    assert (cluster.locate() == before) == is_kept
+
+
+def test_a_container_is_given_up_when_its_volume_has_moved():
+    """It would start on outdated data."""
+    cluster = Cluster("volumes: [data:/data]")
+    [node] = cluster.locate().values()
+    cluster.stop()
+    assert isinstance(cluster.snapshot.volume_pins[DATA], VolumePin)
+    assert cluster.list_kept()
+    cluster.set_pin(node_id=next(node_id(n) for n in (1, 2) if node_id(n) != node))
+    assert not cluster.list_kept()
