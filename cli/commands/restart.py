@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from functools import partial
 from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_format_flag, add_stop_flags, read_stop_grace_s
@@ -15,6 +16,7 @@ from dray.cli.workflows.compose.deployed_comparison import (
     warn_about_unselected,
 )
 from dray.cli.workflows.services.selection import (
+    are_containers_kept,
     fetch_services,
     list_stopped_replicas,
     note_discarded_files,
@@ -24,12 +26,20 @@ from dray.cli.workflows.services.selection import (
 if TYPE_CHECKING:
     from dray.compose import Loaded
 
-EXAMPLES = {"dray restart shop/web": "replace the containers of web in a rolling update"}
+EXAMPLES = {
+    "dray restart shop/web": "replace the containers of web in a rolling update",
+    "dray restart --in-place shop/web": "stop them and start them again, as Compose does",
+}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     add_service_arguments(parser)
+    parser.add_argument(
+        "--in-place",
+        action="store_true",
+        help="stop all their containers and start them again, with their files",
+    )
     parser.add_argument(
         "--no-deps",
         action="store_true",
@@ -67,14 +77,17 @@ async def _restart_services(
                 context.warn("nothing to restart")
                 return ExitCode.CONVERGED
             names = [name for name in names if name in selected]
-        await confirm_deleted_databases(
-            context,
-            client.restart_services(
-                project, names, Write(dry_run=True), skip_dependents=args.no_deps
-            ),
+        restart = partial(
+            client.restart_services,
+            project,
+            names,
+            skip_dependents=args.no_deps,
+            in_place=args.in_place,
         )
+        if not (args.in_place and are_containers_kept(deployed.values())):
+            await confirm_deleted_databases(context, restart(Write(dry_run=True)))
         hooks = await HookWatch.begin(client, project)
-        reply = await client.restart_services(project, names, write, skip_dependents=args.no_deps)
+        reply = await restart(write)
         changes, revision = {change.service: change for change in reply.services}, reply.revision
         restarted = [deployed[name] for name in changes if name in deployed]
         stopped = list_stopped_replicas(restarted)
@@ -87,7 +100,7 @@ async def _restart_services(
             revision = started.revision
         specs = [service.record.spec for service in restarted]
         warn_about_unselected(context, "restart", () if names else list_unselected(local, specs))
-        note_discarded_files(context, specs)
+        note_discarded_files(context, specs, is_replacement=not args.in_place)
         view = ChangesView(project, revision, tuple(changes.values()))
         status = await report_changes_and_wait(client, context, args, project, view)
         hook_status = await hooks.report(context, changes)

@@ -167,7 +167,7 @@ def _warn_if_not_startable(context: Context, service: Service, *, is_named: bool
         verb = "run" if spec.dray.schedule else "restart"
         context.warn(f"{spec.name} is not changed: it is a job; `dray {verb} {target}` starts it")
     elif _count_exited(service):
-        hint = f"`dray restart {target}` replaces all"
+        hint = f"`dray restart --in-place {target}` restarts all"
         context.warn(f"{spec.name} is not changed: only some replicas have exited; {hint}")
     elif is_named and spec.mode.kind in GLOBAL_KINDS:
         context.warn(f"{spec.name} is not changed: it runs on every node")
@@ -176,7 +176,7 @@ def _warn_if_not_startable(context: Context, service: Service, *, is_named: bool
 async def _write_starts(
     client: Client, context: Context, project: str, replicas: Mapping[str, int], exited: list[str]
 ) -> ChangesView:
-    """Scale stopped services up, and replace the tasks of those that have exited."""
+    """Scale stopped services up, and restart those that have exited."""
     from dray.cli.views.changes import ChangesView
 
     view = ChangesView(project, 0, ())
@@ -185,7 +185,9 @@ async def _write_starts(
         view = ChangesView(project, scaled.revision, scaled.services)
     if exited:
         try:
-            restarted = await client.restart_services(project, exited, skip_dependents=True)
+            restarted = await client.restart_services(
+                project, exited, skip_dependents=True, in_place=True
+            )
         except Unimplemented:
             hint = "the scheduler is of an older release; use `dray restart`"
             context.warn(f"exited, and not started again: {', '.join(exited)}: {hint}")

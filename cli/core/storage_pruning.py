@@ -235,7 +235,8 @@ def plan_prune(
         volumes = tuple(
             volume
             for volume in storage.volumes
-            if with_volumes and not volume.users and parse_anonymous_key(volume.key)
+            if with_volumes and parse_anonymous_key(volume.key)
+            if not (volume.users or volume.has_kept_container)
             if not (
                 volume.generation and volume.mounted_by
             )  # a service's data, as if it were named

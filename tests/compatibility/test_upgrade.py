@@ -16,6 +16,7 @@ from tests.lab.fixtures import LabFactory
 
 FORMAT_1: Final = "3e6b784"
 FORMAT_1_LATER: Final = "6a298c4b"  # the same format, with more kinds of records
+REPLACING: Final = "85678aa7"  # the last release that gave each attempt a new container
 
 LISTINGS: Final = (
     ("ls",),
@@ -165,6 +166,64 @@ def test_a_later_format_1_cluster_upgrades_without_replacing_containers(
             cluster.programs = cluster.earlier  # a laptop that was not upgraded
             assert cluster.dray(*up).count("unchanged") == 4
             assert list_running(lab) == before
+        except Exception as error:
+            error.add_note(cluster.ends_of_logs())
+            raise
+        finally:
+            cluster.end()
+
+
+@pytest.mark.timeout(300)
+def test_a_rollback_adopts_a_container_that_has_started_several_times(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
+    """The earlier release finds a task's container by a number, which it takes for the attempt."""
+    lab = lab_factory(1)
+    (host,) = lab.hosts
+    compose = "name: shop\nservices:\n" + "".join(
+        f"  {name}: {{image: 'dray-test/web:1', restart: always, stop_grace_period: 1s}}\n"
+        for name in ("web", "idle")
+    )
+    with EtcdCluster(1, tmp_path / "etcd", hosts=[host]) as etcd:
+        cluster = MixedCluster(lab, etcd, unpack(REPLACING, tmp_path / "programs", ()), "dray.cli")
+
+        def switch(programs):
+            before, cluster.programs = list_running(lab), programs
+            for daemons, start in (
+                (cluster.schedulers, cluster.start_scheduler),
+                (cluster.nodes, cluster.start_node),
+            ):
+                daemons[1].kill()
+                start(host)
+                cluster.wait_ready(1)
+                cluster.wait(lambda: cluster.json("explain", "shop/web")["is_converged"], "it runs")
+            assert list_running(lab) == before
+
+        def crash():
+            """Kill web, and return whether the same container starts again."""
+            (web,) = (each for each in host.containers() if "web" in each.name)
+            before = list_running(lab)
+            web.kill()
+            cluster.wait(lambda: list_running(lab).items() - before.items(), "it starts again")
+            return web.id in list_running(lab)
+
+        try:
+            cluster.init(host)
+            cluster.start_scheduler(host)
+            cluster.start_node(host)
+            cluster.wait_ready(1)
+            cluster.up(compose)
+            switch({})
+            assert crash()
+            cluster.dray("restart", "--in-place", "shop/web")
+            assert crash()
+            cluster.dray("stop", "shop/idle")
+            switch(cluster.earlier)
+            assert not crash()
+            cluster.dray("start", "shop/idle")
+            switch({})
+            assert crash()
+            assert len(list_running(lab)) == 2
         except Exception as error:
             error.add_note(cluster.ends_of_logs())
             raise

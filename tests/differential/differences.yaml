@@ -123,21 +123,16 @@ run-keeps-other-deployment:
 
 # --- down, stop, start, restart, scale ---
 
-containers-are-not-reused:
-  compose: "`stop`, `start` and `restart` keep the container, with its own files"
-  dray: "[creates a new container](#stopping-and-starting); only volumes are kept"
-  reason: a replica may start on another node, and a restart is a rolling update
-  says: only files in volumes are kept
+restart-replaces-containers:
+  compose: "`restart` keeps the container, with its own files"
+  dray: "[replaces it](#stopping-and-starting) in a rolling update, unless you add `--in-place`"
+  reason: the other replicas keep serving
+  says: "`dray restart --in-place` keeps the containers"
 stopped-services-stay-stopped:
   compose: "`scale` starts stopped dependencies, and `restart` all stopped services"
   dray: starts only those that you name
   reason: a database may be stopped for maintenance
   says: stays stopped
-crash-discards-files:
-  compose: restarts the same container after a crash or a reboot
-  dray: "[creates a new one](#stopping-and-starting), as `up --notes` says"
-  reason: a restart behaves like a failover
-  says: restart after a crash or a reboot
 renamed-network-replaces-containers:
   compose: restarts the containers of a renamed network, and on Docker 20.10 loses their service names
   dray: replaces them, and the names resolve
@@ -282,7 +277,7 @@ no-compose-labels:
 inline-configs-are-read-only:
   compose: copies a config or secret with `content` or `environment` into the container, which can edit it
   dray: mounts it read-only, and warns if its `mode` allows writing
-  reason: an edit would be lost at the next restart
+  reason: an edit would be lost at the next start
   says: is mounted read-only
 
 changed-content-replaces-containers:

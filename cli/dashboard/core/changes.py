@@ -265,7 +265,7 @@ def stop_confirmation(
     )
     if name in services and services[name].record.spec.dray.schedule:
         lines.append("Its schedule is suspended. A run in progress continues.")
-    else:
+    elif name in services and not services[name].record.spec.keeps_containers:
         lines.append("It starts again in new containers; only files in volumes are kept.")
     return Confirmation(change, f"Stop {name}", tuple(lines), f"{name} stops")
 

@@ -28,7 +28,7 @@ _RUNNING_STATES: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
 class ContainerSync:
     """The changes synced to a project's containers since their images were built.
 
-    A new container, after a crash or a move, gets all of them.
+    A new container, after an update or a move, gets all of them.
     """
 
     def __init__(self, project: str, report: Callable[[str], None]) -> None:

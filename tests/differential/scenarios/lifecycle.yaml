@@ -4,7 +4,7 @@ x-slow: &slow
   command: [sh, -c, "trap 'sleep 3; echo clean >>/data/exit; exit' TERM; echo >/data/started; sleep 9999 & wait"]
   volumes: ["data:/data"]
 x-stored: &stored {<<: *idle, volumes: ["data:/data"]}
-x-new: &new {differs: {containers-are-not-reused: [containers]}}
+x-new: &new {differs: {restart-replaces-containers: [containers]}}
 
 # --- hooks ---
 
@@ -178,13 +178,13 @@ stop-and-start-follow-dependencies:
     volumes: {data: }
   steps:
     - compose up --wait
-    - {<<: *new, do: compose stop -t 20, order: true}
+    - {do: compose stop -t 20, order: true}
     - timeout 8 compose logs -f >/dev/null
-    - {<<: *new, do: compose start --wait --wait-timeout 60 app, order: true}
-    - {<<: *new, do: compose stop db}
-    - {<<: *new, do: compose stop -t 0 app}
-    - {<<: *new, do: compose start, order: true}
-    - {<<: *new, do: compose stop db}
+    - {do: compose start --wait --wait-timeout 60 app, order: true}
+    - compose stop db
+    - compose stop -t 0 app
+    - {do: compose start, order: true}
+    - compose stop db
     - {do: compose scale app=2, differs: {stopped-services-stay-stopped: [containers]}}
 
 restart-keeps-only-volumes:
@@ -198,15 +198,14 @@ restart-keeps-only-volumes:
     - compose exec db touch /anonymous/rows /own
     - {<<: *new, do: compose restart --no-deps db, order: true}
     - {<<: *new, do: compose restart -t 20 db, order: true}
-    - {<<: *new, do: compose stop db}
+    - compose stop db
     - {<<: *new, do: compose restart --no-deps db, order: true}
     - compose exec db ls /anonymous
-    - {do: compose exec db test -e /own, differs: {containers-are-not-reused: [exit]}}
+    - {do: compose exec db test -e /own, differs: {restart-replaces-containers: [exit]}}
     - 'echo "networks: {default: {name: $PROJECT-new}}" >>compose.yaml'
     - {do: compose up --wait, differs: {renamed-network-replaces-containers: [containers]}}
     - {do: compose exec app nslookup -type=a db. >/dev/null, differs: {renamed-network-replaces-containers: [exit]}}
-    - do: compose -f crash.yaml up -d >&2; eventually sh -c 'compose -f crash.yaml logs --no-log-prefix | grep starts'
-      differs: {crash-discards-files: [stdout]}
+    - compose -f crash.yaml up -d >&2; eventually sh -c 'compose -f crash.yaml logs --no-log-prefix | grep starts'
   files:
     crash.yaml:
       name: ${PROJECT}-crash

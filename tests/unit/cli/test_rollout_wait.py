@@ -283,12 +283,12 @@ def test_the_remaining_monitor_time_is_shown_in_the_progress_row() -> None:
     progress = RolloutTracker({"web": 1})
     watched = replace(a_service_view(), watched_until_unix_s=NOW_S + 2.3)
     assert progress.apply_changes([ObjectChange(service=watched)]) == [
-        "web: 1 starting, watched for 5 s"
+        "web: 1 starting, watched for up to 5 s"
     ]
     [web] = progress.service_progress()
     assert web.outcome is WaitOutcome.PENDING
-    assert format_progress_cells(web, NOW_S)[-1] == "1 starting, watched for 5 s: 3 s left"
-    assert format_progress_cells(web, NOW_S + 3)[-1] == "1 starting, watched for 5 s"
+    assert format_progress_cells(web, NOW_S)[-1] == "1 starting, watched for up to 5 s: 3 s left"
+    assert format_progress_cells(web, NOW_S + 3)[-1] == "1 starting, watched for up to 5 s"
 
 
 def test_problems_of_a_converged_service_are_still_reported() -> None:

@@ -105,6 +105,7 @@ def generate_stack_files(
             definition = builder.build_file(name, spec)["services"][name]
         except (InvalidRequest, NotFound) as error:
             raise InvalidRequest(f"service {stack.project}/{name}: {error.message}") from error
+        definition.setdefault("x-dray", {})["on_restart"] = "replace"  # as under Swarm
         if name in ended:
             definition["profiles"] = [COMPLETED_SERVICES_PROFILE]
         if (
