@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 import os
 import sys
@@ -15,6 +16,7 @@ def main() -> int:
             "and install dray inside it\n"
         )
         return 1
+    gc.disable()  # until the command is known: imports leave little garbage
     from dray.cli import app  # it needs modules that Windows lacks
 
     if sys.argv[1:2] not in ([], ["--help"], ["-h"], ["help"]):  # these define no dataclass
@@ -30,9 +32,24 @@ def main() -> int:
         os.putenv("GRPC_VERBOSITY", os.environ.get("GRPC_VERBOSITY", "NONE"))  # noqa: TID251 - gRPC's
         # On macOS, children start with fork(), where gRPC's handlers can abort them before exec().
         os.putenv("GRPC_ENABLE_FORK_SUPPORT", "0")
-    status = app.main()
-    gc.freeze()  # about to exit: a last garbage collection costs as much as importing gRPC
-    return status
+    statuses: list[int] = []
+    atexit.register(_exit_at_once, statuses)  # first, so that it runs last
+    statuses.append(app.main())
+    return statuses[0]
+
+
+def _exit_at_once(statuses: list[int]) -> None:
+    """End a command that has returned, once its threads and all other exit handlers are done.
+
+    Python would go on to free every module and object, which takes 5 % of a short command's time.
+    """
+    for status in statuses:
+        try:
+            for stream in filter(None, (sys.stdout, sys.stderr)):
+                stream.flush()
+        except (OSError, ValueError):  # Python tries again, and reports it
+            return
+        os._exit(status)
 
 
 if __name__ == "__main__":

@@ -77,6 +77,7 @@ def _parse_and_run(arguments: Sequence[str], environment: Mapping[str, str] | No
 
     if not hasattr(args, "settings"):  # daemons keep their own GC settings
         gc.set_threshold(GC_THRESHOLD)
+    gc.enable()
     settings = CliSettings.load(vars(args), environment)
     if hasattr(args, "files"):  # a command for Compose projects
         for warning in settings.list_display_warnings(is_terminal=sys.stderr.isatty()):

@@ -66,7 +66,7 @@ def test_grpcs_fork_handlers_are_off_before_it_is_loaded() -> None:
         "import ctypes, os; from dray.cli import __main__, app\n"
         "getenv = ctypes.CDLL(None).getenv; getenv.restype = ctypes.c_char_p\n"
         "name = b'GRPC_ENABLE_FORK_SUPPORT'\n"
-        "app.main = lambda: print(getenv(name), name in os.environb, 'grpc' in sys.modules)\n"
+        "app.main = lambda: print(getenv(name), name in os.environb, 'grpc' in sys.modules) or 0\n"
         "__main__.main()"
     )
     assert done.stdout == "b'0' False False\n", done.stderr
