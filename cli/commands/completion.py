@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -105,21 +104,22 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         kind = kind_of_next_argument(args.words) if args.shell == "names" else args.shell
         context.out.writelines(f"{name}\n" for name in list_candidates(context, kind))
         return ExitCode.CONVERGED
-    from dray.cli.parser.builder import action_help_by_name, format_verb_help
+    from dray.cli.parser.builder import build_verb_parser
 
     quoted = {verb: text.replace("'", "’") for verb, text in list_verbs_after("").items()}
     options: dict[str, list[str]] = {}
     actions = {"scheduler": list(DAEMON_ACTIONS)}
     actions |= {prefix: list(list_verbs_after(prefix)) for prefix in PREFIXES}
     for verb in VERBS:
-        if action_helps := action_help_by_name(verb):
-            actions[verb] = list(action_helps)
+        parser = build_verb_parser(verb)
+        if parser.actions is not None:
+            actions[verb] = list(parser.actions.choices)
             # Before the command's own options: the first matching pattern wins.
             options |= {
-                f"{verb} {action}": _find_long_options(text)
-                for action, text in action_helps.items()
+                f"{verb} {action}": _list_long_options(inner)
+                for action, inner in parser.actions.choices.items()
             }
-        options[verb] = _find_long_options(format_verb_help(verb))
+        options[verb] = _list_long_options(parser)
     if args.shell == "fish":
         context.out.write(_build_fish_script(quoted, actions, options))
         return ExitCode.CONVERGED
@@ -134,12 +134,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _find_long_options(text: str) -> list[str]:
-    """Return the long options that appear in a help text."""
-    from dray.cli.parser.builder import EXAMPLES_HEADING
-
-    arguments = text.partition(f"\n{EXAMPLES_HEADING}\n")[0]  # examples name other actions' options
-    return sorted(set(re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", arguments)))
+def _list_long_options(parser: argparse.ArgumentParser) -> list[str]:
+    """Return the long options that a parser's help shows."""
+    shown = (action for action in parser._actions if action.help != argparse.SUPPRESS)
+    flags = (flag for action in shown for flag in action.option_strings)
+    return sorted({flag.partition("=")[0] for flag in flags if flag.startswith("--")})
 
 
 def _shell_case_branches(name: str, pattern: str, words_by_command: Mapping[str, list[str]]) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.context import Context
@@ -31,6 +30,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Open the TUI on its usage page; print it once if the output is not a terminal."""
+    import asyncio
+
     from dray.cli.commands.ui import is_terminal, run_tui
 
     project = select_listed_project(args, context)

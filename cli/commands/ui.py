@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import sys
 from contextlib import suppress
 from importlib import import_module
@@ -15,6 +14,8 @@ from dray.cli.base.settings import CliSettings
 from dray.cli.base.targets import add_project_flags, project_from_flags
 
 if TYPE_CHECKING:
+    import asyncio
+
     from dray.cli.dashboard.core.page_locations import PageKind
     from dray.cli.tui.startup_screen import StartupScreen
     from dray.views import GetClusterInfoResponse
@@ -46,6 +47,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the TUI until the user quits."""
+    import asyncio
+
     from dray.cli.dashboard.core.page_locations import PageKind
 
     if not is_terminal():
@@ -65,6 +68,8 @@ async def run_tui(context: Context, project: str, kind: PageKind) -> ExitCode:
     Raises:
         DrayError: The cluster cannot be reached, or refuses.
     """
+    import asyncio
+
     from dray.cli.base.connection import open_client
     from dray.cli.dashboard.cluster_watch import follow_cluster
     from dray.cli.dashboard.core.cluster_state import ClusterState
@@ -115,6 +120,8 @@ async def _draw_while_importing_textual(
     Raises:
         DrayError: No scheduler responds.
     """
+    import asyncio
+
     startup_screen.draw()
     with suppress(TimeoutError):  # the import would slow the first picture down
         async with asyncio.timeout(FIRST_SNAPSHOT_TIMEOUT_S):

@@ -200,21 +200,6 @@ def build_parser() -> _Parser:
     return parser
 
 
-def format_verb_help(verb: str) -> str:
-    """Return the help of a verb."""
-    return build_verb_parser(verb).format_help()
-
-
-def action_help_by_name(verb: str) -> dict[str, str]:
-    """Return the actions of a verb such as `node`, each with its help. Most verbs have none."""
-    actions = build_verb_parser(verb).actions
-    return (
-        {}
-        if actions is None
-        else {name: parser.format_help() for name, parser in actions.choices.items()}
-    )
-
-
 def list_examples(command: str) -> dict[str, str]:
     """Return the examples of a command such as "up" or "node drain"; for "node", of all actions."""
     verb, *action = normalize_spelling(command.split())

@@ -9,7 +9,7 @@ import pytest
 
 from dray.cli.app import main
 from dray.cli.parser import completion_candidates
-from dray.cli.parser.builder import format_verb_help
+from dray.cli.parser.builder import build_verb_parser
 from dray.cli.parser.completion_candidates import kind_of_next_argument
 from dray.cli.parser.tree import VERBS
 from dray.errors import Unavailable
@@ -25,7 +25,7 @@ def test_every_verb_and_option_is_in_the_script(
     assert all(word in script for verb in VERBS for word in verb.split())
     for option in ("detach", "dry-run", "remove-orphans", "no-log-prefix"):
         assert option in script
-    assert "--timeout DURATION" in format_verb_help("up")
+    assert "--timeout DURATION" in build_verb_parser("up").format_help()
     for action in ("orphans", "rotate-key", "doctor"):
         assert action in script
 

@@ -8,14 +8,14 @@ import pytest
 
 from dray.cli.app import main
 from dray.cli.parser.aliases import normalize_spelling
-from dray.cli.parser.builder import action_help_by_name, build_parser, list_examples
+from dray.cli.parser.builder import build_parser, build_verb_parser, list_examples
 from dray.cli.parser.tree import VERB_HELP_GROUPS, VERBS
 
 SHELL_OPERATORS = frozenset("()<>|;&")
 COMMANDS = [
     f"{verb} {action}".strip()
     for verb in VERBS
-    for action in list(action_help_by_name(verb)) or [""]
+    for action in getattr(build_verb_parser(verb).actions, "choices", [""])
 ]
 EXAMPLES = {command: list_examples(command) for command in COMMANDS}
 # These pass `--help` on to the daemon's own parser.
