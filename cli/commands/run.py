@@ -116,6 +116,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
         return daemon.run(args, context)
     if args.command[:1] == ["--"]:
         del args.command[0]
+    from dray.cli.workflows.compose.connection import Connection
     from dray.cli.workflows.run.options import build_run_options, parse_entrypoint
     from dray.cli.workflows.run.preparation import prepare_run
     from dray.cli.workflows.run.session import execute_run
@@ -127,10 +128,15 @@ def run(args: argparse.Namespace, context: Context) -> int:
         raise InvalidRequest("a label has no name or no value", hint="write --label NAME=VALUE")
     if args.may_be_port:
         context.warn(f"warning: -p {args.project_name} names the project; a port needs --publish")
-    prepared = prepare_run(args, context)
-    options = build_run_options(args, context, prepared)
     try:
-        return asyncio.run(execute_run(context, prepared, options, is_detached=args.detach))
+        with Connection(context) as connection:
+            prepared = prepare_run(args, context, connection)
+            options = build_run_options(args, context, prepared)
+            return connection.call(
+                lambda client: execute_run(
+                    client, context, prepared, options, is_detached=args.detach
+                )
+            )
     except asyncio.CancelledError:
         return _SIGTERM_EXIT_STATUS
 

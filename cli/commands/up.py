@@ -192,8 +192,7 @@ def _load_watch_rules(
 
 def _deploy(args: argparse.Namespace, context: Context) -> int:
     """Load the files, apply the project, and wait for it."""
-    import asyncio
-
+    from dray.cli.workflows.compose.connection import Connection
     from dray.deploy.deployment import Deployment
     from dray.deploy.options import DeployOptions
 
@@ -218,28 +217,31 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         all_notices=args.notes,
     )
     environment = dict(context.settings.environment)
-    try:
-        deployment = Deployment(select_files(args), options, environment, context)
-        if args.watch:
-            _add_restart_files(deployment)
-        source_change = context.call(partial(_prepare, context, deployment))
-    except InvalidCompose as error:
-        for problem in error.problems:
-            context.warn(problem)
-        context.warn("nothing was changed")
-        return ExitCode.REFUSED
-    if source_change and not _confirm_source_change(args, context, source_change):
-        context.warn("nothing was changed; `-p NAME` deploys the files as another project")
-        return ExitCode.REFUSED
-    if deployment.loaded.declared_services and not deployment.loaded.project.services:
-        raise FailedPrecondition(
-            "no service is selected: all have profiles", hint="add --profile NAME"
-        )
-    deployment.build_images()
-    try:
-        return asyncio.run(_apply(args, context, deployment))
-    finally:
-        deployment.report_risks()
+    with Connection(context) as connection:
+        try:
+            deployment = Deployment(select_files(args), options, environment, context)
+            if args.watch:
+                _add_restart_files(deployment)
+            source_change = connection.call(partial(_prepare, context, deployment))
+        except InvalidCompose as error:
+            for problem in error.problems:
+                context.warn(problem)
+            context.warn("nothing was changed")
+            return ExitCode.REFUSED
+        if deployment.may_pause:
+            connection.disconnect()
+        if source_change and not _confirm_source_change(args, context, source_change):
+            context.warn("nothing was changed; `-p NAME` deploys the files as another project")
+            return ExitCode.REFUSED
+        if deployment.loaded.declared_services and not deployment.loaded.project.services:
+            raise FailedPrecondition(
+                "no service is selected: all have profiles", hint="add --profile NAME"
+            )
+        deployment.build_images()
+        try:
+            return connection.call(partial(_apply, args, context, deployment))
+        finally:
+            deployment.report_risks()
 
 
 async def _prepare(context: Context, deployment: Deployment, client: Client) -> str:
@@ -272,71 +274,71 @@ def _confirm_source_change(args: argparse.Namespace, context: Context, change: s
     return args.yes or args.dry_run or not is_terminal or ask_yes_no(context, "Replace it?")
 
 
-async def _apply(args: argparse.Namespace, context: Context, deployment: Deployment) -> int:
+async def _apply(
+    args: argparse.Namespace, context: Context, deployment: Deployment, client: Client
+) -> int:
     """Apply a project, or a part of it, and wait for it."""
-    from dray.cli.base.connection import open_client
     from dray.cli.workflows.wait.pre_stop_failures import HookWatch
 
     project = deployment.loaded.project
-    async with open_client(context) as client:
-        needs_proxies = False
-        if any(service.dray.ingress for service in project.services):
-            from dray.cli.workflows.ingress import auto_enable
+    needs_proxies = False
+    if any(service.dray.ingress for service in project.services):
+        from dray.cli.workflows.ingress import auto_enable
 
-            needs_proxies = await auto_enable.is_awaiting_host_name(client)
-        foreground = None
-        if args.is_attached:
-            from dray.cli.workflows.foreground.session import Foreground
+        needs_proxies = await auto_enable.is_awaiting_host_name(client)
+    foreground = None
+    if args.is_attached:
+        from dray.cli.workflows.foreground.session import Foreground
 
-            foreground = Foreground(client, context, args, deployment.loaded)
-        rerun = await foreground.prepare() if foreground else ()
-        if foreground:
-            deployment.loaded = foreground.adapt(deployment.loaded)
-        hooks = await HookWatch.begin(client, project.name) if deployment.has_pre_stop else None
-        reply = await deployment.apply(client, expects_proxies=needs_proxies, rerun=rerun)
-        # Imported only now, so that the deployment does not wait for the reporting code.
-        from dray.cli.views.changes import ChangesView, change_lines
-        from dray.cli.workflows.wait.converged import report_changes_and_wait
-        from dray.cli.workflows.wait.urls import print_urls
+        foreground = Foreground(client, context, args, deployment.loaded)
+    rerun = await foreground.prepare() if foreground else ()
+    if foreground:
+        deployment.loaded = foreground.adapt(deployment.loaded)
+    hooks = await HookWatch.begin(client, project.name) if deployment.has_pre_stop else None
+    reply = await deployment.apply(client, expects_proxies=needs_proxies, rerun=rerun)
+    # Imported only now, so that the deployment does not wait for the reporting code.
+    from dray.cli.views.changes import ChangesView, change_lines
+    from dray.cli.workflows.wait.converged import report_changes_and_wait
+    from dray.cli.workflows.wait.urls import print_urls
 
-        show_values = getattr(args, "show_values", False)
-        if args.dry_run:
-            return _print_dry_run_plan(context, project, reply, show_values=show_values)
-        proxies = await auto_enable.start_proxies(client, context) if needs_proxies else None
-        await deployment.note_exited_containers(client, reply.services)
-        if foreground:
-            context.err.writelines(
-                f"{line}\n"
-                for line in change_lines(project.name, reply.services, show_values=show_values)
-            )
-            await print_urls(client, context, project)
-            return await foreground.follow(reply.services)
-        is_plain = not (args.detach or args.wait or args.watch)
-        if is_plain and deployment.is_first and context.err.isatty():
-            _print_next_commands(context, deployment.notices.count_hidden())
-        view = ChangesView(project.name, reply.revision, reply.services, project)
-        status = await report_changes_and_wait(
-            client, context, args, project.name, view, is_release=True
+    show_values = getattr(args, "show_values", False)
+    if args.dry_run:
+        return _print_dry_run_plan(context, project, reply, show_values=show_values)
+    proxies = await auto_enable.start_proxies(client, context) if needs_proxies else None
+    await deployment.note_exited_containers(client, reply.services)
+    if foreground:
+        context.err.writelines(
+            f"{line}\n"
+            for line in change_lines(project.name, reply.services, show_values=show_values)
         )
-        if hooks is not None:
-            await hooks.report(context)  # no failure, as in `docker compose`
-        if status is not ExitCode.CONVERGED:
-            return status
-        if not args.detach and await deployment.check_if_overwritten(client, reply):
-            return ExitCode.REFUSED
-        context.out.flush()
-        if args.detach:
-            context.warn("did not wait for the containers to start; --wait does")
-        else:
-            status = await _wait_for_orphans(client, context, project.name, reply, args.timeout)
-        await deployment.warn_if_unprotected(client, wait=not args.detach)
-        if proxies is not None and not args.detach:
-            status = (
-                await auto_enable.wait_for_proxies(client, context, proxies, args.timeout) or status
-            )
-        if status is ExitCode.CONVERGED:
-            await _report_addresses(client, context, project, is_running=not args.detach)
+        await print_urls(client, context, project)
+        return await foreground.follow(reply.services)
+    is_plain = not (args.detach or args.wait or args.watch)
+    if is_plain and deployment.is_first and context.err.isatty():
+        _print_next_commands(context, deployment.notices.count_hidden())
+    view = ChangesView(project.name, reply.revision, reply.services, project)
+    status = await report_changes_and_wait(
+        client, context, args, project.name, view, is_release=True
+    )
+    if hooks is not None:
+        await hooks.report(context)  # no failure, as in `docker compose`
+    if status is not ExitCode.CONVERGED:
         return status
+    if not args.detach and await deployment.check_if_overwritten(client, reply):
+        return ExitCode.REFUSED
+    context.out.flush()
+    if args.detach:
+        context.warn("did not wait for the containers to start; --wait does")
+    else:
+        status = await _wait_for_orphans(client, context, project.name, reply, args.timeout)
+    await deployment.warn_if_unprotected(client, wait=not args.detach)
+    if proxies is not None and not args.detach:
+        status = (
+            await auto_enable.wait_for_proxies(client, context, proxies, args.timeout) or status
+        )
+    if status is ExitCode.CONVERGED:
+        await _report_addresses(client, context, project, is_running=not args.detach)
+    return status
 
 
 async def _report_addresses(

@@ -36,6 +36,7 @@ _FIREWALL_HINT: Final = (
 )
 _REPLACED_CERTIFICATES_MAX: Final = 100  # older ones have expired
 _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
+_RECENT_RESPONSE_S: Final = 1.0  # a response this young says as much as a new one would
 _HEAD_START_S: Final = 0.25  # of the current scheduler, before the others are connected to
 _CONNECT_POLL_INTERVAL_S: Final = 0.002
 _CONNECTING: Final = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
@@ -96,6 +97,7 @@ class Channels:
         self._replaced_channels: list[list[grpc.aio.Channel]] = []
         self._current_index = 0
         self._has_any_responded = False
+        self._responded_at_s: float | None = None  # of the current scheduler, to a unary call
         self._is_closed = False
 
     @property
@@ -107,6 +109,14 @@ class Channels:
     def host(self) -> HostPort:
         """The scheduler that is currently in use."""
         return self._hosts[self._current_index]
+
+    @property
+    def has_just_responded(self) -> bool:
+        """Whether the current scheduler has just answered a call, and is still connected."""
+        at_s = self._responded_at_s
+        if at_s is None or self._is_closed or self._clock.monotonic_s() - at_s > _RECENT_RESPONSE_S:
+            return False
+        return self._channels[self._current_index].get_state() is grpc.ChannelConnectivity.READY
 
     async def unary(
         self,
@@ -172,6 +182,7 @@ class Channels:
             for offset in range(1, count) if elapsed_s >= _HEAD_START_S else ():
                 if self._connect(offset) is grpc.ChannelConnectivity.READY:
                     self._current_index = (self._current_index + offset) % count
+                    self._responded_at_s = None
                     break
         return min(elapsed_s, timeout_s)
 
@@ -201,6 +212,8 @@ class Channels:
         except grpc.aio.AioRpcError as failure:
             raise self._handle_failure(failure, index) from failure
         self._has_any_responded = True
+        if index == self._current_index:
+            self._responded_at_s = self._clock.monotonic_s()
         assert isinstance(reply, reply_type)
         return reply
 
@@ -329,6 +342,7 @@ class Channels:
     def fail_over(self) -> None:
         """Fail over to the next scheduler."""
         self._current_index = (self._current_index + 1) % len(self._channels)
+        self._responded_at_s = None
 
     async def replace_tls(self, tls: Tls) -> None:
         """Use other certificates for new calls. Streams that are open keep their connections."""

@@ -453,6 +453,8 @@ class StreamCalls(ClientCore):
         Raises:
             DrayError: None responds.
         """
+        if self.channels.has_just_responded:
+            return
         request = cluster_pb2.GetClusterInfoRequest(header=self.header())
         reply = cluster_pb2.GetClusterInfoResponse
         await self.channels.unary("GetClusterInfo", request, reply, is_write=False)

@@ -21,7 +21,7 @@ from dray.compose.variables import is_enabled
 from dray.deploy.container_notes import list_container_notices
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_command import order_builds_by_dependency
-from dray.deploy.images.image_pins import pin_images
+from dray.deploy.images.image_pins import fetch_stored_services, pin_images
 from dray.deploy.images.image_transfer import send_images
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.local_files import resolve_local_mounts
@@ -141,6 +141,7 @@ class Deployment:
             loaded.compose_variables, "COMPOSE_REMOVE_ORPHANS"
         )
         self._deployed: ProjectSpec | None = None
+        self._source_change = ""
         self._built_images: dict[str, LocalImage] = {}  # by reference
         self._targets: Targets = {}
         self._directories: CheckoutDirectories | None = None
@@ -201,7 +202,8 @@ class Deployment:
             )
         )
         self.notices.add(list_open_databases(self._deployed, self.loaded.project))
-        return describe_source_change(name, old_source, self._source)
+        self._source_change = describe_source_change(name, old_source, self._source)
+        return self._source_change
 
     async def _use_stored_secrets(self, client: Client, deployed: ProjectSpec | None) -> None:
         services, kind = self.select_services().project.services, NoticeKind.STORED_SECRET
@@ -231,6 +233,11 @@ class Deployment:
     def is_first(self) -> bool:
         """Whether the project was not deployed before; known after `prepare`."""
         return self._deployed is None
+
+    @property
+    def may_pause(self) -> bool:
+        """Whether a build or a question may come between `prepare` and `apply`."""
+        return bool(self._declared_builds or self._source_change)
 
     def build_images(self) -> None:
         """Build and push the images that are missing or asked for; blocks."""
@@ -404,6 +411,9 @@ class Deployment:
             read_registry_credentials, registries, self._environment, output.warn
         )
         pull = "missing" if options.no_recreate else options.pull
+        stored = {spec.name: spec for spec in self._deployed.services} if self._deployed else {}
+        if self.may_pause:  # others may have deployed meanwhile
+            stored = await fetch_stored_services(client, project.name)
         project = await pin_images(
             client,
             project,
@@ -411,10 +421,12 @@ class Deployment:
             lambda notice: self.notices.add([notice]),
             pull=pull,
             recreated=self._recreated,
+            stored=stored,
         )
         self.notices.report()
         if not options.dry_run:  # these fail before anything is changed
-            await check_existing_compose_volumes(client, project)
+            if not stored:
+                await check_existing_compose_volumes(client, project)
             if self._built_images:
                 await send_images(
                     client,
@@ -427,7 +439,7 @@ class Deployment:
             # Large images may outlast the default timeout, but not a shorter one that a user chose.
             is_hurried = options.timeout_s < DeployOptions().timeout_s
             timeout_s = options.timeout_s if is_hurried else None
-            await prepull_images(client, output, project, credentials, timeout_s)
+            await prepull_images(client, output, project, credentials, timeout_s, stored=stored)
         if self._directories is not None:
             await self._directories.send(client)
         return project, credentials

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from dray.compose.changes.diff import CONTENT_PATH_PATTERN, RESTART_PATH
 from dray.deploy.notes import hide_values
 from dray.errors import DrayError, NotFound
+from dray.utils.concurrency import gather_or_cancel, run_both
 from dray.views import ChangeKind, ServiceChange
 from dray.views.text import change_lines
 
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from dray.deploy.options import DeployOutput
 
 
-SERVICES_CHECKED_MAX: Final = 50  # each takes a call, and nobody reads more
+SERVICES_CHECKED_MAX: Final = 50  # each may take a call, and nobody reads more
 _MODIFYING_CHANGE_KINDS: Final = (ChangeKind.REPLACED, ChangeKind.UPDATED)
 _NOT_APPLIED_CHANGE_KINDS: Final = (ChangeKind.REMOVED, ChangeKind.KEPT)
 
@@ -42,14 +43,18 @@ async def warn_about_overwritten_changes(
         read_ago_s: How long before the response the file was read, seconds.
         is_confidential: Hide the values of changes.
     """
+    modified = [change for change in changes if change.kind in _MODIFYING_CHANGE_KINDS]
+    del modified[SERVICES_CHECKED_MAX:]
     with contextlib.suppress(DrayError):  # the write succeeded; the warning is optional
-        for change in [change for change in changes if change.kind in _MODIFYING_CHANGE_KINDS][
-            :SERVICES_CHECKED_MAX
-        ]:
-            new, old = [
-                (await client.get_service(project, change.service, number)).service
-                for number in (change.revision, change.old_revision)
-            ]
+        replies = await gather_or_cancel(
+            run_both(
+                client.get_service(project, change.service, change.revision),
+                client.get_service(project, change.service, change.old_revision),
+            )
+            for change in modified
+        )
+        for change, (after, before) in zip(modified, replies, strict=True):
+            new, old = after.service, before.service
             if new is None or old is None:
                 continue
             if new.record.created_unix_s - old.record.created_unix_s >= read_ago_s:
@@ -80,19 +85,16 @@ async def warn_if_changed_by_others(
     Args:
         is_confidential: Hide the values of changes.
     """
+    applied = [change for change in changes if change.kind not in _NOT_APPLIED_CHANGE_KINDS]
     is_replaced = False
     with contextlib.suppress(DrayError):  # only a warning depends on it
-        for change in [
-            change for change in changes if change.kind not in _NOT_APPLIED_CHANGE_KINDS
-        ][:SERVICES_CHECKED_MAX]:
+        revisions = await _fetch_revisions(client, project) if applied else {}
+        for change in applied[:SERVICES_CHECKED_MAX]:
             name = f"{project}/{change.service}"
-            try:
-                service = (await client.get_service(project, change.service)).service
-            except NotFound:
+            if (newest := revisions.get(change.service)) is None:
                 output.warn(f"{name} was removed by somebody else meanwhile")
                 is_replaced = True
                 continue
-            newest = service.record.revision if service is not None else change.revision
             if newest <= change.revision:
                 continue
             lines = await _fetch_diff_lines(
@@ -111,6 +113,15 @@ async def warn_if_changed_by_others(
             for line in lines:
                 output.warn(line)
     return is_replaced
+
+
+async def _fetch_revisions(client: Client, project: str) -> dict[str, int]:
+    """Return the newest revision of each service."""
+    try:
+        services = (await client.list_services(project)).services
+    except NotFound:
+        return {}
+    return {service.record.spec.name: service.record.revision for service in services}
 
 
 async def _fetch_diff_lines(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -14,9 +13,11 @@ from dray.cli.base.targets import parse_target
 from dray.convert.wire import ATTACH_WIRE_MINOR
 from dray.errors import InvalidCompose, NotFound, Unimplemented, UsageError
 from dray.model import DependencyCondition, NodeCondition, ProjectSource, ServiceSpec
-from dray.views import ChangeKind
+from dray.utils.concurrency import run_both
+from dray.views import ChangeKind, GetProjectResponse
 
 if TYPE_CHECKING:
+    from dray.cli.workflows.compose.connection import Connection
     from dray.client import Client
     from dray.deploy.run_deployment import RunDeployment
 
@@ -56,7 +57,7 @@ class _Deployed:
     source: ProjectSource | None = None
 
 
-def prepare_run(args: argparse.Namespace, context: Context) -> PreparedRun:
+def prepare_run(args: argparse.Namespace, context: Context, connection: Connection) -> PreparedRun:
     """Return the service to run; with Compose files, deploy its dependencies first."""
     needs_files = bool(args.volumes or args.publish or args.cap_add or args.cap_drop)
     needs_files |= args.build or args.remove_orphans or args.pull != "policy"
@@ -77,7 +78,7 @@ def prepare_run(args: argparse.Namespace, context: Context) -> PreparedRun:
         project = parse_target(args.target, args, context, has_slot=False).project
     else:
         project = deployment.loaded.project.name
-    deployed = context.call(partial(_fetch_deployed, project=project, name=name))
+    deployed = connection.call(partial(_fetch_deployed, project=project, name=name))
     if not deployed.is_upgraded:
         _check_older_cluster(args, context, needs_files=needs_files, has_files=bool(deployment))
     elif deployment is not None:
@@ -87,7 +88,9 @@ def prepare_run(args: argparse.Namespace, context: Context) -> PreparedRun:
             effect = "running dependencies stay" if is_chosen else f"{name} runs"
             context.warn(f"warning: {difference}; {effect} as deployed")
         if is_chosen or not difference:
-            return _deploy_dependencies(args, context, deployment, may_update=not difference)
+            return _deploy_dependencies(
+                args, context, connection, deployment, may_update=not difference
+            )
     if deployed.service is None:
         cause = f"; {problem.message}" if problem else ""
         raise NotFound(f"{project}/{name} is not deployed{cause}", hint="see `dray ps`")
@@ -127,20 +130,34 @@ def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
 
 
 async def _fetch_deployed(client: Client, project: str, name: str) -> _Deployed:
-    nodes = (await client.list_nodes()).nodes
-    minors = [n.info.wire_minor for n in nodes if n.info and n.condition is NodeCondition.READY]
-    minors.append((await client.get_cluster_info()).wire_minor)
-    is_upgraded = all(minor >= ATTACH_WIRE_MINOR for minor in minors if minor)  # 0: not known
-    with contextlib.suppress(NotFound):
-        response = await client.get_project(project, with_environment=False)
-        if response.spec and response.project and not response.project.is_removing:
-            service = next((spec for spec in response.spec.services if spec.name == name), None)
-            return _Deployed(is_upgraded, service, response.project.source)
+    is_upgraded, response = await run_both(_can_all_attach(client), _fetch_project(client, project))
+    if response and response.spec and response.project and not response.project.is_removing:
+        service = next((spec for spec in response.spec.services if spec.name == name), None)
+        return _Deployed(is_upgraded, service, response.project.source)
     return _Deployed(is_upgraded)
 
 
+async def _can_all_attach(client: Client) -> bool:
+    listed, info = await run_both(client.list_nodes(), client.get_cluster_info())
+    ready = (node.info for node in listed.nodes if node.condition is NodeCondition.READY)
+    minors = [info.wire_minor, *(node.wire_minor for node in ready if node)]
+    return all(minor >= ATTACH_WIRE_MINOR for minor in minors if minor)  # 0: not known
+
+
+async def _fetch_project(client: Client, project: str) -> GetProjectResponse | None:
+    try:
+        return await client.get_project(project, with_environment=False)
+    except NotFound:
+        return None
+
+
 def _deploy_dependencies(
-    args: argparse.Namespace, context: Context, deployment: RunDeployment, *, may_update: bool
+    args: argparse.Namespace,
+    context: Context,
+    connection: Connection,
+    deployment: RunDeployment,
+    *,
+    may_update: bool,
 ) -> PreparedRun:
     from dray.compose.variables import is_enabled
     from dray.deploy.run_overrides import RunOverrides
@@ -149,8 +166,10 @@ def _deploy_dependencies(
     is_tied_here = False
     if any(lists) or args.pull == "never":
         overrides = RunOverrides(*lists, never_pulls=args.pull == "never")
-        is_tied_here = context.call(partial(deployment.override, overrides=overrides))
-    context.call(deployment.prepare)
+        is_tied_here = connection.call(partial(deployment.override, overrides=overrides))
+    connection.call(deployment.prepare)
+    if deployment.may_pause:
+        connection.disconnect()
     deployment.build_images()
     is_silent = is_enabled(deployment.loaded.compose_variables, "COMPOSE_IGNORE_ORPHANS")
     if (
@@ -162,7 +181,7 @@ def _deploy_dependencies(
             f"warning: the file does not have {', '.join(orphans)}; "
             "remove such orphans with --remove-orphans"
         )
-    spec, changes = context.call(
+    spec, changes = connection.call(
         partial(
             deployment.apply_dependencies, may_update=may_update, remove_orphans=args.remove_orphans
         )
@@ -172,7 +191,7 @@ def _deploy_dependencies(
             context.warn(f"{change.service}: {change.kind.name.lower()}")
     project = deployment.loaded.project
     if len(project.services) > 1 and not args.quiet:
-        context.call(partial(deployment.note_exited_containers, changes=changes))
+        connection.call(partial(deployment.note_exited_containers, changes=changes))
     revisions = {change.service: change.revision for change in changes}
     required = tuple(
         AwaitedDependency(dependency.service, dependency.condition, revisions[dependency.service])

@@ -8,7 +8,6 @@ import signal
 import sys
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.connection import open_client
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.attach import AttachedTerminal, terminal_size
 from dray.cli.workflows.logs.job_output import JobRunFollower
@@ -33,7 +32,7 @@ _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
 
 
 async def execute_run(
-    context: Context, run: PreparedRun, options: RunOptions, *, is_detached: bool
+    client: Client, context: Context, run: PreparedRun, options: RunOptions, *, is_detached: bool
 ) -> int:
     """Run a service and return the exit status; an interruption or a failure stops the run."""
     main = asyncio.current_task()
@@ -41,22 +40,21 @@ async def execute_run(
     for number in _STOP_SIGNALS:
         if signal.getsignal(number) is not signal.SIG_IGN:  # respect `nohup`
             asyncio.get_running_loop().add_signal_handler(number, main.cancel)
-    async with open_client(context) as client:
-        creating = asyncio.create_task(
-            client.run_service(run.project, run.spec.name, options, resolves_directories=True)
-        )
-        try:
-            session = _RunSession(client, context, run, options, await asyncio.shield(creating))
-            if is_detached:
-                return await session.detach()
-            return await (session.attach() if options.attach else session.follow_logs())
-        except (asyncio.CancelledError, FailedPrecondition, OSError) as error:
-            created = await creating  # or the run would continue with nobody knowing its name
-            with contextlib.suppress(DrayError):  # already finished
-                await client.stop_run(run.project, created.run)
-            if isinstance(error, asyncio.CancelledError):
-                context.warn(f"stopping {created.run}")
-            raise
+    creating = asyncio.create_task(
+        client.run_service(run.project, run.spec.name, options, resolves_directories=True)
+    )
+    try:
+        session = _RunSession(client, context, run, options, await asyncio.shield(creating))
+        if is_detached:
+            return await session.detach()
+        return await (session.attach() if options.attach else session.follow_logs())
+    except (asyncio.CancelledError, FailedPrecondition, OSError) as error:
+        created = await creating  # or the run would continue with nobody knowing its name
+        with contextlib.suppress(DrayError):  # already finished
+            await client.stop_run(run.project, created.run)
+        if isinstance(error, asyncio.CancelledError):
+            context.warn(f"stopping {created.run}")
+        raise
 
 
 class _RunSession:

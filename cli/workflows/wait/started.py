@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.clock import SystemClock
 from dray.model import GLOBAL_KINDS
+from dray.utils.concurrency import run_both
 from dray.utils.polling import poll
 from dray.views import RolloutState, Service, SlotState, Task, TaskTarget
 
@@ -52,10 +53,14 @@ async def wait_for_containers(
 
 async def fetch_replicas(client: Client, target: ServiceTarget) -> tuple[Service, list[Task]]:
     """Return a service, and for each slot of the target its newest task that runs, or else any."""
-    service = (await client.get_service(target.project, target.service)).service
+    found, listed = await run_both(
+        client.get_service(target.project, target.service),
+        client.list_tasks(target.project, [target.service]),
+    )
+    service = found.service
     assert service is not None
     tasks = sorted(
-        (await client.list_tasks(target.project, [target.service])).tasks,
+        listed.tasks,
         key=lambda task: (task.slot.slot, task.state in _RUNNING_STATES, task.runs_revision),
     )
     by_slot = {

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.addresses import describe_service, map_ready_hosts
 from dray.errors import DrayError
+from dray.utils.concurrency import run_both
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -25,9 +26,10 @@ async def print_urls(client: Client, context: Context, project: ProjectSpec) -> 
     if any(service.ports for service in project.services):
         with contextlib.suppress(DrayError, TimeoutError):  # the deployment has succeeded anyway
             async with asyncio.timeout(_FETCH_TIMEOUT_S):
-                hosts = map_ready_hosts((await client.list_nodes()).nodes)
+                nodes, tasks = await run_both(client.list_nodes(), client.list_tasks(project.name))
+                hosts = map_ready_hosts(nodes.nodes)
                 any_host = min(hosts.values(), default="")
-                for task in (await client.list_tasks(project.name)).tasks:
+                for task in tasks.tasks:
                     if task.node_name in hosts:
                         own_hosts.setdefault(task.slot.service, hosts[task.node_name])
     for service in project.services:

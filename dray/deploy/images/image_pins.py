@@ -28,6 +28,7 @@ from dray.deploy.images.pin_rules import (
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.images import IMAGES_PER_QUERY_MAX, registry_of
 from dray.model import NodeCondition
+from dray.utils.concurrency import run_both
 from dray.views import (
     FetchImageResponse,
     GetProjectResponse,
@@ -66,6 +67,7 @@ async def pin_images(
     pull: str,
     clock: Clock | None = None,
     recreated: Collection[str] = (),
+    stored: Mapping[str, ServiceSpec] | None = None,
 ) -> ProjectSpec:
     """Return the project with the pins that its services are to have.
 
@@ -75,12 +77,14 @@ async def pin_images(
         pull: "always" or "missing", instead of each service's `pull_policy`; empty: that counts.
         clock: None: the system's.
         recreated: Services that get what their tag means now, in place of an imported image.
+        stored: The deployed services, if the caller has just read them.
 
     Raises:
         FailedPrecondition: `pull` is "always", and the registry of an image gave no digest.
     """
     now_unix_s = (clock or SystemClock()).unix_s()
-    stored = await _fetch_stored_services(client, project.name)
+    if stored is None:
+        stored = await fetch_stored_services(client, project.name)
     if pull != "always":
         project = await _keep_imported_images(client, project, stored, recreated, warn)
     needs = {
@@ -191,7 +195,8 @@ def _with_pins(project: ProjectSpec, pins: Mapping[str, ImagePin | None]) -> Pro
     return dataclasses.replace(project, services=services)
 
 
-async def _fetch_stored_services(client: ImageCalls, project: str) -> dict[str, ServiceSpec]:
+async def fetch_stored_services(client: ImageCalls, project: str) -> dict[str, ServiceSpec]:
+    """Return the deployed services of a project by name, without their environments."""
     try:
         spec = (await client.get_project(project, with_environment=False)).spec
     except NotFound:
@@ -221,14 +226,15 @@ class _ImageLookupCollector:
         needs: Mapping[str, PinLookup],
     ) -> dict[str, ImageLookupResults]:
         """Return the evidence for each service."""
-        listed = (await self._client.list_nodes()).nodes
-        ready = [node.record.name for node in listed if node.condition is NodeCondition.READY]
         unpinned = {
             service.name: _get_image_reference(service)
             for service in services
             if service.name in stored and stored[service.name].image_pin is None
         }
-        running = await self._fetch_running_images(unpinned)
+        listed, running = await run_both(
+            self._client.list_nodes(), self._fetch_running_images(unpinned)
+        )
+        ready = [node.record.name for node in listed.nodes if node.condition is NodeCondition.READY]
         lookups_by_node: dict[str, set[ImageLookup]] = {
             node: set() for node in ready[:QUERIED_NODES_MAX]
         }

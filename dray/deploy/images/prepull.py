@@ -10,16 +10,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
-from collections.abc import Coroutine, Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
-from dray.deploy.images.image_pins import FILTERED_SERVICES_MAX
+from dray.deploy.images.image_pins import FILTERED_SERVICES_MAX, fetch_stored_services
 from dray.deploy.images.transfers import TransferDisplay
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, ResourceExhausted
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, ResourceExhausted
 from dray.images import abbreviate_digests, is_sent, registry_of
 from dray.model import GLOBAL_KINDS, PullPolicy
-from dray.utils.timeouts import cancel_and_wait
+from dray.utils.concurrency import gather_or_cancel
 from dray.views import ImageFetch, SlotState
 
 if TYPE_CHECKING:
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from dray.deploy.options import DeployOutput
     from dray.model import ProjectSpec, ServiceSpec
 
-
-_T = TypeVar("_T")
 
 CONCURRENT_PULLS_MAX: Final = 4  # images at the same time, and nodes that fetch one of them
 PREPULL_TIMEOUT_S: Final = 1_800.0  # after that, the rollout starts without waiting for the images
@@ -60,6 +58,8 @@ async def prepull_images(
     project: ProjectSpec,
     credentials: Mapping[str, bytes],
     timeout_s: float | None = None,
+    *,
+    stored: Mapping[str, ServiceSpec] | None = None,
 ) -> list[str]:
     """Have nodes fetch the images that services which run there are about to get.
 
@@ -67,6 +67,7 @@ async def prepull_images(
         output: Receives messages about what is pulled, and what could not be; None: nobody.
         credentials: Entries of Docker's `auths` as JSON, by registry.
         timeout_s: How long to wait for the images; None: `PREPULL_TIMEOUT_S`.
+        stored: The deployed services, if the caller has just read them.
 
     Returns:
         The warnings.
@@ -74,7 +75,9 @@ async def prepull_images(
     Raises:
         FailedPrecondition: No node could get an image.
     """
-    pending_pulls = await _find_pending_pulls(client, project, credentials)
+    if stored is None:
+        stored = await fetch_stored_services(client, project.name)
+    pending_pulls = await _find_pending_pulls(client, project, stored, credentials)
     if not pending_pulls:
         return []
     timeout_s = timeout_s or PREPULL_TIMEOUT_S
@@ -92,7 +95,7 @@ async def prepull_images(
     with TransferDisplay(stream, is_color=bool(output and output.is_color)) as progress:
         try:
             async with asyncio.timeout(timeout_s):
-                await _gather_or_cancel(fetch(pull) for pull in pending_pulls)
+                await gather_or_cancel(fetch(pull) for pull in pending_pulls)
         except TimeoutError:
             text = f"new images are still being pulled after {timeout_s:g} s; continuing"
             progress.warn(text)
@@ -100,14 +103,12 @@ async def prepull_images(
 
 
 async def _find_pending_pulls(
-    client: ImageCalls, project: ProjectSpec, credentials: Mapping[str, bytes]
+    client: ImageCalls,
+    project: ProjectSpec,
+    before: Mapping[str, ServiceSpec],
+    credentials: Mapping[str, bytes],
 ) -> list[_PendingPull]:
     """Return the images that are new to services that run."""
-    try:
-        old = (await client.get_project(project.name, with_environment=False)).spec
-    except NotFound:
-        return []
-    before = {spec.name: spec for spec in old.services} if old else {}
     changed = {
         spec.name: spec.pinned_image
         for spec in project.services
@@ -174,7 +175,7 @@ class _PullBatch:
         Raises:
             FailedPrecondition: None has, and some have tried.
         """
-        has_any = any(await _gather_or_cancel(self._pull_on_node(node) for node in self._nodes))
+        has_any = any(await gather_or_cancel(self._pull_on_node(node) for node in self._nodes))
         if self._pull_errors and not has_any:
             raise FailedPrecondition(
                 f"{self._pull_errors[0]}; nothing was changed",
@@ -222,12 +223,3 @@ class _PullBatch:
             names = ", ".join(sorted(self._pulling_nodes))
             text = f"pulling {self._pending_pull.display_name} on {names}"
             self._progress.print_line(text, is_progress=True)
-
-
-async def _gather_or_cancel(coroutines: Iterable[Coroutine[None, None, _T]]) -> list[_T]:
-    """Return all results; the first failure cancels the others."""
-    tasks = [asyncio.create_task(work) for work in coroutines]
-    try:
-        return await asyncio.gather(*tasks)
-    finally:
-        await cancel_and_wait(*tasks)

@@ -171,7 +171,7 @@ def test_detached_up_waits_with_the_wait_flag(
     file.write_text("name: shop\nservices: {db: {image: x}, web: {image: x, depends_on: [db]}}\n")
     applied: list[tuple[bool, list[tuple[str, int]]]] = []
 
-    async def apply(given: argparse.Namespace, _context: Context, deployment: Any) -> int:
+    async def apply(given: argparse.Namespace, _context: Context, deployment: Any, _: Any) -> int:
         services = [(each.name, each.mode.replicas) for each in deployment.loaded.project.services]
         applied.append((given.detach, services))
         return 0

@@ -1,0 +1,33 @@
+"""Overlaps independent waits, such as calls to a cluster that is far away."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Iterable
+from typing import Any, TypeVar
+
+from dray.utils.timeouts import cancel_and_wait
+
+_T = TypeVar("_T")
+_U = TypeVar("_U")
+
+
+async def gather_or_cancel(coroutines: Iterable[Coroutine[Any, Any, _T]]) -> list[_T]:
+    """Return all results; the first failure cancels the others."""
+    tasks = [asyncio.create_task(work) for work in coroutines]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        await cancel_and_wait(*tasks)
+
+
+async def run_both(
+    first: Coroutine[Any, Any, _T], second: Coroutine[Any, Any, _U]
+) -> tuple[_T, _U]:
+    """Return both results. If both fail, the first one's error is raised, as if run in turn."""
+    task = asyncio.create_task(second)
+    try:
+        return await first, await task
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
