@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -10,8 +12,10 @@ from benchmarks.applications.differences import Difference
 from benchmarks.applications.plan import Kind
 
 VOLUME_LOSS_S: Final = 60
+MARKER_PATH: Final = "/comparison-marker"  # in each container, outside its mounts
 _RESPONSE_DELAY_S: Final = 5.0  # a response can still be on its way when the power fails
 _MOVES: Final = (Kind.DRAIN, Kind.REBALANCE, Kind.MEMORY_PRESSURE)
+_NODE_FAILURES: Final = (Kind.REBOOT, Kind.POWER_CUT, Kind.LINK_LOSS)
 _PAUSES: Final = (Kind.IMPORT, Kind.PROTECT, *_MOVES)
 _DEPLOYS_CHANGE: Final = (Kind.GOOD_RELEASE, Kind.CONFIGURATION_EDIT)
 _CHANGES_NOTHING: Final = (Kind.OTHER_CHECKOUT, Kind.HOST_JOB, Kind.UPGRADE)
@@ -76,8 +80,14 @@ class Outcome:
     """The services of which a container has stopped."""
     refused_connections: int = 0
     is_directory_stale: bool = False
+    lost_markers: Counter[str] = field(default_factory=Counter)
+    """How many containers of each service no longer have the file from before the step."""
 
     # The rest is known only for dray.
+    named_markers: set[str] = field(default_factory=set)
+    """The services of which a command has said that it discards that file."""
+    moved: set[str] = field(default_factory=set)
+    """The services that have left a node."""
     cluster_obstacles: list[str] = field(default_factory=list)
     """The nodes and replicas that have not become ready again."""
     is_directory_elsewhere: bool = False
@@ -107,6 +117,7 @@ def compare(kind: Kind, compose: Outcome, dray: Outcome) -> list[Finding]:
         findings.append(Finding("down", f"it works under Compose only: {dray.error}"))
     if not dray.error:
         findings += _check_data(compose, dray)
+        findings += _check_markers(kind, compose, dray)
         findings += _check_jobs(compose, dray)
         findings += _check_interruptions(kind, compose, dray)
     return findings
@@ -152,6 +163,20 @@ def _check_data(compose: Outcome, dray: Outcome) -> Iterator[Finding]:
     if dray.is_directory_stale and not compose.is_directory_stale:
         accepted = Difference.DIRECTORY_ELSEWHERE if dray.is_directory_elsewhere else None
         yield Finding("stale-directory", "a job on the server does not see a new write", accepted)
+
+
+def list_named_markers(project: str, output: str) -> set[str]:
+    """Return the services whose marker a command's output names as discarded."""
+    lines = re.findall(rf"replacing (.*) discards \d.*{MARKER_PATH}", output)
+    # A replica of dray, or a container of Compose.
+    return set(re.findall(rf"(?:^| ){project}[/_-](\S+)[._-]\d+\b", " ".join(lines)))
+
+
+def _check_markers(kind: Kind, compose: Outcome, dray: Outcome) -> Iterator[Finding]:
+    failed_over = dray.moved if kind in _NODE_FAILURES else set()
+    lost = (dray.lost_markers - compose.lost_markers).keys() - dray.named_markers - failed_over
+    if services := ", ".join(sorted(lost)):
+        yield Finding("lost-file", f"only dray has lost a file outside the mounts of {services}")
 
 
 def _check_jobs(compose: Outcome, dray: Outcome) -> Iterator[Finding]:

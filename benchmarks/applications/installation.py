@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,7 +20,7 @@ from benchmarks.applications.application import (
     Edit,
     QueueDriver,
 )
-from benchmarks.applications.checks import Outcome, StatusSample
+from benchmarks.applications.checks import MARKER_PATH, Outcome, StatusSample, list_named_markers
 from benchmarks.applications.hosts import Checkout, Hosts
 from tests.e2e.docker_compose import PROGRAM as COMPOSE
 from tests.lab import Host
@@ -74,6 +75,7 @@ class Installation:
         self._key_number = 0
         self._earlier_job = ""
         self._earlier_containers: set[Container] = set()
+        self._marked: list[Container] = []
 
     # --- files and commands ---
 
@@ -107,9 +109,14 @@ class Installation:
         """Run a command of Compose or dray in the project's directory; return its success."""
         program = self._hosts.machines.program if self.is_dray else (COMPOSE,)
         result = self._hosts.run([*program, *arguments], checkout or self.checkout)
+        self.note_output(result)
         if not may_fail:
             self.expect_success(" ".join(arguments), result)
         return not result.returncode
+
+    def note_output(self, result: subprocess.CompletedProcess[str]) -> None:
+        """Record the markers that a command says it discards."""
+        self.outcome.named_markers |= list_named_markers(self.name, result.stdout + result.stderr)
 
     def expect_success(self, command: str, result: subprocess.CompletedProcess[str]) -> None:
         """Record a command if it has failed."""
@@ -122,6 +129,11 @@ class Installation:
         """Deploy the project, and return whether the command has succeeded."""
         wait = ("--timeout", f"{2 * self._timeout_s:.0f}s") if self.is_dray else ("-d",)
         return self.run("up", *wait, *flags, checkout=checkout, may_fail=may_fail)
+
+    def restart(self) -> None:
+        """Restart the containers as Compose does, unless `--tree` has a dray that cannot."""
+        has_flag = self.is_dray and "--in-place" in self._hosts.dray("restart", "--help").stdout
+        self.run("restart", *(("--in-place",) if has_flag else ()))
 
     def install(self) -> None:
         """Deploy the project for the first time, and complete the application's set-up."""
@@ -241,7 +253,8 @@ class Installation:
         self._earlier_containers = self.list_containers()
 
     def use(self) -> None:
-        """Queue a job and write a record, which the step must not lose."""
+        """Queue a job, and write a record and a file in each container, for the step to keep."""
+        self._marked = [c for c in self.list_containers() if self._run_on_marker(c, "echo $1 > $0")]
         if isinstance(self.driver, QueueDriver) and not self.outcome.error:
             self._earlier_job = self._enqueue(self.driver)
         self.write()
@@ -253,8 +266,18 @@ class Installation:
             # The workers have just completed a later job, so this one cannot take long.
             is_done = self._wait_for_job(self._earlier_job, self._timeout_s / 4)
             self.outcome.is_earlier_job_lost = not is_done
-        stopped = self._earlier_containers - self.list_containers()
-        self.outcome.restarted = {container.service for container in stopped}
+        containers = self.list_containers()
+        self.outcome.restarted = {c.service for c in self._earlier_containers - containers}
+        kept = Counter(c.service for c in containers if self._run_on_marker(c, "grep -qx $1 $0"))
+        self.outcome.lost_markers = Counter(c.service for c in self._marked) - kept
+        places = {(container.service, container.host) for container in containers}
+        self.outcome.moved = {c.service for c in self._marked if (c.service, c.host) not in places}
+
+    def _run_on_marker(self, container: Container, script: str) -> bool:
+        """Run a script on the host, with the marker's path and content as arguments."""
+        path = f"/proc/{container.pid}/root{MARKER_PATH}"
+        command = ["sh", "-c", script, path, str(self._step_number)]
+        return not container.host.exec(command, check=False).returncode
 
     def _read_back(self) -> None:
         """Find the lost writes. Each is reported in one step only."""

@@ -112,6 +112,7 @@ class Operator:
     def _run_for_cluster(self, *arguments: str) -> None:
         result = self._hosts.dray(*arguments)
         for installation in self._under_dray:
+            installation.note_output(result)
             installation.expect_success(" ".join(arguments), result)
 
     def _is_protected(self, volume: dict[str, Any]) -> bool:
@@ -197,7 +198,7 @@ class Operator:
             installation.edit(edit)
             installation.up()
             if edit.path not in ("compose.yaml", ".env"):  # Compose does not read mounted files
-                installation.run("restart")
+                installation.restart()
 
         self._for_all(deploy)
 
@@ -341,6 +342,7 @@ class Operator:
         movable = self._list_movable_projects(node)
         result = self._hosts.dray("node", "drain", "--wait", node.name)
         for installation in self._under_dray:
+            installation.note_output(result)
             if result.returncode != 1:  # which says why the node cannot be switched off
                 installation.expect_success("node drain", result)
             if installation.name in movable or not result.returncode:

@@ -1,10 +1,20 @@
 """The comparison with Compose finds each kind of fault, and accepts only the listed differences."""
 
+from collections import Counter
+
 import pytest
 
-from benchmarks.applications.checks import Outcome, StatusSample, compare
+from benchmarks.applications.checks import (
+    MARKER_PATH,
+    Outcome,
+    StatusSample,
+    compare,
+    list_named_markers,
+)
 from benchmarks.applications.differences import Difference
 from benchmarks.applications.plan import LATER_KINDS, Kind, Step, draw_steps, parse_steps
+from dray.cluster.changed_files import describe_discarded_files
+from dray.views import ChangedFiles
 
 
 def judge(kind, dray, compose=None):
@@ -30,6 +40,7 @@ def sample(error, problem_kind="", project="shop", **fields):
         (Kind.OTHER_CHECKOUT, Outcome(restarted={"db"}), "restart"),
         (Kind.DRAIN, Outcome(refused_connections=1), "refused"),
         (Kind.HOST_JOB, Outcome(is_directory_stale=True), "stale-directory"),
+        (Kind.CRASH, Outcome(lost_markers=Counter(web=1)), "lost-file"),
     ],
 )
 def test_harm_is_a_fault_unless_compose_suffers_it_too(kind, outcome, rule):
@@ -117,3 +128,25 @@ def test_invalid_steps_are_refused(text):
     """A run deploys the project once, in its first step."""
     with pytest.raises(ValueError, match="step"):
         parse_steps(text, seed=1)
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "is_fault"),
+    [
+        (Kind.POWER_CUT, {"moved": {"web"}}, False),
+        (Kind.POWER_CUT, {"moved": {"db"}}, True),
+        (Kind.DRAIN, {"moved": {"web"}}, True),
+        (Kind.DRAIN, {"named_markers": {"web"}}, False),
+    ],
+)
+def test_only_a_failover_or_a_warning_excuses_a_lost_file(kind, fields, is_fault):
+    """A node that returns in time must still have the container."""
+    assert bool(judge(kind, Outcome(lost_markers=Counter(web=1), **fields))) is is_fault
+
+
+def test_a_marker_is_named_only_by_a_warning_with_its_path():
+    """The wording is the product's own."""
+    marker, other = ChangedFiles(("/a", MARKER_PATH), 2), ChangedFiles(("/a",), 1)
+    found = {"shop/my-web.1": marker, "shop-db-1": marker, "blog/x.1": marker, "shop/y.1": other}
+    output = "\n".join(describe_discarded_files(found.items()))
+    assert list_named_markers("shop", output) == {"my-web", "db"}
