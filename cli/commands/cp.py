@@ -7,6 +7,7 @@ The local path - is a tar archive on standard input or output.
 from __future__ import annotations
 
 import argparse
+import posixpath
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -82,6 +83,7 @@ async def _copy_files(
     target: tuple[str, str] | None,
 ) -> ExitCode:
     from dray.cli.base.connection import open_client
+    from dray.cli.workflows.storage.file_lifetime import describe_lifetime
     from dray.cli.workflows.wait.started import wait_for_containers
     from dray.views import CopyOptions
 
@@ -96,11 +98,13 @@ async def _copy_files(
             )
         if args.archive:
             context.warn("note: -a keeps the owners of the source, unlike in `docker compose`")
-        if not is_out and any(task.task_id is None for task in tasks):
-            context.warn("note: where a replica is not running, only files in volumes are kept")
         for task in tasks:
             options = CopyOptions(task, path, args.archive, follow_links=args.follow_link)
             await copy_and_report(client, context, args, options, is_out=is_out)
+        # With `SOURCE/.`, the directory's contents are copied, and so the name is ".".
+        copied = posixpath.basename(args.source.rstrip("/"))
+        if not is_out and (note := await describe_lifetime(client, service, path, copied)):
+            context.warn(f"note: {note}")
     return ExitCode.CONVERGED
 
 

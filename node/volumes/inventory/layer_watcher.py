@@ -80,9 +80,13 @@ class LayerWatcher:
                 await self._scan(container_id, due[container_id])
         self._publish()
 
-    async def inspect(self, task_id: TaskId) -> TaskLayer:
-        """Read a task's layer now. A container that has ended is never started again."""
-        if (container_id := self._list_running().get(task_id)) is None:
+    async def inspect(self, task_id: TaskId, kept_container_id: str = "") -> TaskLayer:
+        """Read a task's layer now.
+
+        Args:
+            kept_container_id: The container that it will start again, if it does not run.
+        """
+        if not (container_id := self._list_running().get(task_id, kept_container_id)):
             return TaskLayer(task_id)
         container = self._track(task_id, container_id)
         await self._scan(container_id, container)

@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from dray.cli.commands import cp
+from dray.cli.workflows.storage import file_lifetime
+from dray.cli.workflows.wait import started
 from dray.client import Client
 from dray.cluster.node_messages import TaskLayer
 from dray.errors import FailedPrecondition, Unavailable, Unimplemented
-from dray.model import Availability, Mount, MountKind, VolumeSpec
+from dray.model import Availability, Mount, MountKind, RestartAction, ServiceExtensions, VolumeSpec
 from dray.scheduler.features.volumes.handlers import changed_files
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -20,7 +23,7 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.interface import Put
 from dray.views import ChangedFiles, StorageAnswer, StoredVolume
 from tests.contract.client.commands import run_command
-from tests.contract.client.rig import cluster, project_of, running, with_nodes
+from tests.contract.client.rig import DEADLINE_S, cluster, project_of, running, with_nodes
 from tests.support.builders import a_container, a_service, a_slot, a_task, node_id, task_id
 
 PLUGIN = TaskLayer(task_id(1), changed_files=ChangedFiles(("/www/plugin/",), 12))
@@ -120,3 +123,36 @@ async def test_a_rebalancing_names_the_files_of_the_replicas_that_move():
         assert DISCARDS in err
         assert "shop/web." in err
         assert "shop/db" not in err
+
+
+@pytest.mark.parametrize(
+    ("target", "note"),
+    [
+        ("db:/data/sub", ""),
+        ("db:/www/html", ""),
+        ("db:/database", "outside the container's mounts: it survives a crash"),
+        ("db:/data/../etc", "outside the container's mounts: it survives a crash"),
+        ("web:/www/html", "outside the container's mounts: it survives a crash"),
+        ("swarm:/etc", "outside the container's mounts: it is lost at the next restart"),
+        ("silent:/etc", "unless the copy is in a volume, it survives a crash"),
+    ],
+)
+async def test_cp_says_how_long_a_file_outside_the_mounts_lasts(monkeypatch, target, note):
+    """The `VOLUME` of db's image is a mount too."""
+    volume = StoredVolume("a", project="shop", key="db.1.x7k2mq@/www", users=("shop/db.1",))
+    storage = AsyncMock(return_value=StorageAnswer(volumes=(volume,)))
+    if target.startswith("silent"):
+        storage.side_effect, target = Unavailable("no stream"), "db:/etc"
+    monkeypatch.setattr(Client, "list_storage", storage)
+    monkeypatch.setattr(cp, "copy_and_report", AsyncMock())
+    monkeypatch.setattr(file_lifetime, "TIMEOUT_S", DEADLINE_S)
+    async with a_shop() as (made, client):
+        if target.startswith("swarm"):
+            spec = (await client.get_project("shop")).spec
+            web = a_service("web", dray=ServiceExtensions(on_restart=RestartAction.REPLACE))
+            await client.apply_project(replace(spec, services=(spec.services[0], web)))
+            monkeypatch.setattr(started, "START_TIMEOUT_S", 0.0)
+            target = "web:/etc"
+        status, _, err = await run_command(made, "cp", "./plugin", f"shop/{target}")
+        assert status == 0
+        assert note in err if note else not err
