@@ -165,11 +165,11 @@ def _check_data(compose: Outcome, dray: Outcome) -> Iterator[Finding]:
         yield Finding("stale-directory", "a job on the server does not see a new write", accepted)
 
 
-def list_named_markers(project: str, output: str) -> set[str]:
-    """Return the services whose marker a command's output names as discarded."""
+def list_named_markers(output: str) -> set[str]:
+    """Return the Compose containers, and each PROJECT/SERVICE, whose marker a command discards."""
     lines = re.findall(rf"replacing (.*) discards \d.*{MARKER_PATH}", output)
-    # A replica of dray, or a container of Compose.
-    return set(re.findall(rf"(?:^| ){project}[/_-](\S+)[._-]\d+\b", " ".join(lines)))
+    names = (name for line in lines for name in line.split(", "))
+    return {name.rpartition(".")[0] if "/" in name else name for name in names}
 
 
 def _check_markers(kind: Kind, compose: Outcome, dray: Outcome) -> Iterator[Finding]:

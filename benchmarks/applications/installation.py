@@ -41,6 +41,7 @@ class Container:
     service: str
     host: Host
     pid: int
+    name: str
 
 
 def apply_edits(directory: Path, path: str, edits: Mapping[Edit, int]) -> str:
@@ -116,7 +117,10 @@ class Installation:
 
     def note_output(self, result: subprocess.CompletedProcess[str]) -> None:
         """Record the markers that a command says it discards."""
-        self.outcome.named_markers |= list_named_markers(self.name, result.stdout + result.stderr)
+        named = list_named_markers(result.stdout + result.stderr)
+        self.outcome.named_markers |= {
+            c.service for c in self._marked if named & {c.name, f"{self.name}/{c.service}"}
+        }
 
     def expect_success(self, command: str, result: subprocess.CompletedProcess[str]) -> None:
         """Record a command if it has failed."""
@@ -146,7 +150,12 @@ class Installation:
         prefix = "dray" if self.is_dray else "com.docker.compose"
         hosts = self._hosts.nodes if self.is_dray else [self._server]
         return {
-            Container(container.labels[f"{prefix}.service"], host, container.attrs["State"]["Pid"])
+            Container(
+                container.labels[f"{prefix}.service"],
+                host,
+                container.attrs["State"]["Pid"],
+                container.name,
+            )
             for host in hosts
             if host.is_on()
             for container in host.containers(f"{prefix}.project={self.name}", f"{prefix}.service")

@@ -13,7 +13,7 @@ PREVIEW_TIMEOUT_S: Final = 10.0  # for all containers; a drain or a move waits f
 PATHS_MAX: Final = 8  # of one container
 OLDER_NODE: Final = ChangedFiles(problem="its node runs an older release")
 _LINES_MAX: Final = 20
-_NAMES_SHOWN_MAX: Final = 5
+_NAMES_SHOWN_MAX: Final = 20
 
 
 def summarize_paths(files: Sequence[str]) -> list[str]:

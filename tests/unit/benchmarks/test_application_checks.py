@@ -147,6 +147,6 @@ def test_only_a_failover_or_a_warning_excuses_a_lost_file(kind, fields, is_fault
 def test_a_marker_is_named_only_by_a_warning_with_its_path():
     """The wording is the product's own."""
     marker, other = ChangedFiles(("/a", MARKER_PATH), 2), ChangedFiles(("/a",), 1)
-    found = {"shop/my-web.1": marker, "shop-db-1": marker, "blog/x.1": marker, "shop/y.1": other}
+    found = {"shop/my-web.1": marker, "the.db": marker, "shop/y.1": other}
     output = "\n".join(describe_discarded_files(found.items()))
-    assert list_named_markers("shop", output) == {"my-web", "db"}
+    assert list_named_markers(output) == {"shop/my-web", "the.db"}

@@ -35,4 +35,4 @@ def test_the_containers_beyond_the_limit_are_counted():
     """The output stays short on a full node."""
     lines = describe_discarded_files((f"s{n}", ChangedFiles((f"/{n}",), 1)) for n in range(99))
     assert len(lines) == 21
-    assert "s24 and 74 more" in lines[-1]
+    assert "s39 and 59 more" in lines[-1]
