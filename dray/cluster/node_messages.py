@@ -519,19 +519,19 @@ class TaskLayer:
         problem: Why the layer could not be read; empty: it was.
         changed_files: The response to `list_files_of`. None: that was not set, or the node is of an
             older release.
+        created_unix_s: When its container was created; 0: not known.
     """
 
     task_id: TaskId
     databases: tuple[LayerDatabase, ...] = ()
     problem: str = ""
     changed_files: ChangedFiles | None = None
+    created_unix_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class LayerReport:
-    """The running tasks whose layers hold a database or cannot be read.
-
-    Sent whole, when it changes.
+    """The tasks whose layers hold a database or cannot be read. Sent whole, when it changes.
 
     Attributes:
         tasks: The tasks. One that is missing may not have been inspected yet.

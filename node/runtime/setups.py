@@ -24,6 +24,7 @@ class ContainerSetup:
         pid: Its main process; 0: it does not run.
         layers: The directory of its writable layer, then those of its image from the top down;
             empty: the engine does not name them.
+        created_unix_s: When it was created; 0: not known.
     """
 
     name: str
@@ -37,3 +38,4 @@ class ContainerSetup:
     started_unix_s: float = 0.0
     pid: int = 0
     layers: tuple[str, ...] = ()
+    created_unix_s: float = 0.0

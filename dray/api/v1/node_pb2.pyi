@@ -1140,10 +1140,13 @@ class TaskLayer(_message.Message):
     DATABASES_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     CHANGED_FILES_FIELD_NUMBER: _builtins.int
+    CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task."""
     problem: _builtins.str
     """Why the layer could not be read; empty: it was."""
+    created_unix_s: _builtins.float
+    """When its container was created; 0: not known."""
     @_builtins.property
     def databases(self) -> _containers.RepeatedCompositeFieldContainer[Global___LayerDatabase]:
         """Its databases, at most 5."""
@@ -1159,10 +1162,11 @@ class TaskLayer(_message.Message):
         databases: _abc.Iterable[Global___LayerDatabase] | None = ...,
         problem: _builtins.str = ...,
         changed_files: _types_pb2.ChangedFiles | None = ...,
+        created_unix_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["changed_files", b"changed_files"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_files", b"changed_files", "databases", b"databases", "problem", b"problem", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_files", b"changed_files", "created_unix_s", b"created_unix_s", "databases", b"databases", "problem", b"problem", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1170,7 +1174,7 @@ Global___TaskLayer: _TypeAlias = TaskLayer  # noqa: Y015
 
 @_typing.final
 class LayerReport(_message.Message):
-    """The running tasks whose layers hold a database or cannot be read. Sent whole, when it changes."""
+    """The tasks whose layers hold a database or cannot be read. Sent whole, when it changes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

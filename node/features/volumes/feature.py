@@ -60,7 +60,7 @@ def declare_volumes(node: Node) -> Feature:
         node.log,
     )
     connections: WaitingConnections = {}
-    layers = LayerWatcher(node.runtime, node.clock, partial(_list_running_containers, node))
+    layers = LayerWatcher(node.runtime, node.clock, partial(_list_lasting_containers, node))
     return Feature(
         loops={
             "container-layers": layers.run,
@@ -125,11 +125,15 @@ async def _serve_inventory(
     await relay.send(await inspector.inspect(query))
 
 
-def _list_running_containers(node: Node) -> dict[TaskId, str]:
+def _list_lasting_containers(node: Node) -> dict[TaskId, str]:
+    """Return the tasks' containers that run, or that may start again."""
     return {
         task_id: state.container_id
         for task_id, state in node.agent.tasks.states.items()
-        if state.state is AttemptState.RUNNING and state.container_id
+        if state.container_id
+        if state.state is AttemptState.RUNNING
+        or state.is_kept
+        or node.agent.get_attempt_spec(state).spec_entry.keeps_container
     }
 
 

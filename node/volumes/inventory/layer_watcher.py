@@ -42,7 +42,7 @@ class _Container:
 
 
 class LayerWatcher:
-    """Inspects the writable layers of the node's running tasks."""
+    """Inspects the writable layers of the node's tasks."""
 
     def __init__(
         self, runtime: Runtime, clock: Clock, list_running: Callable[[], Mapping[TaskId, str]]
@@ -127,7 +127,11 @@ class LayerWatcher:
                 container.finding = replace(container.finding, problem=error.message[:200])
             else:
                 databases = tuple(container.scan.databases)
-                container.finding = TaskLayer(container.finding.task_id, databases)
+                container.finding = TaskLayer(
+                    container.finding.task_id,
+                    databases,
+                    created_unix_s=setup.created_unix_s if setup else 0.0,
+                )
             container.scan_at_s = self._schedule(container, container.scan.cost_s)
 
     def _schedule(self, container: _Container, cost_s: float) -> float:

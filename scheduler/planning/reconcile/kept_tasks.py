@@ -26,6 +26,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StopTask,
     StoreVerdict,
 )
+from dray.scheduler.planning.reconcile.data.layer_databases import needs_layer
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.services import ServicePlan
@@ -129,11 +130,16 @@ def _resume(
         return action
     key, node_id = task.slot.service_key, task.node_id
     is_allowed = action.pinned_to in (None, node_id) and node_id in (action.among or {node_id})
-    is_lost = not context.keeps_tasks(node_id) or context.is_engine_unavailable(node_id)
     is_same = context.are_revisions_equivalent(key, task.service_revision, action.service_revision)
-    if is_lost or not is_allowed or not is_same:
+    if context.is_down(node_id) or not is_allowed or not is_same:
         return action
+    node = context.node_observation(node_id)
+    layer = node.layers.get(task.task_id) if node else None
+    has_database = bool(layer and layer.databases) and needs_layer(context.snapshot, key)
+    is_usable = context.keeps_tasks(node_id) and not context.is_engine_unavailable(node_id)
     if not context.has_current_reports(node_id):
+        if not (is_usable or has_database):
+            return action
         plan.add_note(key, reasons.KeptContainerWaits(context.node_name(node_id)))
         return None
     is_assigned = any(
@@ -141,4 +147,5 @@ def _resume(
     )
     if is_assigned or task.task_id in context.observed.attempts:
         return None
-    return replace(action, kept=task)
+    # On another node it would start without its database, so placement has no say in that case.
+    return replace(action, kept=replace(task, is_restarting=task.is_restarting or has_database))

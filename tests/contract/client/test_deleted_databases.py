@@ -17,12 +17,14 @@ from tests.contract.client.directory_nodes import two_nodes
 from tests.support.builders import a_slot, a_snapshot, a_task, node_id, task_id
 
 
-@pytest.mark.parametrize("verb", ["restart", "stop"])
-async def test_the_user_can_decline_and_a_script_is_warned(tmp_path, monkeypatch, verb):
+@pytest.mark.parametrize(
+    ("verb", "options"), [("restart", ""), ("stop", "x-dray: {on_restart: replace}")]
+)
+async def test_the_user_can_decline_and_a_script_is_warned(tmp_path, monkeypatch, verb, options):
     """A dry run of `up` warns only if it replaces the container."""
     async with two_nodes(tmp_path) as (rig, _):
         made, home = rig.made, node_id(1)
-        await up(made, tmp_path, "{image: web}")
+        await up(made, tmp_path, f"{{image: web, {options}}}")
         assignment = a_snapshot([], {1: [a_task(1, a_slot(1, "web"))]}).assignments[home]
         await made.write(Put(assignment_key(home), encode(assignment)))
         layer = TaskLayer(task_id(1), (LayerDatabase("/srv/app.db", "SQLite", is_file=True),))

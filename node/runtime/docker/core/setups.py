@@ -50,6 +50,7 @@ def parse_setup(details: EngineJson) -> ContainerSetup:
         max(0, parse_rfc3339_ns(state.get("StartedAt") or "") or 0) / 1e9,
         int(state.get("Pid") or 0),
         _parse_layers(details),
+        max(0, parse_rfc3339_ns(details.get("Created") or "") or 0) / 1e9,
     )
 
 

@@ -105,7 +105,7 @@ def list_layer_warnings(
     found = list_layer_databases(snapshot, node_id, nodes.get(node_id))
     for key, database in {task.slot.service_key: database for task, database in found}.items():
         spec = snapshot.services[key].spec
-        effect = f"it stays on {snapshot.nodes[node_id].name}, and a reboot deletes the database"
+        effect = f"it stays on {snapshot.nodes[node_id].name}, and a failover deletes the database"
         if spec.mode.kind in GLOBAL_KINDS:
             effect = "the drain deletes the database"
         yield (

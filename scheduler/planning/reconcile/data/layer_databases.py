@@ -13,7 +13,7 @@ from typing import Final
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.cluster.notices import DELETED_DATABASE_WARNING
 from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR
-from dray.model import JOB_KINDS, AttemptState, ServiceKey, TaskAssignment, VolumeLoss
+from dray.model import JOB_KINDS, AttemptState, Epoch, ServiceKey, TaskAssignment, VolumeLoss
 from dray.names import NodeId
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile.actions import Action, ActionReason, MoveTask, StopTask
@@ -33,11 +33,20 @@ _REPAIRING_MOVES: Final = frozenset({ActionReason.DISK_FULL, ActionReason.ENGINE
 def list_reported_layers(
     snapshot: Snapshot, node_id: NodeId, node: NodeObservation | None
 ) -> Iterator[tuple[TaskAssignment, TaskLayer]]:
-    """Yield a node's tasks whose containers hold a database that counts, or cannot be inspected."""
-    assignment = snapshot.assignments.get(node_id)
-    if node is None or assignment is None or not node.layers:
+    """Yield a node's tasks whose containers hold a database that counts, or cannot be inspected.
+
+    That includes stopped tasks whose containers are kept.
+    """
+    if node is None or not node.layers:
         return
-    for task in assignment.tasks:
+    assignment = snapshot.assignments.get(node_id)
+    tasks = {task.task_id: task for task in (assignment.tasks if assignment else ())}
+    tasks |= {
+        kept.task_id: TaskAssignment(kept.task_id, kept.slot, kept.service_revision, Epoch(0, 0))
+        for kept in snapshot.kept_tasks.values()
+        if kept.node_id == node_id
+    }
+    for task in tasks.values():
         layer = node.layers.get(task.task_id)
         if layer is not None and not task.stop and needs_layer(snapshot, task.slot.service_key):
             yield task, layer
@@ -79,7 +88,7 @@ def list_deletion_warnings(
 def find_reported_layer(
     context: PlanningContext, node_id: NodeId, task: TaskAssignment
 ) -> TaskLayer | None:
-    """Return what a node has reported of a running task's container, unless that may be lost."""
+    """Return what a node has reported of a task's container, unless that may be lost."""
     node = context.node_observation(node_id)
     layer = node.layers.get(task.task_id) if node else None
     return layer if layer and _may_hold_data(context, task) else None
@@ -135,8 +144,14 @@ def confirm_no_database(
 
 def _may_hold_data(context: PlanningContext, task: TaskAssignment) -> bool:
     attempt = context.observed.attempts.get(task.task_id)
-    may_run = attempt is None or attempt.state is AttemptState.RUNNING
-    return may_run and needs_layer(context.snapshot, task.slot.service_key)
+    key = task.slot.service_key
+    if not needs_layer(context.snapshot, key):
+        return False
+    if attempt is None or attempt.state is AttemptState.RUNNING:
+        return True
+    # A container that has crashed starts again, with its files.
+    is_kept = context.snapshot.services[key].spec.keeps_containers and not task.stop
+    return is_kept and bool(attempt.container_id)
 
 
 def needs_layer(snapshot: Snapshot, key: ServiceKey) -> bool:

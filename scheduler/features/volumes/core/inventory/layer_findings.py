@@ -38,19 +38,24 @@ def list_layer_symptoms(
         for task, database in list_layer_databases(snapshot, node_id, node):
             key = task.slot.service_key
             databases[key] = database
-            starts_unix_s.setdefault(key, []).append(_find_start_unix_s(observed, task.task_id))
+            # An older node reports no creation time, and starts each container only once.
+            created_unix_s = node.layers[task.task_id].created_unix_s
+            starts_unix_s.setdefault(key, []).append(
+                created_unix_s or _find_start_unix_s(observed, task.task_id)
+            )
     found_unix_s = {
         item.problem.subject: item.problem.since_unix_s
         for item in (snapshot.problem_log.problems if snapshot.problem_log else ())
         if item.topic == _TOPIC and not item.problem.ended_unix_s
     }
     for key, database in sorted(databases.items()):
+        end = "update" if snapshot.services[key].spec.keeps_containers else "restart"
         message = (
             f"its {database.engine} data at {database.path} is in the container, outside any "
-            "volume, so the next restart, update or crash deletes it"
+            f"volume, so the next {end}, failover or `dray restart` deletes it"
         )
         subject, step = f"{key.project}/{key.service}", suggest_volume(snapshot, key, database)
-        headline = f"{subject} will lose its database at the next restart"
+        headline = f"{subject} will lose its database at the next {end}"
         started_unix_s = min(starts_unix_s[key])
         if started_unix_s > found_unix_s.get(subject, math.inf) + _CLOCK_SKEW_MAX_S:
             headline = f"{subject} has lost its database, and will lose the new one too"

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -16,6 +17,7 @@ from dray.model import (
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import DeleteVerdict, NodeObservation, StoreVerdict
+from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
 from dray.scheduler.store.core.records import JobVerdict, KeptTask, ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation
@@ -36,14 +38,16 @@ class Cluster(Leader):
         project = replace(load_project(text + "volumes: {data: {name: data}}"), name="shop")
         self.snapshot = replace(self.snapshot, projects={"shop": ProjectRecord(project)})
         self.conditions, self.exits, self.lingering, self.notes = {}, {}, {}, []
-        self.is_slow_to_forget = False
+        self.is_slow_to_forget, self.layers = False, {}
         self.ask(*map(a_record, project.services))
         self.settle()
 
     def adjust(self, observed):
         """Return the nodes' conditions and reports as the test has set them."""
         attempts = {
-            task_id: AttemptReport(task_id, 1, self.exits.get(task_id, report.state))
+            task_id: AttemptReport(
+                task_id, 1, self.exits.get(task_id, report.state), container_id="c"
+            )
             for task_id, report in observed.attempts.items()
         }
         reported = self.lingering | attempts
@@ -55,6 +59,7 @@ class Cluster(Leader):
                 0.0,
                 info,
                 has_reported_all_attempts=True,
+                layers=self.layers,
             )
             for key, info in self.infos.items()
         }
@@ -257,3 +262,40 @@ def test_a_container_is_given_up_when_its_volume_has_moved():
     assert cluster.list_kept()
     cluster.set_pin(node_id=next(node_id(n) for n in (1, 2) if node_id(n) != node))
     assert not cluster.list_kept()
+
+
+@pytest.mark.parametrize("has_database", [False, True])
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_database_in_a_container_that_does_not_run_holds_it_on_a_drained_node(
+    is_stopped, has_database
+):
+    """It waits for its restart after a crash, or for `dray start`."""
+    cluster = Cluster("restart: always")
+    [(task_id, node)] = (before := cluster.locate()).items()
+    databases = (LayerDatabase("/app/db.sqlite", "SQLite"),) if has_database else ()
+    cluster.layers[task_id] = TaskLayer(task_id, databases)
+    cluster.infos[node] = replace(cluster.infos[node], inspects_layers=True)
+    if is_stopped:
+        cluster.stop()
+    else:
+        cluster.exits[task_id] = AttemptState.STARTING
+    observed = NodeObservation(NodeCondition.READY, 0.0, layers=cluster.layers)
+    assert len(list(list_layer_databases(cluster.snapshot, node, observed))) == has_database
+    cluster.set_availability(node, Availability.DRAIN)
+    if is_stopped:
+        cluster.start()
+    cluster.settle()
+    assert (cluster.locate() == before) == has_database
+
+
+def test_a_task_that_its_volume_holds_on_a_drained_node_keeps_its_container():
+    """It has no other node to go to."""
+    cluster = Cluster("volumes: [data:/data]")
+    [node] = (before := cluster.locate()).values()
+    cluster.set_availability(node, Availability.DRAIN)
+    assert cluster.restart() == sorted(before)
+    cluster.stop()
+    cluster.start()
+    cluster.set_availability(node, Availability.ACTIVE)
+    cluster.settle()
+    assert cluster.locate() == before
