@@ -138,16 +138,11 @@ def _list_lasting_containers(node: Node) -> dict[TaskId, str]:
 
 
 async def _serve_layer(layers: LayerWatcher, node: Node, relay: Relay, query: LayerQuery) -> None:
-    state = node.agent.tasks.states.get(query.task_id)
     if query.list_files_of is None:
-        is_kept = (
-            state is not None and node.agent.get_attempt_spec(state).spec_entry.keeps_container
-        )
-        kept_id = state.container_id if state is not None and is_kept else ""
-        await relay.send(await layers.inspect(query.task_id, kept_id))
+        await relay.send(await layers.inspect(query.task_id))
         return
     of_slot = (s for s in node.agent.list_slot_tasks(query.list_files_of) if s.container_id)
-    state = state or next(of_slot, None)
+    state = node.agent.tasks.states.get(query.task_id) or next(of_slot, None)
     files = ChangedFiles()
     if state is not None and state.container_id:
         files = await layers.list_files(state.container_id)

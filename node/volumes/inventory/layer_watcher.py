@@ -45,12 +45,12 @@ class LayerWatcher:
     """Inspects the writable layers of the node's tasks."""
 
     def __init__(
-        self, runtime: Runtime, clock: Clock, list_running: Callable[[], Mapping[TaskId, str]]
+        self, runtime: Runtime, clock: Clock, list_containers: Callable[[], Mapping[TaskId, str]]
     ) -> None:
-        """Watch the tasks that `list_running` returns with the ids of their containers."""
+        """Watch the tasks that `list_containers` returns with the ids of their containers."""
         self._runtime = runtime
         self._clock = clock
-        self._list_running = list_running
+        self._list_containers = list_containers
         self._containers: dict[str, _Container] = {}
         self._scans = asyncio.Semaphore(_CONCURRENT_SCANS_MAX)
         self._changed = ChangeSignal()
@@ -71,7 +71,7 @@ class LayerWatcher:
 
     async def poll(self) -> None:
         """Read the layers that are new, and those that have changed and whose turn has come."""
-        running = self._list_running().items()
+        running = self._list_containers().items()
         self._containers = {key: self._track(task_id, key) for task_id, key in running}
         now_s = self._clock.monotonic_s()
         due = {key: item for key, item in self._containers.items() if now_s >= item.check_at_s}
@@ -80,13 +80,9 @@ class LayerWatcher:
                 await self._scan(container_id, due[container_id])
         self._publish()
 
-    async def inspect(self, task_id: TaskId, kept_container_id: str = "") -> TaskLayer:
-        """Read a task's layer now.
-
-        Args:
-            kept_container_id: The container that it will start again, if it does not run.
-        """
-        if not (container_id := self._list_running().get(task_id, kept_container_id)):
+    async def inspect(self, task_id: TaskId) -> TaskLayer:
+        """Read a task's layer now."""
+        if (container_id := self._list_containers().get(task_id)) is None:
             return TaskLayer(task_id)
         container = self._track(task_id, container_id)
         await self._scan(container_id, container)

@@ -231,11 +231,3 @@ def test_an_incomplete_list_of_files_says_so(engine, monkeypatch):
     assert list_files(engine) == ChangedFiles(problem="the engine is down")
     monkeypatch.setattr(layers, "LIST_TIMEOUT_S", 0.0)
     assert "could not be read within" in list_files(engine).problem
-
-
-def test_a_container_that_waits_for_its_restart_is_inspected_too(engine):
-    """A move would delete its database, which a restart keeps."""
-    engine.write("shop.db")
-    watcher = LayerWatcher(engine, engine, dict)
-    assert not asyncio.run(watcher.inspect(TASK)).databases
-    assert asyncio.run(watcher.inspect(TASK, "c0ffee")).databases
