@@ -1,0 +1,1 @@
+"""The commands of every day, beside Docker Compose."""
