@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import (
@@ -184,13 +185,10 @@ async def _write_starts(
         scaled = await client.scale_services(project, replicas)
         view = ChangesView(project, scaled.revision, scaled.services)
     if exited:
+        restart = partial(client.restart_services, project, exited, skip_dependents=True)
         try:
-            restarted = await client.restart_services(
-                project, exited, skip_dependents=True, in_place=True
-            )
-        except Unimplemented:
-            hint = "the scheduler is of an older release; use `dray restart`"
-            context.warn(f"exited, and not started again: {', '.join(exited)}: {hint}")
-            return view
+            restarted = await restart(in_place=True)
+        except Unimplemented:  # an older cluster, which starts no container twice
+            restarted = await restart()
         view = ChangesView(project, restarted.revision, (*view.changes, *restarted.services))
     return view
