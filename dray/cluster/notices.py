@@ -12,6 +12,7 @@ from dray.views.text import join_truncated
 
 DIGEST_BYTES: Final = 4
 DELETED_DATABASE_WARNING: Final = "this deletes the database in the container of"  # in a dry run
+UNKNOWN_DATABASE_WARNING: Final = "it is unknown whether this deletes a database in a container"
 _VARIABLE_BIT: Final = 0x80  # in a digest's first byte
 _SUBJECTS_SHOWN_MAX: Final = 5
 _CHOOSE_NODE: Final = "choose the node with deploy.placement.constraints"

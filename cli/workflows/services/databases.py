@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.terminal.confirm import ask_yes_no
-from dray.cluster.notices import DELETED_DATABASE_WARNING
+from dray.cluster.notices import DELETED_DATABASE_WARNING, UNKNOWN_DATABASE_WARNING
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
 
 if TYPE_CHECKING:
@@ -41,14 +41,14 @@ async def confirm_deleted_databases(
         problem = f"the cluster did not respond within {_PREVIEW_TIMEOUT_S:g} s"
     else:
         deleted = [text for text in header.warnings if text.startswith(DELETED_DATABASE_WARNING)]
+        prefix = f"{UNKNOWN_DATABASE_WARNING}: "
+        problem = "; ".join(t.removeprefix(prefix) for t in header.warnings if t.startswith(prefix))
         if header.is_observed is False:  # only the leader has the nodes' reports
             problem = "there is no leader"
     for text in deleted:
         context.warn(f"warning: {text}")
     if problem:
-        context.warn(
-            f"warning: it is unknown whether this deletes a database in a container: {problem}"
-        )
+        context.warn(f"warning: {UNKNOWN_DATABASE_WARNING}: {problem}")
     question = "Delete that data?" if deleted else "Continue anyway?"
     if (deleted or problem) and sys.stdin.isatty() and not ask_yes_no(context, question):
         raise FailedPrecondition("nothing was changed")

@@ -60,5 +60,5 @@ def build_layer_refusal(task: TaskAssignment, layer: TaskLayer) -> FailedPrecond
     path = layer.databases[0].path
     return FailedPrecondition(
         f"stopping {name} would delete the database at {path}, which is outside any volume",
-        hint=f"`dray status` shows how to keep it, and `dray stop {name}` gives it up",
+        hint=f"`dray status` shows how to keep it; to give it up, run `dray stop {name}` and retry",
     )

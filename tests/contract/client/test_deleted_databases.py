@@ -18,16 +18,24 @@ from tests.support.builders import a_slot, a_snapshot, a_task, node_id, task_id
 
 
 @pytest.mark.parametrize(
-    ("verb", "options"), [("restart", ""), ("stop", "x-dray: {on_restart: replace}")]
+    ("verb", "options", "problem"),
+    [
+        ("restart", "", ""),
+        ("restart", "", "too slow"),
+        ("stop", "x-dray: {on_restart: replace}", ""),
+    ],
 )
-async def test_the_user_can_decline_and_a_script_is_warned(tmp_path, monkeypatch, verb, options):
+async def test_the_user_can_decline_and_a_script_is_warned(
+    tmp_path, monkeypatch, verb, options, problem
+):
     """A dry run of `up` warns only if it replaces the container."""
     async with two_nodes(tmp_path) as (rig, _):
         made, home = rig.made, node_id(1)
         await up(made, tmp_path, f"{{image: web, {options}}}")
         assignment = a_snapshot([], {1: [a_task(1, a_slot(1, "web"))]}).assignments[home]
         await made.write(Put(assignment_key(home), encode(assignment)))
-        layer = TaskLayer(task_id(1), (LayerDatabase("/srv/app.db", "SQLite", is_file=True),))
+        databases = () if problem else (LayerDatabase("/srv/app.db", "SQLite", is_file=True),)
+        layer = TaskLayer(task_id(1), databases, problem)
         node = replace(made.observed.nodes[home], layers={task_id(1): layer})
         made.observed = replace(made.observed, nodes={**made.observed.nodes, home: node})
         made.lead()
@@ -39,5 +47,5 @@ async def test_the_user_can_decline_and_a_script_is_warned(tmp_path, monkeypatch
             stdin = SimpleNamespace(isatty=is_terminal.__bool__, readline=lambda: "n")
             monkeypatch.setattr(sys, "stdin", stdin)
             status, _, messages = await run_command(made, verb, "-d", "shop/web")
-            assert "shop/web, at /srv/app.db" in messages
+            assert (problem or "shop/web, at /srv/app.db") in messages
             assert bool(status) == (made.first.mirror.snapshot.services == before) == is_terminal

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
-from dray.cluster.notices import DELETED_DATABASE_WARNING
+from dray.cluster.notices import DELETED_DATABASE_WARNING, UNKNOWN_DATABASE_WARNING
 from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR
 from dray.model import JOB_KINDS, AttemptState, Epoch, ServiceKey, TaskAssignment, VolumeLoss
 from dray.names import NodeId
@@ -67,7 +67,7 @@ def list_deletion_warnings(
     """Return a warning for each database that a write deletes by replacing or stopping a task."""
     warnings = set()
     for node_id, node in nodes.items():
-        for task, database in list_layer_databases(before, node_id, node):
+        for task, layer in list_reported_layers(before, node_id, node):
             key = task.slot.service_key
             old, record = before.services[key].spec, after.services.get(key)
             is_replaced = record is None or not record.spec.keeps_tasks_of(old)
@@ -77,11 +77,16 @@ def list_deletion_warnings(
                 replicas = replicas or record.stopped_replicas
             elif record and not record.spec.keeps_containers:
                 is_replaced |= record.awaits_restart(task.service_revision)
-            if is_replaced or replicas < min(task.slot.slot, old.mode.replicas):
+            if not is_replaced and replicas >= min(task.slot.slot, old.mode.replicas):
+                continue
+            name = f"{key.project}/{key.service}"
+            if layer.databases:
                 warnings.add(
-                    f"{DELETED_DATABASE_WARNING} {key.project}/{key.service}, at {database.path}; "
+                    f"{DELETED_DATABASE_WARNING} {name}, at {layer.databases[0].path}; "
                     "`dray status` shows how to keep it"
                 )
+            elif layer.problem:
+                warnings.add(f"{UNKNOWN_DATABASE_WARNING}: {name} was not read: {layer.problem}")
     return sorted(warnings)
 
 
