@@ -55,7 +55,6 @@ from dray.scheduler.planning.reconcile.data.volumes import (
     pinning_volume_keys,
 )
 from dray.scheduler.planning.reconcile.dependencies import (
-    unmet_dependency_for_restart,
     unmet_dependency_for_start,
     unmet_dependency_for_update,
 )
@@ -79,6 +78,7 @@ from dray.scheduler.planning.reconcile.release_review import (
     record_old_release,
     review_release,
 )
+from dray.scheduler.planning.reconcile.restarts import plan_restarts
 from dray.scheduler.planning.reconcile.slots import (
     DesiredSlot,
     UnchangedSlotCheck,
@@ -200,7 +200,10 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         )
         # A task that could not start again keeps running, and an update finishes first.
         if base.may_create_task and not (rollout and rollout.state in _ACTIVE_ROLLOUT_STATES):
-            _stop_restarting_tasks(context, target_record, wanted, plan)
+            planned = (*plan.stop_actions, *plan.start_actions)
+            stops, delays = plan_restarts(context, target_record, wanted, planned)
+            plan.stop_actions += stops
+            plan.notes += [StatusNote(service_display_name(key), delay) for delay in delays]
     if per_slot:
         plan.start_actions = list(_with_per_slot_pins(plan.start_actions, per_slot))
     _stop_surplus_tasks(context, record, target_record, wanted, plan)
@@ -254,32 +257,6 @@ def _with_per_slot_pins(
         data = per_slot.get(action.slot.slot, VolumePinning())
         if not data.is_unsatisfiable:
             yield replace(action, pins=(*action.pins, *data.volumes_to_pin))
-
-
-def _stop_restarting_tasks(
-    context: PlanningContext, target: ServiceRecord, wanted: Collection[int], plan: ServicePlan
-) -> None:
-    """Stop the tasks that a restart in place has yet to reach; a later plan starts them again."""
-    if not target.restarted_revision:
-        return
-    key = ServiceKey(target.project, target.spec.name)
-    changing = {action.slot.slot for action in (*plan.stop_actions, *plan.start_actions)}
-    for number, (item, *others) in context.assigned_tasks.get(key, {}).items():
-        is_due = target.awaits_restart(item.task.service_revision) and number in wanted
-        if not is_due or others or number in changing or item.task.stop:
-            continue
-        if wait := unmet_dependency_for_restart(context, target):
-            plan.add_note(key, wait)
-            return
-        is_replaced = target.spec.keeps_containers and not context.can_keep_containers(item.node_id)
-        if is_replaced and not context.has_reported_final_exit(item):
-            plan.add_note(key, reasons.RestartUnsupported(context.node_name(item.node_id)))
-        elif context.has_current_reports(item.node_id) and context.matches_revision(
-            item, target.revision
-        ):
-            plan.stop_actions += stop_or_forget_tasks(
-                context, [item], ActionReason.RESTARTED, is_singleton=target.spec.dray.singleton
-            )
 
 
 def _stop_surplus_tasks(

@@ -271,6 +271,7 @@ SERVICE: Final[dict[str, _Case]] = {
     "x-dray.set.primary": (x("set", True), x("set", {"primary": "is-leader"})),
     "x-dray.wait_for_ports": ({}, x("wait_for_ports", False)),
     "x-dray.on_unhealthy": ({}, x("on_unhealthy", "keep")),
+    "x-dray.on_restart": ({}, x("on_restart", "replace")),
     "x-dray.session_affinity": ({}, x("session_affinity", "client_ip")),
     "x-dray.ingress": ({}, x("ingress", ["a.test:80/https"])),
     **{
