@@ -21,12 +21,14 @@ _SNAP_DESTROY: Final = 0x5000940F
 _TREE_SEARCH: Final = 0xD0009411
 _TREE_SEARCH_V2: Final = 0xC0709411
 _SNAP_CREATE_V2: Final = 0x50009417
+_DEV_INFO: Final = 0xD000941E
 _FS_INFO: Final = 0x8400941F
 _GET_SUBVOL_INFO: Final = 0x81F8943C
 _SUBVOL_RDONLY: Final = 2  # of `_SNAP_CREATE_V2`
 _ROOT_SUBVOL_RDONLY: Final = 1  # of `_GET_SUBVOL_INFO`
 _VOL_ARGS: Final = struct.Struct("=q4088s")
 _VOL_ARGS_V2: Final = struct.Struct("=q8xQ32x4040s")
+_DEV_INFO_ARGS: Final = struct.Struct("=Q24xQ4056x")  # its id and size
 _SUBVOL_INFO: Final = struct.Struct("=Q272xQQ16s16s16sQ152x")
 # The tree; the ranges of object ids, offsets, transactions and types; and the number of items.
 _SEARCH_ARGS: Final = struct.Struct("=7Q3I4028x")
@@ -169,6 +171,24 @@ def is_empty_difference(stream: bytes) -> bool:
 def grow_to_device(mount_point: Path) -> None:
     """Let a file system use its whole device."""
     _ioctl(mount_point, _RESIZE, _VOL_ARGS.pack(0, b"max"))
+
+
+def shrink(mount_point: Path, size_bytes: int) -> None:
+    """Move a file system's data out of its device's end, and store its new size."""
+    _ioctl(mount_point, _RESIZE, _VOL_ARGS.pack(0, b"%d" % size_bytes))
+    sync(mount_point)
+
+
+def read_device_size(mount_point: Path) -> int:
+    """Return how much of its first device a file system may use."""
+    _, size_bytes = _DEV_INFO_ARGS.unpack(_ioctl(mount_point, _DEV_INFO, _DEV_INFO_ARGS.pack(1, 0)))
+    return int(size_bytes)
+
+
+def list_devices(mount_point: Path) -> list[int]:
+    """Return the numbers of a file system's devices."""
+    files = _find_counters(mount_point).parent.glob("devices/*/dev")
+    return [os.makedev(*map(int, file.read_text().split(":"))) for file in files]
 
 
 def is_btrfs(directory: Path) -> bool:

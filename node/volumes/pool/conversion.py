@@ -60,7 +60,8 @@ class Conversions:
         size_bytes = await self._measure(volumes)
         data_root = (await self._runtime.info()).data_root
         disk = await call(shutil.disk_usage, f"{data_root}/volumes")
-        if disk.free - size_bytes < free_bytes_min(disk.total):
+        free_bytes = disk.free + await self._pool.measure_returnable(f"{data_root}/volumes")
+        if free_bytes - size_bytes < free_bytes_min(disk.total):
             names = ", ".join(volume.name for volume in volumes)
             raise ResourceExhausted(
                 f"{data_root} has no space for the {size_bytes // 1024**2} MiB of {names}",

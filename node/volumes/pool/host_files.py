@@ -186,7 +186,7 @@ def locate_copy(record: HostPathRecord) -> str:
 
 
 def check_space(record: HostPathRecord, size_bytes: int) -> None:
-    """Raise `ResourceExhausted` unless the disk of an unmounted path has space for a copy."""
+    """Raise `ResourceExhausted` unless the disk of an unmounted path can take that much."""
     with open_real_path(os.path.dirname(locate_copy(record))) as parent:
         disk = shutil.disk_usage(parent)
     if disk.free - size_bytes < free_bytes_min(disk.total):

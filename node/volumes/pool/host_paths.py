@@ -13,7 +13,7 @@ import os
 import posixpath
 import weakref
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
@@ -46,11 +46,16 @@ class HostPaths:
         root: Path,
         log: Logger,
         list_unfinished: Callable[[], Collection[str]] = tuple,
+        measure_returnable: Callable[[str], Awaitable[int]] | None = None,
     ) -> None:
-        """Keep the records below `root`; `list_unfinished` names half-changed volumes."""
+        """Keep the records below `root`; `list_unfinished` names half-changed volumes.
+
+        `measure_returnable` returns what the node's pool gives back to a directory's disk.
+        """
         self._runtime, self._root, self._log = runtime, root, log
         self._clock = SystemClock()  # its times are compared with those of files
         self._list_unfinished = list_unfinished
+        self._measure_returnable = measure_returnable
         self._records: dict[str, HostPathRecord] = {}
         self._legacy_volumes: set[str] | None = None  # None: nothing is loaded yet
         self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
@@ -297,8 +302,11 @@ class HostPaths:
         if await self._has_data(record) or not await _call(all, map(os.path.exists, needed)):
             return False
         directory = posixpath.dirname(source) if record.is_file else source
-        await _call(host_files.check_space, record, await measure_directory(directory))
         copy = await _call(host_files.locate_copy, record)
+        size_bytes = await measure_directory(directory)
+        if self._measure_returnable:
+            size_bytes -= await self._measure_returnable(posixpath.dirname(copy))
+        await _call(host_files.check_space, record, size_bytes)
         await remove_directory(copy)  # of an interrupted attempt
         try:
             await copy_directory(directory, copy)

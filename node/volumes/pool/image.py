@@ -8,6 +8,7 @@ import errno
 import fcntl
 import os
 import struct
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -86,16 +87,41 @@ def mount(path: Path, mount_point: Path) -> None:
 
 def expand(path: Path, mount_point: Path) -> None:
     """Let a mounted pool use its whole file."""
-    if (attached := _open_attached_device(path)) is None:
-        raise FailedPrecondition(
-            f"another file system than the storage pool is mounted at {mount_point}",
-            hint="unmount it",
-        )
-    try:
-        fcntl.ioctl(attached[1], _LOOP_SET_CAPACITY)
-    finally:
-        os.close(attached[1])
+    with _open_mounted_device(path, mount_point) as device:
+        fcntl.ioctl(device, _LOOP_SET_CAPACITY)
     btrfs.grow_to_device(mount_point)
+
+
+def shrink(path: Path, mount_point: Path, size_bytes: int) -> None:
+    """Shorten a mounted pool's file, once btrfs has durably left its end."""
+    with _open_mounted_device(path, mount_point) as device, path.open("r+b") as file:
+        if btrfs.list_devices(mount_point) != [os.fstat(device).st_rdev]:
+            raise FailedPrecondition(f"{mount_point} is not stored in {path} alone")
+        btrfs.shrink(mount_point, size_bytes)
+        if btrfs.read_device_size(mount_point) != size_bytes:  # a balance runs, for example
+            raise OSError(errno.EBUSY, os.strerror(errno.EBUSY), str(mount_point))
+        file.truncate(size_bytes)
+        fcntl.ioctl(device, _LOOP_SET_CAPACITY)
+        # The daemon of an earlier release expands the pool at its start, and takes no lock.
+        if (used_bytes := btrfs.read_device_size(mount_point)) > size_bytes:
+            allocate(path, size_bytes, used_bytes)
+            fcntl.ioctl(device, _LOOP_SET_CAPACITY)
+        os.fsync(file.fileno())
+
+
+@contextlib.contextmanager
+def _open_mounted_device(path: Path, mount_point: Path) -> Iterator[int]:
+    attached = _open_attached_device(path)
+    try:
+        if attached is None:
+            raise FailedPrecondition(
+                f"another file system than the storage pool is mounted at {mount_point}",
+                hint="unmount it",
+            )
+        yield attached[1]
+    finally:
+        if attached is not None:
+            os.close(attached[1])
 
 
 def unmount(mount_point: Path) -> None:

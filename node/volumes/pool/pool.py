@@ -1,4 +1,4 @@
-"""Creates, mounts and grows a node's storage pool.
+"""Creates, mounts and sizes a node's storage pool.
 
 volumes/NAME/data              the files of a volume; NAME is a subvolume
 owners/NAME                    its project, key and lineage
@@ -25,7 +25,7 @@ from typing import Final
 from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
-from dray.node.volumes.pool import btrfs, freeze_order, grower, image
+from dray.node.volumes.pool import btrfs, freeze_order, grower, image, sizing
 from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_helper
 
 POOL_DIRECTORY: Final = "pool"  # in the data directory
@@ -210,11 +210,11 @@ class Pool:
             if self.is_in_file:
                 with contextlib.suppress(ResourceExhausted):  # what is left may suffice
                     space = await call(
-                        grower.grow, self._image, self.root, self._size_bytes_max, data_bytes
+                        sizing.grow, self._image, self.root, self._size_bytes_max, data_bytes
                     )
                     total_bytes, free_bytes = space.total_bytes, space.free_bytes
                     available_bytes = space.available_bytes
-        reserve_bytes = grower.find_reserve_bytes(total_bytes)
+        reserve_bytes = sizing.find_reserve_bytes(total_bytes)
         is_short = available_bytes < reserve_bytes
         self.shortage = Shortage(available_bytes, reserve_bytes) if is_short else None
         self._warn_of_space(available_bytes, reserve_bytes)
@@ -225,6 +225,14 @@ class Pool:
                 hint=FULL_HINT,
             )
         return free_bytes
+
+    async def measure_returnable(self, directory: str) -> int:
+        """Return the bytes that the pool gives back while a directory's disk fills up."""
+        is_resized = self._is_open and await call(grower.is_running, self._image)
+        if not is_resized or not await call(_is_on_same_disk, self._image, Path(directory)):
+            return 0
+        space = await call(sizing.measure, self._image, self.root, self._size_bytes_max)
+        return space.returnable_bytes
 
     def _warn_of_space(self, available_bytes: int, reserve_bytes: int) -> None:
         reserves = WARNING_END_RESERVES if self.space_warning else WARNING_RESERVES
@@ -288,7 +296,7 @@ class Pool:
             with contextlib.suppress(OSError):  # a backup's own clean-up may run before the mount
                 (self.root / "scratch").rename(self.root / "staging" / secrets.token_hex(8))
         with log_failure(self.log, "interrupted pool growth not finished", OSError):
-            image.expand(self._image, self.root)
+            sizing.finish_growth(self._image, self.root)
         self._make_directories()
         return True
 
@@ -306,8 +314,8 @@ class Pool:
         await call(image.unmount, self.root)
         await call(image.create_file, partial)
         try:
-            limit_bytes = await call(grower.find_size_limit, partial, self._size_bytes_max)
-            size_bytes = min(wanted_bytes // grower.STEP_BYTES * grower.STEP_BYTES, limit_bytes)
+            limit_bytes = await call(sizing.find_size_limit, partial, self._size_bytes_max)
+            size_bytes = min(wanted_bytes // sizing.STEP_BYTES * sizing.STEP_BYTES, limit_bytes)
             if size_bytes < SIZE_BYTES_MIN:
                 raise ResourceExhausted(
                     f"there is no space for a storage pool of {SIZE_BYTES_MIN // _MIB} MiB in "
@@ -344,6 +352,10 @@ async def _enlarge_metadata(root: Path) -> None:
     system_filter = ("--force", "-sprofiles=dup")  # matches nothing, so the system chunk stays
     async with run_helper("btrfs", "-q", "balance", "start", "-m", *system_filter, str(root)):
         pass
+
+
+def _is_on_same_disk(one: Path, other: Path) -> bool:
+    return one.stat().st_dev == other.stat().st_dev
 
 
 def _list_leftovers(root: Path) -> list[Path]:

@@ -46,7 +46,9 @@ class PoolRuntime(DockerRuntime):
         super().__init__(socket_path, **options)
         self.pool = pool
         root = pool.directory.with_name(DIRECTORIES_DIRECTORY)
-        self.host_paths = HostPaths(self, root, pool.log, lambda: list_changes(pool))
+        self.host_paths = HostPaths(
+            self, root, pool.log, lambda: list_changes(pool), pool.measure_returnable
+        )
         self._engine_volumes = EngineVolumes(pool, self)
         self._readability_lock = threading.Lock()  # a disk that hangs takes only one thread
 

@@ -212,7 +212,7 @@ async def test_a_full_pool_reserves_space_for_containers_and_later_grows(tmp_pat
 
 async def test_the_pool_grows_without_the_daemon(tmp_path: Path) -> None:
     """A fast writer takes more than the headroom after the daemon's loop has ended."""
-    async with open_node(tmp_path, size_bytes=2048 * MIB) as node:
+    async with open_node(tmp_path, size_bytes=1792 * MIB) as node:
         await node.create()
         image = node.pool.directory / "pool.img"
         loop = asyncio.create_task(node.pool.run())
@@ -220,7 +220,7 @@ async def test_the_pool_grows_without_the_daemon(tmp_path: Path) -> None:
             await asyncio.sleep(0.01)
         loop.cancel()
         await asyncio.wait({loop})
-        assert (await asyncio.to_thread(image.stat)).st_size < 1200 * MIB
+        assert (await asyncio.to_thread(image.stat)).st_size < 1280 * MIB
         target = await node.locate() / "big"
         await run("dd", "if=/dev/zero", f"of={target}", "bs=4M", "count=320", "oflag=direct")
         status = await asyncio.to_thread(image.stat)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from types import SimpleNamespace
 
 import pytest
 
 from dray.errors import ResourceExhausted
-from dray.node.volumes.pool import btrfs, extents
+from dray.node.volumes.pool import btrfs, extents, grower
 from dray.node.volumes.pool.reclaim import PARENT_GRACE_S, Reclaimer
 from dray.node.volumes.pool.snapshots import Snapshots
 from tests.integration.runtime.pool_node import MIB, a_volume, list_ids, open_node, run
@@ -113,6 +114,43 @@ async def test_a_promoted_node_drops_its_origin_but_no_replica_of_a_later_copy(t
         await delete(node, "old")
         await fill(node, left_bytes=20 * MIB)
         assert await drop(node, 3) == [["origin", "later"], ["later"], ["later"]]
+
+
+async def test_the_pool_takes_half_of_its_disk_and_returns_what_the_disk_needs(tmp_path):
+    """It moves the data at its end, and never has a hole in which a write could fail."""
+    disk, outer, content = tmp_path / "disk.img", tmp_path / "outer", os.urandom(MIB)
+    await run("mkfs.ext4", "-q", "-m", 0, "-b", 4096, disk, "8G")
+    await run("mount", "--mkdir", "-o", "loop", disk, outer)
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(run, "umount", outer)
+        node = await stack.enter_async_context(open_node(outer, size_bytes=None))
+        await node.create()
+        image, directory = node.pool.directory / "pool.img", await node.locate()
+        assert await node.pool.ensure_space() > 3500 * MIB
+        await run("fallocate", "-l", 3000 * MIB, directory / "early")
+        await node.write(content, file="late")
+        await node.do("SNAPSHOT", snapshot_id="s1")
+        await delete(node, "early")
+        await node.do("PRUNE", remove_ids=("s1",))
+        await node.do("SNAPSHOT", snapshot_id="s2")
+        await wait_for_free(node, 3500 * MIB)
+        assert await asyncio.to_thread(grower.start, image, node.pool.root, None)
+
+        def fill_disk():
+            btrfs.free_deleted(node.pool.root)
+            with (outer / "other").open("ab") as file, contextlib.suppress(OSError):
+                os.posix_fallocate(file.fileno(), 0, 8192 * MIB)
+            return image.stat().st_size < 2200 * MIB
+
+        await until_in_thread(fill_disk)
+        await asyncio.to_thread(grower.stop, image)
+        status = await asyncio.to_thread(image.stat)
+        assert status.st_blocks * 512 >= status.st_size
+        await node.write(content * 32)
+        await node.pool.close()
+        await run("btrfs", "check", image)
+        await node.pool.open()
+        assert (await node.read(file="late"), await node.read()) == (content, content * 32)
 
 
 async def test_a_half_removed_snapshot_does_not_count_and_is_swept(tmp_path):

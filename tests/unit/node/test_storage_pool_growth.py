@@ -1,4 +1,4 @@
-"""A pool's file grows ahead of its writers, as far as its disk and its setting allow."""
+"""A pool's file follows the space that its disk and its setting allow."""
 
 from __future__ import annotations
 
@@ -6,32 +6,62 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.node.volumes.pool import grower
-from dray.node.volumes.pool.grower import Space, find_size_limit, plan_size
+from dray.node.volumes.pool import sizing
+from dray.node.volumes.pool.sizing import Space, find_size_limit, plan_growth, plan_shrinking
 
 MIB, GIB = 1024**2, 1024**3
+
+
+def settle(used_bytes: int, total_bytes: int, limit_bytes: int) -> int:
+    """Return the size at which a pool without gaps in its data comes to rest."""
+    for _ in range(2_000):
+        free_bytes = total_bytes - used_bytes
+        space = Space(total_bytes, free_bytes, free_bytes, limit_bytes)
+        sizes = {plan_growth(space), plan_shrinking(space)} - {total_bytes}
+        if not sizes:
+            return total_bytes
+        (total_bytes,) = sizes
+    raise AssertionError("it is resized for ever")
+
+
+@pytest.mark.parametrize("limit_gib", [20, 60, 900])
+@pytest.mark.parametrize("used_percent", [0, 5, 30, 50, 70, 90])
+def test_programs_see_about_the_disk(limit_gib: int, used_percent: int) -> None:
+    """It has half of the free space, looks at most 10 points fuller, and leaves some to others."""
+    limit_bytes = limit_gib * GIB
+    used_bytes = limit_bytes * used_percent // 100
+    for start_bytes in (used_bytes + MIB, limit_bytes):
+        total_bytes = settle(used_bytes, start_bytes, limit_bytes)
+        assert total_bytes - used_bytes >= (limit_bytes - used_bytes) // 2
+        assert used_bytes / total_bytes <= used_percent / 100 + 0.101
+        assert total_bytes < limit_bytes or used_percent == 90
 
 
 @pytest.mark.parametrize(
     ("space", "data_bytes", "size_bytes"),
     [
-        pytest.param(Space(GIB, GIB, GIB, 60 * GIB), 0, 7680 * MIB, id="a tenth of the disk"),
-        pytest.param(Space(7 * GIB, 7 * GIB, GIB, 60 * GIB), 0, 7 * GIB, id="enough"),
-        pytest.param(Space(GIB, GIB, GIB, 900 * GIB), 0, 10 * GIB, id="large disk"),
-        pytest.param(Space(GIB, 500 * MIB, GIB, 4 * GIB), 0, 1536 * MIB, id="small disk"),
-        pytest.param(Space(16 * GIB, 2 * GIB, GIB, 30 * GIB), 0, 19 * GIB, id="a quarter"),
-        pytest.param(Space(90 * GIB, 3 * GIB, GIB, 93 * GIB), 0, 90 * GIB, id="half is left"),
         pytest.param(Space(GIB, 0, 0, 1280 * MIB), 0, 1280 * MIB, id="up to the limit"),
-        pytest.param(Space(GIB, 0, 0, 512 * MIB), 0, GIB, id="it never shrinks"),
-        pytest.param(Space(GIB, GIB, GIB, 5 * GIB), 2 * GIB, 3 * GIB, id="for new data"),
-        pytest.param(Space(2 * GIB, GIB, 0, 4 * GIB), 0, 2816 * MIB, id="for metadata"),
+        pytest.param(Space(GIB, 0, 0, 512 * MIB), 0, GIB, id="beyond its limit"),
+        pytest.param(Space(GIB, GIB, GIB, 5 * GIB), 4 * GIB, 4864 * MIB, id="for new data"),
+        pytest.param(Space(3 * GIB, 2 * GIB, 0, 4 * GIB), 0, 3584 * MIB, id="for metadata"),
     ],
 )
-def test_pool_headroom_follows_free_disk_and_pool_size(
-    space: Space, data_bytes: int, size_bytes: int
-) -> None:
-    """The headroom follows the free disk and the pool's size."""
-    assert plan_size(space, data_bytes) == size_bytes
+def test_growth(space: Space, data_bytes: int, size_bytes: int) -> None:
+    """It never passes the limit."""
+    assert plan_growth(space, data_bytes) == size_bytes
+
+
+@pytest.mark.parametrize(
+    ("space", "size_bytes"),
+    [
+        pytest.param(Space(30 * GIB, 20 * GIB, 20 * GIB, 0), 29 * GIB, id="in steps"),
+        pytest.param(Space(30 * GIB, 3 * GIB, 3 * GIB, 0), 30208 * MIB, id="above its reserve"),
+        pytest.param(Space(30 * GIB, 20 * GIB, 512 * MIB, 0), 30 * GIB, id="no space to move data"),
+    ],
+)
+def test_shrinking_for_a_full_disk(space: Space, size_bytes: int) -> None:
+    """Its own volumes keep working."""
+    assert plan_shrinking(space) == size_bytes
 
 
 @pytest.mark.parametrize(
@@ -43,6 +73,6 @@ def test_the_pool_size_limit_never_fills_the_disk(
 ) -> None:
     """A large disk that is mostly used still has space for the pool, and is never filled."""
     disk = SimpleNamespace(total=total_gib * GIB, free=free_gib * GIB)
-    monkeypatch.setattr(grower.shutil, "disk_usage", lambda _: disk)
+    monkeypatch.setattr(sizing.shutil, "disk_usage", lambda _: disk)
     (file := tmp_path / "pool.img").touch()
     assert find_size_limit(file, setting_gib and setting_gib * GIB) == limit_gib * GIB

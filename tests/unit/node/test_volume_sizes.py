@@ -34,7 +34,10 @@ async def test_a_directory_that_is_used_in_place_is_measured(tmp_path, monkeypat
     monkeypatch.setattr(DockerRuntime, "list_storage", listing)
     monkeypatch.setattr(DockerRuntime, "find_volume", AsyncMock(side_effect=volumes.get))
     pool = SimpleNamespace(
-        exists=AsyncMock(return_value=False), directory=tmp_path / "pool", log=None
+        exists=AsyncMock(return_value=False),
+        directory=tmp_path / "pool",
+        log=None,
+        measure_returnable=None,
     )
     runtime = await asyncio.to_thread(PoolRuntime, tmp_path / "no.sock", pool)
     database, conf = (await runtime.list_storage(with_sizes=True)).volumes
