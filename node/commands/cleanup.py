@@ -305,3 +305,4 @@ async def release_pool(runtime: PoolRuntime, cluster_id: ClusterId, *, keep_repl
                 hint="fix that and run the command again, or add --volumes to remove the data",
             ) from error
     await pool.close()
+    await call(pool.remove_linked_file)

@@ -50,9 +50,8 @@ class Conversions:
 
     async def make_space_in_pool(self, volumes: list[Volume]) -> None:
         """Create or grow the pool for plain volumes."""
-        await self._engine.check_supported()
         size_bytes = await self._measure(volumes)
-        await self._pool.create(size_bytes)
+        await self._engine.create_pool(size_bytes)
         await self._pool.ensure_space(size_bytes)
 
     async def check_space_in_engine(self, volumes: list[Volume]) -> None:

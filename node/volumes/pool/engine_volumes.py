@@ -36,14 +36,19 @@ class EngineVolumes:
         volumes = await self._runtime.list_volumes((LABEL_POOL, "true"))
         return {volume.name: volume for volume in volumes if self.is_pooled(volume)}
 
-    async def check_supported(self) -> None:
-        """Raise `FailedPrecondition` if the owners of files would differ between nodes."""
+    async def create_pool(self, data_bytes: int = 0) -> None:
+        """Open the pool, after creating a missing one on the engine's disk.
+
+        Raises:
+            DrayError: The node can have no pool, or owners of files would differ between nodes.
+        """
         data_root = (await self._runtime.info()).data_root
         if any(parse_userns_offset(f"{data_root}/volumes/any/_data")):
             raise FailedPrecondition(
                 "replicated volumes do not support a Docker Engine with userns-remap",
                 hint="use backups for the volumes of this node",
             )
+        await self._pool.create(data_bytes, data_root)
 
     async def ensure(self, name: str, labels: Mapping[str, str], *, is_pooled: bool) -> None:
         """Create a Docker volume, unless there is one of the same kind.

@@ -27,9 +27,11 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
 from dray.node.volumes.pool import btrfs, freeze_order, grower, image, sizing
 from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_helper
+from dray.utils.atomic_files import link_file
 
 POOL_DIRECTORY: Final = "pool"  # in the data directory
 SNAPSHOT_RECORD: Final = "record.json"
+ENGINE_DIRECTORY: Final = "dray-pool"  # in the engine's data directory, if that is another disk
 _MIB: Final = 1024**2
 INITIAL_BYTES: Final = 1024 * _MIB
 SIZE_BYTES_MIN: Final = 256 * _MIB
@@ -55,7 +57,7 @@ class Pool:
     """A node's pool: a directory on btrfs that it is given, or a file that it mounts.
 
     Attributes:
-        directory: Holds the file, its mount point, and the records of unfinished changes.
+        directory: Holds the file or a link to it, its mount point, and the records of changes.
         root: The pool's top directory. Valid after `exists`.
         log: The daemon's log.
         readers: How many sends read each snapshot.
@@ -94,6 +96,10 @@ class Pool:
     def is_in_file(self) -> bool:
         """Whether the pool is a file in `directory`. Valid after `exists`."""
         return self.root != self._given
+
+    def locate_disk(self) -> Path:
+        """Return a directory of the file system that holds the pool. Blocks."""
+        return self._image.resolve().parent if self.is_in_file else self.root
 
     def get_subvolume(self, name: str) -> Path:
         """Return the path of a volume's writable copy."""
@@ -171,8 +177,10 @@ class Pool:
         self._was_opened.set()
         return True
 
-    async def create(self, data_bytes: int = 0) -> None:
+    async def create(self, data_bytes: int = 0, engine_root: str = "") -> None:
         """Open the pool, after creating a missing one with space for that much data.
+
+        It lies on the disk of `engine_root`, like plain volumes, unless `directory` has its own.
 
         Raises:
             DrayError: This node can have no pool.
@@ -182,7 +190,8 @@ class Pool:
             return
         async with self._lock:
             if not await self.exists():
-                await self._create_image(INITIAL_BYTES + 2 * data_bytes)
+                file = await call(self._choose_file, engine_root)
+                await self._create_image(file, INITIAL_BYTES + 2 * data_bytes)
             await call(self._make_directories)
         await self.open()
 
@@ -194,6 +203,16 @@ class Pool:
             await call(grower.stop, self._image)
             await call(freeze_order.remove_extra_mount, self.directory / "mount")
             await call(image.unmount, self.directory / "mount")
+
+    def remove_linked_file(self) -> None:
+        """Delete a closed pool's file if it would outlast `directory`. Blocks."""
+        if (
+            self._image.is_symlink()
+            and (file := self._image.resolve()).parent.name == ENGINE_DIRECTORY
+        ):
+            file.unlink(missing_ok=True)
+            with contextlib.suppress(OSError):  # it has the file of an earlier pool
+                file.parent.rmdir()
 
     async def ensure_space(self, data_bytes: int = 0, *, reserve_share: float = 1.0) -> int:
         """Grow the pool if new data would leave it short of space; return its free bytes.
@@ -308,9 +327,20 @@ class Pool:
         for name in _DIRECTORIES:
             (self.root / name).mkdir(0o700, exist_ok=True)
 
-    async def _create_image(self, wanted_bytes: int) -> None:
+    def _choose_file(self, engine_root: str) -> Path:
+        self.directory.mkdir(0o700, parents=True, exist_ok=True)
+        if (
+            not os.path.isdir(engine_root)
+            or os.path.ismount(self.directory)
+            or _is_on_same_disk(self.directory, Path(engine_root))
+        ):
+            return self._image
+        # A new name, since a file whose link was lost may have the only copy of its volumes.
+        return Path(engine_root, ENGINE_DIRECTORY, f"{secrets.token_hex(4)}-{self._image.name}")
+
+    async def _create_image(self, file: Path, wanted_bytes: int) -> None:
         """Create the file under another name, so that only one that can be mounted counts."""
-        partial = self._image.with_name(f"new-{self._image.name}")
+        partial = file.with_name(f"new-{self._image.name}")
         await call(image.unmount, self.root)
         await call(image.create_file, partial)
         try:
@@ -319,7 +349,7 @@ class Pool:
             if size_bytes < SIZE_BYTES_MIN:
                 raise ResourceExhausted(
                     f"there is no space for a storage pool of {SIZE_BYTES_MIN // _MIB} MiB in "
-                    f"{self.directory}",
+                    f"{file.parent}",
                     hint="free disk space on the node, or set its --pool-size",
                 )
             await call(os.truncate, partial, size_bytes)
@@ -335,12 +365,15 @@ class Pool:
                     await _enlarge_metadata(self.root)
             finally:
                 await call(image.unmount, self.root)
-            await call(partial.rename, self._image)
+            await call(partial.rename, file)
+            if file != self._image:
+                await call(btrfs.sync, file.parent)
+                await call(link_file, self._image, file)
             await call(btrfs.sync_directory, self.directory)
             await call(btrfs.sync_directory, self.directory.parent)
         finally:
             await call(partial.unlink, missing_ok=True)
-        self.log.info("storage pool created", file=str(self._image), size_bytes=size_bytes)
+        self.log.info("storage pool created", file=str(file), size_bytes=size_bytes)
 
 
 async def _enlarge_metadata(root: Path) -> None:

@@ -236,4 +236,4 @@ async def locate_disk(runtime: Runtime, name: str, directory: str) -> str:
     """Return a directory of the file system whose loss takes a volume with it."""
     if (pool := await find_pool(runtime, name)) is None:
         return directory
-    return str(pool.directory if pool.is_in_file else pool.root)
+    return str(await call(pool.locate_disk))

@@ -156,8 +156,7 @@ class ReplicaStore:
                     await self._find_volume(volume)  # another volume would prevent its promotion
                 record = await self._build_record(volume, opened_boottime_s)
                 if not has_pool:
-                    await self._engine.check_supported()
-                    await self._pool.create()
+                    await self._engine.create_pool()
                 await self._snapshots.receive(volume.spec.name, command.snapshot_id, record, read())
             case ReplicaAction.PRUNE:
                 for volume in command.volumes if has_pool else ():
@@ -287,8 +286,7 @@ class ReplicaStore:
             return False
         try:
             check_volume_name(request.name)
-            await self._engine.check_supported()
-            await self._pool.create()
+            await self._engine.create_pool()
             await self._pool.ensure_space()
         except DrayError as error:
             if error.retryable:  # the engine is down

@@ -153,6 +153,24 @@ async def test_the_pool_takes_half_of_its_disk_and_returns_what_the_disk_needs(t
         assert (await node.read(file="late"), await node.read()) == (content, content * 32)
 
 
+async def test_a_new_pool_lies_on_the_engines_disk_and_replaces_no_other(tmp_path):
+    """The file of a pool whose link was lost may be the only copy of its volumes."""
+    engine = tmp_path / "docker"
+    await run("mount", "--mkdir", "-t", "tmpfs", "disk", engine)
+    try:
+        for count in (1, 2):
+            async with open_node(tmp_path, size_bytes=256 * MIB) as node:
+                await run("rm", "-f", node.pool.directory / "pool.img")
+                await node.pool.create(engine_root=str(engine))
+                await node.create()
+                assert await asyncio.to_thread(node.pool.locate_disk) == engine / "dray-pool"
+                assert len(await asyncio.to_thread(os.listdir, engine / "dray-pool")) == count
+        await asyncio.to_thread(node.pool.remove_linked_file)
+        assert len(await asyncio.to_thread(os.listdir, engine / "dray-pool")) == 1
+    finally:
+        await run("umount", engine)
+
+
 async def test_a_half_removed_snapshot_does_not_count_and_is_swept(tmp_path):
     """The daemon was killed after it had removed the record."""
     async with open_node(tmp_path) as node:
