@@ -31,6 +31,8 @@ _BLOCK_BYTES: Final = 4096
 _MS_NOATIME: Final = 1024
 _FS_IOC_SETFLAGS: Final = 0x40006602 | struct.calcsize("l") << 16
 _FS_NOCOW_FL: Final = 0x00800000
+_STATFS_BYTES_MAX: Final = 256
+_COSTLY_FILE_SYSTEMS: Final = (0x01021994, 0x6969, 0x65735546)  # tmpfs, NFS and FUSE
 
 
 def create_file(path: Path) -> None:
@@ -56,6 +58,14 @@ def allocate(path: Path, start_bytes: int, end_bytes: int) -> None:
             os.fsync(file.fileno())
         except OSError as error:
             raise OSError(error.errno, error.strerror, str(path)) from error
+
+
+def is_allocation_costly(path: Path) -> bool:
+    """Return whether space that is reserved in a file takes memory, or may have to be written."""
+    status = ctypes.create_string_buffer(_STATFS_BYTES_MAX)
+    if ctypes.CDLL(None, use_errno=True).statfs(bytes(path), status):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(path))
+    return ctypes.c_long.from_buffer(status).value in _COSTLY_FILE_SYSTEMS
 
 
 def mount(path: Path, mount_point: Path) -> None:

@@ -26,6 +26,7 @@ RESERVE_BYTES_MIN: Final = 64 * _MIB  # for containers; snapshots and replicas l
 RESERVE_BYTES_MAX: Final = 2048 * _MIB
 HEADROOM_BYTES_MIN: Final = 512 * _MIB  # with less free space the file grows, and never shrinks
 HEADROOM_RESERVES_MIN: Final = 1.25  # likewise
+COSTLY_HEADROOM_BYTES_MAX: Final = 8192 * _MIB
 SLACK_BYTES_MIN: Final = 256 * _MIB  # beyond the headroom, so that it is not resized all the time
 SLACK_SHARE: Final = 0.1  # of the headroom
 USED_SHARE_EXCESS_MAX: Final = 0.1  # by which it may look fuller than a plain disk would
@@ -43,12 +44,14 @@ class Space:
         free_bytes: What data can still take.
         unallocated_bytes: What btrfs has set aside neither for data nor for metadata.
         limit_bytes: The size that it may have; less than it has if its disk is short of space.
+        is_costly: Its free space costs memory or time, so it keeps only what writers need.
     """
 
     total_bytes: int
     free_bytes: int
     unallocated_bytes: int
     limit_bytes: int
+    is_costly: bool = False
 
     @property
     def available_bytes(self) -> int:
@@ -76,11 +79,12 @@ def _choose_size(space: Space, data_bytes: int) -> tuple[int, int]:
     """Return the least size that has the headroom after that much new data, and the slack."""
     used_bytes = space.total_bytes - space.free_bytes + data_bytes
     used_share_max = used_bytes / max(space.limit_bytes, 1) + USED_SHARE_EXCESS_MAX
-    headroom_bytes = max(
-        (space.limit_bytes - used_bytes) // 2,
-        int(used_bytes / used_share_max) - used_bytes,
-        _find_headroom_min(space.total_bytes),
-    )
+    spare_bytes = space.limit_bytes - used_bytes
+    if space.is_costly:
+        headroom_bytes = min(spare_bytes // 10, COSTLY_HEADROOM_BYTES_MAX)
+    else:
+        headroom_bytes = max(spare_bytes // 2, int(used_bytes / used_share_max) - used_bytes)
+    headroom_bytes = max(headroom_bytes, _find_headroom_min(space.total_bytes))
     return used_bytes + headroom_bytes, max(int(headroom_bytes * SLACK_SHARE), SLACK_BYTES_MIN)
 
 
@@ -122,7 +126,8 @@ def measure(file: Path, mount_point: Path, size_bytes_max: int | None) -> Space:
     """Return the space of a mounted pool. Blocks."""
     total_bytes, free_bytes = btrfs.measure_space(mount_point)
     unallocated_bytes = total_bytes - btrfs.measure_chunks(mount_point)
-    return Space(total_bytes, free_bytes, unallocated_bytes, find_size_limit(file, size_bytes_max))
+    limit_bytes, is_costly = find_size_limit(file, size_bytes_max), image.is_allocation_costly(file)
+    return Space(total_bytes, free_bytes, unallocated_bytes, limit_bytes, is_costly)
 
 
 def grow(file: Path, mount_point: Path, size_bytes_max: int | None, data_bytes: int = 0) -> Space:

@@ -11,6 +11,7 @@ import pytest
 
 from dray.errors import ResourceExhausted
 from dray.node.volumes.pool import btrfs, extents, grower
+from dray.node.volumes.pool.image import is_allocation_costly
 from dray.node.volumes.pool.reclaim import PARENT_GRACE_S, Reclaimer
 from dray.node.volumes.pool.snapshots import Snapshots
 from tests.integration.runtime.pool_node import MIB, a_volume, list_ids, open_node, run
@@ -165,6 +166,7 @@ async def test_a_new_pool_lies_on_the_engines_disk_and_replaces_no_other(tmp_pat
                 await node.create()
                 assert await asyncio.to_thread(node.pool.locate_disk) == engine / "dray-pool"
                 assert len(await asyncio.to_thread(os.listdir, engine / "dray-pool")) == count
+        assert await asyncio.to_thread(is_allocation_costly, engine)
         await asyncio.to_thread(node.pool.remove_linked_file)
         assert len(await asyncio.to_thread(os.listdir, engine / "dray-pool")) == 1
     finally:

@@ -44,6 +44,7 @@ def test_programs_see_about_the_disk(limit_gib: int, used_percent: int) -> None:
         pytest.param(Space(GIB, 0, 0, 512 * MIB), 0, GIB, id="beyond its limit"),
         pytest.param(Space(GIB, GIB, GIB, 5 * GIB), 4 * GIB, 4864 * MIB, id="for new data"),
         pytest.param(Space(3 * GIB, 2 * GIB, 0, 4 * GIB), 0, 3584 * MIB, id="for metadata"),
+        pytest.param(Space(GIB, GIB, GIB, 8 * GIB, is_costly=True), 0, GIB, id="in memory"),
     ],
 )
 def test_growth(space: Space, data_bytes: int, size_bytes: int) -> None:
