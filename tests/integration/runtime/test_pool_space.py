@@ -123,7 +123,7 @@ async def test_the_pool_takes_half_of_its_disk_and_returns_what_the_disk_needs(t
     await run("mkfs.ext4", "-q", "-m", 0, "-b", 4096, disk, "8G")
     await run("mount", "--mkdir", "-o", "loop", disk, outer)
     async with contextlib.AsyncExitStack() as stack:
-        stack.push_async_callback(run, "umount", outer)
+        stack.push_async_callback(run, "umount", "--lazy", outer)
         node = await stack.enter_async_context(open_node(outer, size_bytes=None))
         await node.create()
         image, directory = node.pool.directory / "pool.img", await node.locate()
@@ -170,7 +170,7 @@ async def test_a_new_pool_lies_on_the_engines_disk_and_replaces_no_other(tmp_pat
         await asyncio.to_thread(node.pool.remove_linked_file)
         assert len(await asyncio.to_thread(os.listdir, engine / "dray-pool")) == 1
     finally:
-        await run("umount", engine)
+        await run("umount", "--lazy", engine)
 
 
 async def test_a_half_removed_snapshot_does_not_count_and_is_swept(tmp_path):
