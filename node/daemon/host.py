@@ -150,6 +150,7 @@ def make_host_monitor(
         slots=lambda: {task_id: state.slot for task_id, state in states().items()},
         log=host.log,
         memory_kills=host.memory_kills,
+        find_returnable=host.pool.find_last_returnable,
     )
 
 

@@ -76,6 +76,7 @@ class HostMonitor:
         log: Logger | None = None,
         slots: Callable[[], Mapping[TaskId, SlotKey]] = dict,
         memory_kills: MemoryKills | None = None,
+        find_returnable: Callable[[str], int] = lambda _: 0,
     ) -> None:
         """Make a monitor; nothing is measured yet.
 
@@ -87,6 +88,8 @@ class HostMonitor:
             tasks_max: Tasks that the node has addresses for.
             gpus: Finds GPUs; None: they are not looked for.
             slots: Returns the slots of tasks.
+            find_returnable: Returns the bytes that the storage pool has merely reserved on a
+                directory's disk. Blocks.
         """
         self._runtime = runtime
         self._get_container_ids = containers
@@ -101,6 +104,7 @@ class HostMonitor:
         self._gpus = GpuReading()
         self._log = log
         self._get_task_slots = slots
+        self._find_returnable = find_returnable
         self.usage_recorder = UsageRecorder()
         self._host_reading: HostReading | None = None
         self._usage = NodeUsage()
@@ -146,7 +150,8 @@ class HostMonitor:
         self.boot_id = self.boot_id or await asyncio.to_thread(read_boot_id)
         data = self.engine_info.data_root if self.engine_info is not None else ""
         reading = await asyncio.to_thread(read_host_counters, data, self._clock.monotonic_s())
-        self._host_usage = compute_node_usage(self._host_reading, reading)
+        returnable_bytes = await asyncio.to_thread(self._find_returnable, reading.engine_disk.path)
+        self._host_usage = compute_node_usage(self._host_reading, reading, returnable_bytes)
         if not self._usage.memory_total_bytes:  # the tasks have not been measured yet
             self._usage = self._host_usage
         self._host_reading = reading

@@ -103,24 +103,28 @@ def compute_capacity(
     )
 
 
-def compute_node_usage(before: HostReading | None, now: HostReading) -> NodeUsage:
+def compute_node_usage(
+    before: HostReading | None, now: HostReading, returnable_bytes: int = 0
+) -> NodeUsage:
     """Return the host's usage, rounded so that noise causes no reports (10 millis, 1 MiB).
 
     Args:
         before: The previous reading; None: the CPU's use is not known yet.
         now: The newest reading.
+        returnable_bytes: What the storage pool gives back as Docker's disk fills; it is not in use.
     """
     cpu_millis = 0
     if before is not None and now.at_s > before.at_s:
         busy_s = max(0.0, now.cpu_busy_s - before.cpu_busy_s)
         cpu_millis = round(1000 * busy_s / (now.at_s - before.at_s))
     disk = now.engine_disk
+    used_bytes = max(disk.total_bytes - disk.free_bytes - returnable_bytes, 0)
     return NodeUsage(
         cpu_millis=_round_to(min(cpu_millis, now.cpus * 1000), _CPU_ROUNDING_MILLIS),
         memory_bytes=_round_to(
             now.memory_total_bytes - now.memory_available_bytes, _ROUNDING_BYTES
         ),
-        disk_bytes=_round_to(disk.total_bytes - disk.free_bytes, _ROUNDING_BYTES),
+        disk_bytes=_round_to(used_bytes, _ROUNDING_BYTES),
         inodes_free=_round_to(disk.inodes_free, 1000),
         pids=now.pids,
         cpu_pressure_millis=now.cpu_pressure_millis,

@@ -79,6 +79,7 @@ class Pool:
         self.has_tried_opening = asyncio.Event()
         self.space_warning = ""
         self.shortage: Shortage | None = None
+        self._returnable_bytes = 0
         self._grower_due_at_s: float | None = None  # None: this daemon has started none
         self._given = given.absolute() if given else None
         self._size_bytes_max = size_bytes
@@ -233,6 +234,7 @@ class Pool:
                     )
                     total_bytes, free_bytes = space.total_bytes, space.free_bytes
                     available_bytes = space.available_bytes
+                    self._returnable_bytes = space.returnable_bytes
         reserve_bytes = sizing.find_reserve_bytes(total_bytes)
         is_short = available_bytes < reserve_bytes
         self.shortage = Shortage(available_bytes, reserve_bytes) if is_short else None
@@ -252,6 +254,13 @@ class Pool:
             return 0
         space = await call(sizing.measure, self._image, self.root, self._size_bytes_max)
         return space.returnable_bytes
+
+    def find_last_returnable(self, directory: str) -> int:
+        """Like `measure_returnable`, as of the last `ensure_space`. It blocks only on the disk."""
+        with contextlib.suppress(OSError):  # the file or the directory has gone
+            if self._returnable_bytes and _is_on_same_disk(self._image, Path(directory)):
+                return self._returnable_bytes
+        return 0
 
     def _warn_of_space(self, available_bytes: int, reserve_bytes: int) -> None:
         reserves = WARNING_END_RESERVES if self.space_warning else WARNING_RESERVES

@@ -128,6 +128,8 @@ async def test_the_pool_takes_half_of_its_disk_and_returns_what_the_disk_needs(t
         await node.create()
         image, directory = node.pool.directory / "pool.img", await node.locate()
         assert await node.pool.ensure_space() > 3500 * MIB
+        assert await asyncio.to_thread(node.pool.find_last_returnable, str(outer)) > 2800 * MIB
+        assert await asyncio.to_thread(node.pool.find_last_returnable, str(tmp_path)) == 0
         await run("fallocate", "-l", 3000 * MIB, directory / "early")
         await node.write(content, file="late")
         await node.do("SNAPSHOT", snapshot_id="s1")

@@ -53,6 +53,7 @@ def test_cpu_usage_is_the_rounded_difference_of_two_readings() -> None:
     assert usage.cpu_millis == 1200
     assert usage.memory_bytes == 4 * GIB
     assert usage.disk_bytes == 60 * GIB
+    assert compute_node_usage(None, a_reading(), 20 * GIB).disk_bytes == 40 * GIB
     assert usage == compute_node_usage(a_reading(10.0, 5.0), a_reading(15.0, 11.01))
 
 
