@@ -228,12 +228,11 @@ def _is_outage_explained(timeline: Timeline, failure: Failure) -> bool:
 
 def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
     """A healthy container stops only when a successor serves, or because the user asked."""
-    victims = {victim for operation in timeline.all(Operation) for victim in operation.victims}
-    for container in timeline.containers.values():
+    for container in timeline.containers:
         start, at = container.start, container.stopped
         if not run.start <= at <= run.end or not container.serves(at):
             continue
-        if container.is_bad or start.container in victims or start.service.startswith(_JOBS):
+        if container.is_bad or timeline.is_victim(container) or start.service.startswith(_JOBS):
             continue
         if at - start.at < QUEUED_STOP_S and timeline.operations(
             [Kind.HANG_ENGINE], at - EVENT_DELAY_S, at, [start.host]
@@ -246,7 +245,7 @@ def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
         if _could_not_write(timeline, container):
             continue
         others = [other for other in timeline.serving(start.service, at) if other is not container]
-        others += _lost_during_stop(timeline, container, victims)
+        others += _lost_during_stop(timeline, container)
         if start.service != PROXY and any(other.start.slot == start.slot for other in others):
             continue
         if _was_requested(timeline, container, len(others)):
@@ -269,9 +268,7 @@ def _could_not_write(timeline: Timeline, container: Container) -> bool:
     )
 
 
-def _lost_during_stop(
-    timeline: Timeline, container: Container, victims: set[str]
-) -> list[Container]:
+def _lost_during_stop(timeline: Timeline, container: Container) -> list[Container]:
     """Return the serving replicas that a fault killed after a container's stop may have begun."""
     at = container.stopped
     hangs = timeline.operations([Kind.HANG_ENGINE], at - DRAIN_S, at, [container.start.host])
@@ -282,7 +279,7 @@ def _lost_during_stop(
         if max(since, container.start.at) <= other.exited < min(at, other.signalled)
         and other.serves(other.exited)
         and (
-            other.start.container in victims
+            timeline.is_victim(other)
             or timeline.operations([Kind.POWER_CUT], other.exited, other.exited, [other.start.host])
         )
     ]

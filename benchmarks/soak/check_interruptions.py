@@ -54,7 +54,7 @@ def _judge_outcome(timeline: Timeline, interruption: Interruption, polls: Sequen
     has_begun = is_done or any(
         interruption.release == container.start.release
         and interruption.start <= container.start.at <= end
-        for container in timeline.containers.values()
+        for container in timeline.containers
         if interruption.release
     )
     if has_begun and interruption.volume and not is_done:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from benchmarks.soak.check_guarantees import EVENT_DELAY_S
-from benchmarks.soak.history import Event, Kind, Operation, Run, Started, TaskRecord
+from benchmarks.soak.history import Event, Kind, Run, Started, TaskRecord
 from benchmarks.soak.timeline import (
     PROXY,
     REPLICATED,
@@ -32,7 +32,7 @@ def check_stop_reasons(timeline: Timeline, run: Run) -> Iterator[Violation]:
     """Whenever dray stops a container, healthy or not, it records why. No fault excuses that."""
     events = [_undo_clock_jump(timeline, event) for event in timeline.all(Event) if event.reason]
     records = [item for item in timeline.all(TaskRecord) if not _BARE_END.fullmatch(item.reason)]
-    for container in timeline.containers.values():
+    for container in timeline.containers:
         if (
             run.start <= container.stopped <= run.end - REPORT_DELAY_S
             and _was_stopped_by_dray(timeline, container)
@@ -46,7 +46,7 @@ def check_stop_reasons(timeline: Timeline, run: Run) -> Iterator[Violation]:
 
 def _covers(record: TaskRecord, start: Started) -> bool:
     is_later = record.is_final and start.attempt > record.attempt
-    return record.task == start.task and (start.attempt == record.attempt or is_later)
+    return record.task == start.task and (start.attempt in (0, record.attempt) or is_later)
 
 
 def _undo_clock_jump(timeline: Timeline, event: Event) -> Event:
@@ -60,7 +60,7 @@ def _undo_clock_jump(timeline: Timeline, event: Event) -> Event:
 
 def _was_stopped_by_dray(timeline: Timeline, container: Container) -> bool:
     start, at = container.start, container.stopped
-    if any(start.container in operation.victims for operation in timeline.all(Operation)):
+    if timeline.is_victim(container):
         return False
     if timeline.operations([Kind.HAND_OVER], at, at, [start.host]):
         return False  # its host shuts down, and may lose power before it has reported the stop
@@ -76,10 +76,14 @@ def _is_stop_by_node(event: Event, container: Container) -> bool:
     """Return whether an event says why a node has ended this attempt of a task."""
     if event.task != container.start.task or not event.attempt:
         return False
+    is_cause = "health" in event.message if event.reason == _FAILED else True
+    is_cause = is_cause and event.reason not in _NO_CAUSES
+    if not container.start.attempt:
+        is_later = event.at >= container.stopped - EVENT_DELAY_S
+        return is_later and (is_cause or event.reason == _RESTARTED)
     if event.attempt == container.start.attempt + 1:
         return event.reason == _RESTARTED
-    is_cause = "health" in event.message if event.reason == _FAILED else True
-    return event.attempt == container.start.attempt and is_cause and event.reason not in _NO_CAUSES
+    return event.attempt == container.start.attempt and is_cause
 
 
 def _was_decided(timeline: Timeline, events: list[Event], container: Container) -> bool:

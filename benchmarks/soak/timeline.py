@@ -62,7 +62,10 @@ class Violation:
 
 @dataclass(slots=True)
 class Container:
-    """The life of one container. Times of what never happened are infinite."""
+    """One run of a container. Times of what never happened are infinite.
+
+    Its `start.attempt` is 0 if it is not known: the label counts a task's containers, not its runs.
+    """
 
     start: Started
     signalled: float = math.inf
@@ -103,21 +106,47 @@ class Timeline:
         self._by_type = defaultdict(list)
         for record in records:
             self._by_type[type(record)].append(record)
-        self.containers = {
-            start.container: Container(replace(start, service=resolve_service(start.service)))
-            for start in self.all(Started)
-        }
+        self._runs = defaultdict(list)
+        rerun_tasks = set()
+        for start in sorted(set(self.all(Started)), key=lambda start: start.at):
+            if self._runs[start.container]:
+                rerun_tasks.add(start.task)
+            attempt = 0 if start.task in rerun_tasks else start.attempt
+            named = replace(start, service=resolve_service(start.service), attempt=attempt)
+            self._runs[start.container].append(Container(named))
         for change in sorted(self.all(Health), key=lambda change: change.at):
-            if container := self.containers.get(change.container):
-                container.health.append(change)
+            if run := self._find_run(change.container, change.at):
+                run.health.append(change)
         for signal in self.all(Signalled):
-            if container := self.containers.get(signal.container):
-                container.signalled = min(container.signalled, signal.at)
-        for gone in self.all(Exited):
-            # A start that a power cut interrupted is repeated with the same container.
-            if (container := self.containers.get(gone.container)) and gone.at >= container.start.at:
-                container.exited = min(container.exited, gone.at)
-                container.last_seen = max(container.last_seen, gone.last_seen)
+            if run := self._find_run(signal.container, signal.at):
+                run.signalled = min(run.signalled, signal.at)
+        for gone in sorted(self.all(Exited), key=lambda gone: gone.at):
+            # The poll may notice an exit only after the next start.
+            run = self._find_run(gone.container, gone.last_seen or gone.at)
+            if run is None or gone.last_seen > run.exited:  # it ended before the poll saw it run
+                run = self._find_run(gone.container, gone.at)
+            if run is not None and gone.last_seen <= run.exited:
+                run.exited = min(run.exited, gone.at)
+                run.last_seen = max(run.last_seen, gone.last_seen)
+        # A start that a power cut has interrupted is repeated without any exit.
+        self.containers = [
+            run
+            for runs in self._runs.values()
+            for run in runs
+            if run is runs[-1] or run.exited < math.inf
+        ]
+
+    def _find_run(self, container: str, at: float) -> Container | None:
+        runs = reversed(self._runs.get(container, ()))
+        return next((run for run in runs if run.start.at <= at), None)
+
+    def is_victim(self, run: Container) -> bool:
+        """Return whether the operator has killed this run."""
+        return any(
+            run.start.container in operation.victims
+            and run.is_alive_within(operation.start, operation.end)
+            for operation in self.all(Operation)
+        )
 
     def all(self, kind: type[T]) -> list[T]:
         """Return the records of one type."""
@@ -125,7 +154,7 @@ class Timeline:
 
     def containers_of(self, service: str) -> list[Container]:
         """Return every container that a service ever had."""
-        return [each for each in self.containers.values() if each.start.service == service]
+        return [each for each in self.containers if each.start.service == service]
 
     def serving(self, service: str, at: float) -> list[Container]:
         """Return the containers of a service that serve at a time."""

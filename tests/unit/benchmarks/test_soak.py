@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import math
 from pathlib import Path
 
 import pytest
 
 from benchmarks.soak import history
+from benchmarks.soak.check_guarantees import check_singleton
 from benchmarks.soak.check_risk_predictions import judge_predictions
 from benchmarks.soak.checker import check, summarize
 from benchmarks.soak.history import (
@@ -784,6 +786,18 @@ def test_the_ci_seed_injects_no_cpu_starvation_or_full_disk() -> None:
     seed, duration_s = int(options["--seed"]), 60 * float(options["--minutes"])
     assert list_reachable(seed, set(Kind), duration_s).isdisjoint({Kind.STARVE_CPU, Kind.FILL_DISK})
     assert Kind.FILL_DISK in list_reachable(seed + 1, set(Kind), duration_s)
+
+
+@pytest.mark.parametrize("has_rival", [False, True])
+def test_each_run_of_a_container_is_judged_by_itself(has_rival):
+    """The poll notices the first exit only after the second start."""
+    first = Started(10, "a", "host1", "db", 1, "task")
+    records = [first, Exited(20, "a"), dataclasses.replace(first, at=20.1), Exited(20.2, "a", 19.9)]
+    if has_rival:
+        records += [Started(15, "b", "host2", "db", 1, "other"), Exited(16, "b", 15.9)]
+    timeline = Timeline(records)
+    assert [run.exited for run in timeline.containers[:2]] == [20, math.inf]
+    assert [found.rule for found in check_singleton(timeline, None)] == ["two-writers"] * has_rival
 
 
 def test_an_exit_recorded_before_a_later_container_start_is_no_violation():
