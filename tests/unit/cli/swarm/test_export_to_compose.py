@@ -17,7 +17,7 @@ from dray.compose.canonical.yaml_output import dump_config_yaml
 from dray.docker_api.core.names import index_resource_names
 from dray.docker_api.core.service_requests import parse_service_request
 from dray.docker_api.core.values import Json, derive_object_id
-from dray.model import ProjectSpec
+from dray.model import ProjectSpec, RestartAction
 from tests.unit.cli.swarm.builders import (
     a_file,
     a_listed_service,
@@ -90,7 +90,9 @@ def test_a_service_with_all_options_survives_export_to_compose() -> None:
     project = loaded(files)
     known = index_resource_names([PROJECT, ProjectSpec("x", networks=(PROJECT.networks[1],))])
     known["networks"] |= {derive_object_id("network", "edge"): "edge"}
-    assert project.services == (parse_service_request("web", spec, NAMES, known).service,)
+    service = parse_service_request("web", spec, NAMES, known).service
+    replacing = replace(service.dray, on_restart=RestartAction.REPLACE)
+    assert project.services == (replace(service, dray=replacing),)
     assert [(each.key, each.content) for each in project.configs] == [("cfg", b"a: $b\n")]
     assert [(each.name, each.external) for each in project.secrets] == [("shop_pw", True)]
     external = {each.name: each.external for each in project.networks}

@@ -106,7 +106,7 @@ async def test_task_usage_is_recorded_per_slot(
     )
 
     async def found(*_: object) -> CgroupFiles:
-        return cast("CgroupFiles", SimpleNamespace(pid=0))
+        return cast("CgroupFiles", SimpleNamespace(pid=1))
 
     monkeypatch.setattr("dray.node.resources.monitor.read_task_counters", lambda *_: next(readings))
     monkeypatch.setattr(HostMonitor, "_find_container_cgroup", found)
