@@ -1,4 +1,4 @@
-"""Replace all containers of services in a rolling update, as `deploy.update_config` specifies."""
+"""Replace all containers of services in a rolling update, or restart them with --in-place."""
 
 from __future__ import annotations
 

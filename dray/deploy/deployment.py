@@ -46,7 +46,7 @@ from dray.deploy.recreation import (
     omit_files_of_others,
 )
 from dray.deploy.removed import retry_after_removal
-from dray.deploy.rollout.exits import has_ended
+from dray.deploy.rollout.exits import has_ended, list_ended_services
 from dray.deploy.source import build_source, describe_source_change
 from dray.deploy.volume_checks import (
     check_existing_compose_volumes,
@@ -67,7 +67,7 @@ from dray.files import DiskFiles
 from dray.images import registry_of
 from dray.model import JOB_KINDS, ProjectSource, ProjectSpec, ServiceModeKind, ServiceSpec
 from dray.names import pre_start_name
-from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange
+from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange, SlotState
 
 if TYPE_CHECKING:
     from dray.deploy.directories.checkout import CheckoutDirectories
@@ -368,6 +368,11 @@ class Deployment:
         kept = {change.service for change in changes if change.kind in kinds} & set(declared)
         with contextlib.suppress(DrayError):  # the write succeeded; the note is optional
             tasks = (await client.list_tasks(project)).tasks if kept else ()
+            # The deployment has restarted those that had failed, or is about to.
+            kept -= {c.service for c in changes if c.kind is ChangeKind.UPDATED and not c.changes}
+            kept -= list_ended_services(tasks) & {
+                task.slot.service for task in tasks if task.state is SlotState.FAILED
+            }
             names = kept & {task.slot.service for task in tasks if has_ended(task)}
             if all(change.kind in (ChangeKind.UNCHANGED, ChangeKind.KEPT) for change in changes):
                 services = self.loaded.project.services

@@ -225,7 +225,7 @@ def has_implied_restart(service: ServiceSpec, config: Mapping[str, Any]) -> bool
 def describe_not_rerun(project: str, names: Collection[str]) -> str:
     """Return the note about services with exited containers, which Compose would start again."""
     shown = join_truncated(sorted(names), _NAMES_SHOWN_MAX)
-    command = f"dray restart {project}/{min(names)}"
+    command = f"dray restart --in-place {project}/{min(names)}"
     return f"note: exited earlier and not run again: {shown}; `{command}` does that"
 
 

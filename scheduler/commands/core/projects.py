@@ -152,16 +152,25 @@ def apply_project(
         else _dependents_to_restart(prepared.values(), replaced)
     )
     # An apply retries what has failed. A revert does not: tasks that were rolled back serve.
-    if wanted.reverted_from is None:
-        forced |= {
-            name
-            for name in prepared.keys() & before.keys()
-            if _needs_retry(snapshot, before[name], call, is_replaced=name in replaced)
-        }
+    retried = {
+        name
+        for name in prepared.keys() & before.keys()
+        if wanted.reverted_from is None
+        and _needs_retry(snapshot, before[name], call, is_replaced=name in replaced)
+    }
+    in_place = {
+        name for name in retried - forced - replaced if _can_retry_in_place(snapshot, before[name])
+    }
+    forced |= retried - in_place
     edits = {
         name: _service_edit(before.get(name), service, effects.get(name), is_forced=name in forced)
         for name, service in prepared.items()
     }
+    for name in in_place:
+        edit = ServiceEdit(ChangeKind.UPDATED, prepared[name], is_restart=True)
+        edits[name] = dataclasses.replace(
+            edits[name] if name in effects else edit, is_in_place=True
+        )
     for name in absent:
         edits[name] = ServiceEdit(ChangeKind.REMOVED if name in removed else ChangeKind.KEPT)
     kept = [before[name].spec for name in sorted(absent - removed)]
@@ -407,6 +416,20 @@ def _needs_retry(
     if is_replaced and record.spec.mode.kind not in JOB_KINDS:
         return False
     return has_failed_rollout_or_job(snapshot, key)
+
+
+def _can_retry_in_place(snapshot: Snapshot, record: ServiceRecord) -> bool:
+    """Return whether a failed service starts its containers again; a failed update does not."""
+    key = ServiceKey(record.project, record.spec.name)
+    return (
+        record.spec.keeps_containers
+        and _restarts_in_place(snapshot)
+        and not has_failed_rollout_or_job(snapshot, key)
+    )
+
+
+def _restarts_in_place(snapshot: Snapshot) -> bool:
+    return snapshot.leader is None or snapshot.leader.record.restarts_in_place
 
 
 def has_failed_rollout_or_job(snapshot: Snapshot, key: ServiceKey) -> bool:
@@ -679,7 +702,7 @@ def restart_services(
     Raises:
         DrayError: A service does not exist, or is the run of a job.
     """
-    if in_place and snapshot.leader is not None and not snapshot.leader.record.restarts_in_place:
+    if in_place and not _restarts_in_place(snapshot):
         raise Unimplemented("the leader cannot restart in place", hint="upgrade it first")
     record = _writable_project(snapshot, project, call)
     specs = {

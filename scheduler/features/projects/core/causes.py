@@ -177,7 +177,8 @@ def _blame_attempt(
         return Cause("keeps crashing", text, actions, count)
     if failure is task.observed and not failure.next_attempt_unix_s:
         if not _suggest_new_container(key, failure):
-            actions += (suggest_for_service("restart", key, "start it again unchanged"),)
+            command = f"dray restart --in-place {key.project}/{key.service}"
+            actions += (suggest(command, "start it again unchanged"),)
         return Cause("has failed and is not restarted", text, actions, count)
     effect = "has failed and runs again" if is_ready(task) else "has failed and is restarted"
     return Cause(effect, text, actions, count)

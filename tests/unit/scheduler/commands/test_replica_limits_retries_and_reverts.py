@@ -10,13 +10,20 @@ from dray.errors import InvalidRequest
 from dray.model import (
     NetworkSpec,
     ProjectSpec,
+    RestartAction,
+    ServiceExtensions,
     ServiceMode,
     ServiceModeKind,
     ServiceRevision,
 )
 from dray.names import RequestId
 from dray.scheduler.commands.core.draft import WriteContext
-from dray.scheduler.commands.core.projects import has_failed_rollout_or_job, revert_service
+from dray.scheduler.commands.core.projects import (
+    ApplyRequest,
+    apply_project,
+    has_failed_rollout_or_job,
+    revert_service,
+)
 from dray.scheduler.commands.core.rules.checks import check_project, check_replica_capacity
 from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, RolloutVerdict
 from dray.views import RolloutState
@@ -101,3 +108,18 @@ def test_a_revert_skips_stop_and_start_revisions() -> None:
     draft = revert_service(snapshot, "shop", "web", None, WriteContext(RequestId(an_id(9)), 1.0))
     newest = draft.snapshot_after.services[a_key()]
     assert (newest.reverted_from, newest.spec.mode.replicas) == (1, 2)
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("action", [None, RestartAction.REPLACE])
+def test_an_apply_starts_the_container_of_a_failed_service_again(action, replicas):
+    """So does `docker compose up`; a new container would lack the files outside its mounts."""
+    spec = a_service(dray=ServiceExtensions(on_restart=action))
+    snapshot = replace(
+        a_snapshot([a_record(spec)]), projects={"shop": ProjectRecord(ProjectSpec("shop"))}
+    )
+    call = WriteContext(RequestId(an_id(9)), 1.0, has_service_failed=lambda _: True)
+    wanted = ApplyRequest(ProjectSpec("shop", services=(spec.scaled(replicas),)))
+    newest = apply_project(snapshot, wanted, call).snapshot_after.services[a_key()]
+    is_kept = action is None
+    assert (newest.spec.task == spec.task, newest.awaits_restart(1)) == (is_kept, is_kept)
