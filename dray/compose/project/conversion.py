@@ -40,7 +40,7 @@ from dray.compose.schema.value_types import SupportStatus
 from dray.compose.schema.xdray_keys import X_DRAY_KEY
 from dray.compose.types import Build, KeyPath, Position, Problem
 from dray.errors import DrayError
-from dray.model import MountKind, ProjectSpec, ServiceSpec, UpdateOrder
+from dray.model import MountKind, ProjectSpec, RestartAction, ServiceSpec, UpdateOrder
 from dray.names import check_project_name, dns_label
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
@@ -279,6 +279,7 @@ def _convert_project(
         convert_service(cursor, raw_name, is_stack=is_stack, awaited_by=awaited.get(key, ""))
         for key, cursor in services
     ]
+    in_file = _replace_with_namespace_owners(in_file)
     with_hooks = [
         with_pre_start_jobs(cursor, spec)
         for (_, cursor), spec in zip(services, in_file, strict=True)
@@ -393,3 +394,24 @@ class ConversionResult:
     deploy_errors: tuple[Problem, ...] = ()
     ignored_keys: tuple[Problem, ...] = ()
     load_errors: tuple[Problem, ...] = ()
+
+
+def _replace_with_namespace_owners(services: list[ServiceSpec]) -> list[ServiceSpec]:
+    """Give `on_restart: replace` to the services that share a namespace of one that has it.
+
+    A container cannot join the namespace of another one than it was created with.
+    """
+    followers: dict[str, list[str]] = {}
+    for service in services:
+        for owner in service.task.lenders:
+            followers.setdefault(owner, []).append(service.name)
+    queue = [spec.name for spec in services if spec.dray.on_restart is RestartAction.REPLACE]
+    for name in queue:
+        queue += followers.pop(name, ())
+    names = set(queue)
+    return [
+        replace(spec, dray=replace(spec.dray, on_restart=RestartAction.REPLACE))
+        if spec.name in names
+        else spec
+        for spec in services
+    ]

@@ -299,3 +299,14 @@ def test_a_task_that_its_volume_holds_on_a_drained_node_keeps_its_container():
     cluster.set_availability(node, Availability.ACTIVE)
     cluster.settle()
     assert cluster.locate() == before
+
+
+def test_a_service_is_replaced_like_the_owner_of_its_namespace():
+    """Warnings about its files would otherwise promise that a restart keeps them."""
+    text = """services:
+      a: {image: a, x-dray: {on_restart: replace}}
+      b: {image: b, network_mode: "service:a"}
+      c: {image: c, ipc: "service:b"}
+      d: {image: d, depends_on: [a]}
+    """
+    assert [spec.name for spec in load_project(text).services if spec.keeps_containers] == ["d"]
