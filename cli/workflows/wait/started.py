@@ -45,6 +45,8 @@ async def wait_for_containers(
     if any(_awaits_update(service, task) for task in chosen):
         context.warn(f"warning: {name} is not updated yet; a container from before is used")
     slots = [task.slot.slot for task in tasks if is_all and task.state not in _RUNNING_STATES]
+    if is_all and not tasks and not target.slot:
+        slots = list(range(1, service.record.stopped_replicas + 1))
     return [TaskTarget(task.task_id, target.project) for task in chosen] + [
         TaskTarget(None, target.project, target.service, slot)
         for slot in (slots if chosen or slots else [target.slot])

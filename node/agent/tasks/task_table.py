@@ -277,7 +277,9 @@ class TaskTable:
         if with_exited:
             wanted |= {AttemptState.COMPLETED, AttemptState.FAILED}
         states = [
-            state for state in self.states.values() if state.state in wanted and state.container_id
+            state
+            for state in self.states.values()
+            if state.container_id and (state.state in wanted or (with_exited and state.is_kept))
         ]
         if target.task_id:
             matches = [state for state in states if state.task_id == target.task_id]

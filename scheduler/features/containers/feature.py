@@ -193,7 +193,10 @@ class ContainerHandlers(RelayHandlers):
             assigned = self._resolve_running_task(options.target, with_exited=True)
             self._check_may_enter(opened, assigned)
             state = self._states.current()
-            if (report := state.task_view(assigned).observed) and report.next_attempt_unix_s:
+            record = state.snapshot.services.get(assigned.task.slot.service_key)
+            is_kept = record is not None and record.spec.keeps_containers
+            report = None if is_kept else state.task_view(assigned).observed
+            if report and report.next_attempt_unix_s:
                 _check_running(state, assigned, "the container")  # its restart would lose the copy
         self._check_access(opened, options)
         if volume is not None:
@@ -278,6 +281,8 @@ class ContainerHandlers(RelayHandlers):
         state = self._states.current()
         if target.task_id is not None:
             assigned = state.task_index.find_task(target.task_id)
+            if assigned is None and with_exited and (kept := _find_kept_task(state, target)):
+                return kept
             if assigned is None or target.project not in ("", assigned.task.slot.project):
                 raise NotFound(f"there is no task {target.task_id}", hint="see `dray ps`")
             if not (may_be_starting or (with_exited and _has_exited(state, assigned))):
@@ -308,7 +313,22 @@ def _running_task_of_slot(
             return held
     if tasks:
         _check_running(state, tasks[0], wanted)
+    if with_exited and (kept := _find_kept_task(state, target)):
+        return kept
     raise NotFound(f"{wanted} has no task", hint="see `dray ps`")
+
+
+def _find_kept_task(state: ClusterState, target: TaskTarget) -> AssignedTask | None:
+    """Return the stopped task that a target names, if its node keeps its container."""
+    for slot, kept in sorted(state.snapshot.kept_tasks.items()):
+        if target.task_id is not None:
+            is_named = kept.task_id == target.task_id and target.project in ("", slot.project)
+        else:
+            is_service = (slot.project, slot.service) == (target.project, target.service)
+            is_named = is_service and target.slot in (0, slot.slot)
+        if is_named:
+            return AssignedTask(kept.node_id, kept.to_assignment())
+    return None
 
 
 def _has_exited(state: ClusterState, assigned: AssignedTask) -> bool:
@@ -383,7 +403,9 @@ def _check_tenant_access(
         refuse_unmet_needs(tenant, [Need("exec --privileged", "privileged")], "use")
     assert request.target.task_id is not None
     record = None
-    if assigned := tasks.find_task(request.target.task_id):
+    if assigned := tasks.find_task(request.target.task_id) or _find_kept_task(
+        state, request.target
+    ):
         task = assigned.task
         record = snapshot.service_revision(task.slot.service_key, task.service_revision)
     if record is None:

@@ -13,6 +13,7 @@ from typing import ClassVar
 from dray.model import (
     ContentRef,
     EnvVar,
+    Epoch,
     Event,
     GossipKey,
     JobRun,
@@ -22,6 +23,7 @@ from dray.model import (
     ServiceKey,
     ServiceRevision,
     SlotKey,
+    TaskAssignment,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
@@ -418,6 +420,10 @@ class KeptTask:
     service_revision: ServiceRevision
     gpu_ids: tuple[str, ...] = ()
     is_restarting: bool = False
+
+    def to_assignment(self) -> TaskAssignment:
+        """Return it as its node had it, but without an epoch."""
+        return TaskAssignment(self.task_id, self.slot, self.service_revision, Epoch(0, 0))
 
 
 @dataclass(frozen=True, slots=True)

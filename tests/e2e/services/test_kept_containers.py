@@ -40,7 +40,7 @@ def wait_for_runs(cluster, count):
 
 
 @pytest.mark.timeout(300)
-def test_a_container_keeps_its_files_until_it_is_replaced(cluster):
+def test_a_container_keeps_its_files_until_it_is_replaced(cluster, tmp_path):
     """A crash, a stop and a restart in place keep it; a prune and `dray restart` do not."""
     cluster.up(COMPOSE)
     wait_for_runs(cluster, 1)
@@ -51,10 +51,16 @@ def test_a_container_keeps_its_files_until_it_is_replaced(cluster):
 
     cluster.dray("stop", "-p", "kept")
     cluster.dray("system", "prune", "--yes")
+    cluster.dray("cp", "kept/web:/runs", str(tmp_path))
+    cluster.dray("cp", str(tmp_path / "runs"), "kept/web:/copy")
     cluster.dray("start", "-p", "kept")
     wait_for_runs(cluster, 3)
     cluster.dray("restart", "--in-place", "kept/web")
     wait_for_runs(cluster, 4)
+    assert read(cluster, "web", "cat", "/copy") == ["run", "run"]
+    sidecar.kill()  # it has no restart policy
+    cluster.wait(lambda: cluster.tasks("kept", "sidecar")[0]["state"] == "failed", "it has failed")
+    assert "not run again" not in cluster.up(COMPOSE)
     assert (find_running(cluster, "web"), find_running(cluster, "sidecar")) == (web, sidecar)
 
     cluster.dray("restart", "kept/web")

@@ -13,7 +13,7 @@ from typing import Final
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.cluster.notices import DELETED_DATABASE_WARNING, UNKNOWN_DATABASE_WARNING
 from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR
-from dray.model import JOB_KINDS, AttemptState, Epoch, ServiceKey, TaskAssignment, VolumeLoss
+from dray.model import JOB_KINDS, AttemptState, ServiceKey, TaskAssignment, VolumeLoss
 from dray.names import NodeId
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile.actions import Action, ActionReason, MoveTask, StopTask
@@ -42,7 +42,7 @@ def list_reported_layers(
     assignment = snapshot.assignments.get(node_id)
     tasks = {task.task_id: task for task in (assignment.tasks if assignment else ())}
     tasks |= {
-        kept.task_id: TaskAssignment(kept.task_id, kept.slot, kept.service_revision, Epoch(0, 0))
+        kept.task_id: kept.to_assignment()
         for kept in snapshot.kept_tasks.values()
         if kept.node_id == node_id
     }
