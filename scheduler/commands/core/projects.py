@@ -145,32 +145,7 @@ def apply_project(
     )
     prepared = _prepare_services(snapshot, spec, before, removed)
     effects = _diff_services(record, before, spec, prepared, wanted.contents)
-    replaced = {name for name, (kind, _) in effects.items() if kind is ChangeKind.REPLACED}
-    forced = (
-        set(prepared)
-        if wanted.force_replace
-        else _dependents_to_restart(prepared.values(), replaced)
-    )
-    # An apply retries what has failed. A revert does not: tasks that were rolled back serve.
-    retried = {
-        name
-        for name in prepared.keys() & before.keys()
-        if wanted.reverted_from is None
-        and _needs_retry(snapshot, before[name], call, is_replaced=name in replaced)
-    }
-    in_place = {
-        name for name in retried - forced - replaced if _can_retry_in_place(snapshot, before[name])
-    }
-    forced |= retried - in_place
-    edits = {
-        name: _service_edit(before.get(name), service, effects.get(name), is_forced=name in forced)
-        for name, service in prepared.items()
-    }
-    for name in in_place:
-        edit = ServiceEdit(ChangeKind.UPDATED, prepared[name], is_restart=True)
-        edits[name] = dataclasses.replace(
-            edits[name] if name in effects else edit, is_in_place=True
-        )
+    edits = _edit_applied_services(snapshot, wanted, call, prepared, effects)
     for name in absent:
         edits[name] = ServiceEdit(ChangeKind.REMOVED if name in removed else ChangeKind.KEPT)
     kept = [before[name].spec for name in sorted(absent - removed)]
@@ -403,6 +378,44 @@ def _dependents_to_restart(services: Iterable[ServiceSpec], replaced: Iterable[s
         to_restart |= fresh
         queue += fresh
     return to_restart
+
+
+def _edit_applied_services(
+    snapshot: Snapshot,
+    wanted: ApplyRequest,
+    call: WriteContext,
+    prepared: Mapping[str, ServiceSpec],
+    effects: Mapping[str, tuple[ChangeKind, tuple[SpecChange, ...]]],
+) -> dict[str, ServiceEdit]:
+    """Return what an apply does to each of its services."""
+    before = services_of(snapshot, wanted.spec.name)
+    replaced = {name for name, (kind, _) in effects.items() if kind is ChangeKind.REPLACED}
+    forced = (
+        set(prepared)
+        if wanted.force_replace
+        else _dependents_to_restart(prepared.values(), replaced)
+    )
+    # An apply retries what has failed. A revert does not: tasks that were rolled back serve.
+    retried = {
+        name
+        for name in prepared.keys() & before.keys()
+        if wanted.reverted_from is None
+        and _needs_retry(snapshot, before[name], call, is_replaced=name in replaced)
+    }
+    in_place = {
+        name for name in retried - forced - replaced if _can_retry_in_place(snapshot, before[name])
+    }
+    forced |= retried - in_place
+    edits = {
+        name: _service_edit(before.get(name), service, effects.get(name), is_forced=name in forced)
+        for name, service in prepared.items()
+    }
+    for name in in_place:
+        edit = ServiceEdit(ChangeKind.UPDATED, prepared[name], is_restart=True)
+        edits[name] = dataclasses.replace(
+            edits[name] if name in effects else edit, is_in_place=True
+        )
+    return edits
 
 
 def _needs_retry(
