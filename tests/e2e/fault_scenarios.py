@@ -74,10 +74,15 @@ def all_that_decides_is_away(scene: Scene, away_s: float) -> None:
     scene.check("the command says that no scheduler answers", holds=status == 1, note=err.strip())
     time.sleep(away_s / 2)
     killed = next(iter(scene.containers([host])))
-    host.docker.containers.get(killed).kill()
+    before = host.docker.containers.get(killed)
+    before.kill()
     scene.wait(
         "a container that crashes is started again by its node",
-        lambda: len(scene.containers()) == len(running) and killed not in scene.containers(),
+        lambda: (
+            killed in scene.containers()
+            and host.docker.containers.get(killed).attrs["State"]["StartedAt"]
+            != before.attrs["State"]["StartedAt"]
+        ),
     )
     time.sleep(away_s / 2)
     kept = set(running) - {killed}

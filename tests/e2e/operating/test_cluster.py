@@ -129,11 +129,14 @@ def test_containers_and_dns_survive_a_control_plane_outage(
 
         answers = {_asked(client) for _ in range(30)}
         assert len(answers) > 1, answers
-        _a_replica(first).kill()
-        cluster.wait(
-            lambda: len((_container_ids(first) | _container_ids(second)) - running) == 1,
-            "the node has started the killed one again",
-        )
+        killed = _a_replica(first)
+        killed.kill()
+
+        def has_restarted():
+            state = first.docker.api.inspect_container(killed.id)["State"]
+            return state["Running"] and state["StartedAt"] != killed.attrs["State"]["StartedAt"]
+
+        cluster.wait(has_restarted, "the node has started the killed one again")
         wait_for(  # it has to be healthy first
             lambda: {_asked(client) for _ in range(30)} == answers,
             "clients reach it again",
@@ -141,7 +144,7 @@ def test_containers_and_dns_survive_a_control_plane_outage(
         )
 
         after = _container_ids(first) | _container_ids(second)
-        assert len(after) == len(running)
+        assert after == running
         etcd.restart(0)
         cluster.start_scheduler(first)
         cluster.wait_ready(2)

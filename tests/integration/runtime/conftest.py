@@ -37,7 +37,7 @@ def network(rig: DockerRig) -> Iterator[str]:
     """Lend a bridge network with a subnet of its own."""
     pool = docker.types.IPAMPool(subnet="10.201.7.0/24", gateway="10.201.7.1")
     ipam = docker.types.IPAMConfig(pool_configs=[pool])
-    made = rig.host.docker.networks.create(NETWORK, driver="bridge", ipam=ipam)
+    rig.host.docker.networks.create(NETWORK, driver="bridge", ipam=ipam)
     yield NETWORK
     rig.clean()
-    made.remove()
+    rig.host.docker.api.remove_network(NETWORK)

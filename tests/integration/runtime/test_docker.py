@@ -62,6 +62,26 @@ SILENCE_MAX_S = 1.0
 CHILD = FakeProgram()  # these programs run on the real engine only
 
 
+async def test_a_container_starts_again_after_its_network_was_created_again(rig, network):
+    """`docker network prune` removes a network that only stopped containers use."""
+
+    def recreate_network():
+        api = rig.host.docker.api
+        ipam = api.inspect_network(network)["IPAM"]
+        api.remove_network(network)
+        api.create_network(network, driver="bridge", ipam=ipam)
+
+    async with rig.runtime() as runtime:
+        attached = ContainerNetwork(network, ipv4_address="10.201.7.9")
+        container_id = await running(runtime, rig.request(network=attached))
+        await runtime.stop(container_id, signal="SIGKILL", grace_s=1)
+        stopped = await runtime.wait(container_id)
+        await asyncio.to_thread(recreate_network)
+        result = await runtime.start(container_id, last_started_unix_s=stopped.started_unix_s)
+        assert not isinstance(result, Refused)
+        assert (await runtime.inspect(container_id)).ipv4_address == "10.201.7.9"
+
+
 async def test_a_taken_address_is_refused_until_it_is_free(rig: DockerRig, network: str) -> None:
     """Two containers with one address: the second starts when the first is gone."""
     async with rig.runtime() as runtime:
