@@ -258,13 +258,13 @@ async def test_a_failed_first_revision_is_marked_failed_when_applying_through_a_
         assert (await client.list_revisions("shop", "web")).revisions[1].outcome is FAILED
 
 
-async def test_an_unchanged_apply_through_a_follower_replaces_a_failed_task() -> None:
+async def test_an_unchanged_apply_through_a_follower_restarts_a_failed_task() -> None:
     """An unchanged apply replaces a task that has failed for good, whichever scheduler gets it."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
         await with_nodes(made, 1)
         await deploy(made, client, release("1"), works=False)
         (change,) = (await client.apply_project(release("1"))).services
-        assert change.kind is ChangeKind.REPLACED
+        assert change.kind is ChangeKind.UPDATED
 
 
 @pytest.mark.parametrize(

@@ -406,7 +406,7 @@ async def test_an_exited_task_without_restarts_is_completed_or_failed(
         made.report(AttemptReport(task_id(1), 1, state, next_attempt_unix_s=next_attempt_unix_s))
         assert await told() == expected
         again = (await client.apply_project(project_of(spec))).services[0].kind
-        assert again is (ChangeKind.REPLACED if expected[1] else ChangeKind.UNCHANGED)
+        assert again is (ChangeKind.UPDATED if expected[1] else ChangeKind.UNCHANGED)
         await client.restart_services("shop")
         assert (await told())[:2] == (False, 0), "its task is of the old content"
 
