@@ -167,9 +167,9 @@ class MortalRuntime(FakeRuntime):
         """Make a container."""
         return await self._step("create", super().create(request))
 
-    async def start(self, container_id: str) -> StartResult | Refused:
+    async def start(self, container_id: str, **options) -> StartResult | Refused:
         """Start a container."""
-        return await self._step("start", super().start(container_id))
+        return await self._step("start", super().start(container_id, **options))
 
     @contextlib.asynccontextmanager
     async def exec(self, container_id: str, request: ExecRequest) -> AsyncIterator[ExecSession]:
@@ -263,7 +263,7 @@ class Forgets(MortalDisk):
 class MortalMachine(Machine):
     """A machine whose first daemon dies at a step; the next one lives."""
 
-    def __init__(self, folder: Path, broken: Broken | None = None) -> None:
+    def __init__(self, folder: Path, broken: Broken | None = None, *, keeps=False) -> None:
         """Make a machine whose daemons are broken so."""
         super().__init__(folder)
         self.death: Death | None = None
@@ -273,6 +273,7 @@ class MortalMachine(Machine):
             mounts=(Mount(MountKind.VOLUME, "data", "/data"),),
             post_start=(Hook(("true",)),),
             on_unhealthy=UnhealthyAction.RESTART,
+            keeps_container=keeps,
         )
         volume = VolumeSpec("data", "shop_data")
         self.parts = ProjectParts("shop", volumes=(volume,), creatable_volumes=("shop_data",))
@@ -371,14 +372,16 @@ async def _lived(machine: MortalMachine, at: int, *, is_after: bool) -> Death:
 
 
 def deaths(
-    folder: Path, *, is_after: bool, broken: Broken | None = None
+    folder: Path, *, is_after: bool, broken: Broken | None = None, keeps=False
 ) -> Iterator[tuple[int, Death]]:
     """Play the story once for each of its steps; yield its number and how the daemon died."""
-    steps = lived(MortalMachine(folder / "0"), 0, is_after=is_after).steps
+    steps = lived(MortalMachine(folder / "0", keeps=keeps), 0, is_after=is_after).steps
     assert steps >= STEPS_MIN
     for at in itertools.count(1):
         try:
-            death = lived(MortalMachine(folder / f"{at}", broken), at, is_after=is_after)
+            death = lived(
+                MortalMachine(folder / f"{at}", broken, keeps=keeps), at, is_after=is_after
+            )
         except AssertionError as error:
             error.add_note(f"killed at step {at} of {steps}")
             raise
@@ -391,12 +394,13 @@ def deaths(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_after", [False, True], ids=["before", "after"])
-def test_a_daemon_killed_at_any_step_recovers(is_after: bool) -> None:
+@pytest.mark.parametrize("keeps", [False, True], ids=["replaced", "kept"])
+def test_a_daemon_killed_at_any_step_recovers(is_after: bool, keeps: bool) -> None:
     """Whatever was done last, the next daemon ends where the last assignment says."""
     found: list[Death] = []
     for _ in range(ROUNDS_MAX):
         with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
-            found += [death for _, death in deaths(Path(folder), is_after=is_after)]
+            found += [death for _, death in deaths(Path(folder), is_after=is_after, keeps=keeps)]
         missed_steps = STEPS ^ {death.step for death in found}
         missed_states = STATES.difference(*(death.states for death in found))
         if not missed_steps and not missed_states:

@@ -259,7 +259,7 @@ async def test_a_failed_first_revision_is_marked_failed_when_applying_through_a_
 
 
 async def test_an_unchanged_apply_through_a_follower_restarts_a_failed_task() -> None:
-    """An unchanged apply replaces a task that has failed for good, whichever scheduler gets it."""
+    """An unchanged apply restarts a task that has failed for good, whichever scheduler gets it."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
         await with_nodes(made, 1)
         await deploy(made, client, release("1"), works=False)
