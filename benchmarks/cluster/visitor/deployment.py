@@ -111,14 +111,14 @@ class Site:
             self.fetch(get_address(host), "/page")
         wait_for(is_protected, "it can fail over", deadline_s=TIMEOUT_S, poll_s=1, ignore=(Failed,))
 
-    def compose(self, *arguments: str) -> None:
-        """Run a command of Docker Compose on the copy."""
+    def compose(self, *arguments: str) -> str:
+        """Run a command of Docker Compose on the copy, and return its output."""
         program = upstream.build("compose") / "docker-compose"
-        self.lab.switch_exec(
+        return self.lab.switch_exec(
             [program, "-H", self.lab.host(1).docker_url, "-p", "peer", "-f", FILE, *arguments],
             environment={"PORT": str(COMPOSE_PORT)},
             timeout_s=TIMEOUT_S,
-        )
+        ).stdout
 
     @contextlib.contextmanager
     def run_under_compose(self) -> Iterator[str]:
