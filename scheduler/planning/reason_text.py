@@ -190,9 +190,10 @@ def _describe_data_reason(reason: reasons.DataReason) -> str:
                 f"its database is in an anonymous volume at {path}, which cannot move; "
                 "to start empty on another node, set x-dray.volume_loss: accept"
             )
-        case reasons.AnonymousDatabaseLost(path, node):
+        case reasons.AnonymousDatabaseLost(path, node, is_in_container):
+            place = "its container" if is_in_container else "an anonymous volume"
             return (
-                f"waiting for {node} (down), which has its database in an anonymous volume at "
+                f"waiting for {node} (down), which has its database in {place} at "
                 f"{path}; to start empty on another node, set x-dray.volume_loss: accept, or run "
                 f"`dray node rm --force {node}`"
             )

@@ -408,10 +408,11 @@ class AnonymousDatabaseStays:
 
 @dataclass(frozen=True, slots=True)
 class AnonymousDatabaseLost:
-    """A task waits for the node that has its database, in an anonymous volume at this path."""
+    """A task waits for the node that has its database, in an anonymous volume or a container."""
 
     path: str
     node: str
+    is_in_container: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,7 +63,7 @@ class LayerWatcher:
             await self.poll()
 
     async def send_reports(self, send: Callable[[LayerReport], Awaitable[None]]) -> None:
-        """Send each new report on one stream; the leader assumes an empty one at first."""
+        """Send each new report on one stream, beginning after the first inspection."""
         version = 0
         while True:
             version = await self._changed.wait(version)
@@ -79,6 +79,8 @@ class LayerWatcher:
             if now_s >= due[container_id].scan_at_s:
                 await self._scan(container_id, due[container_id])
         self._publish()
+        if not self._changed.version:  # even an empty first report tells the leader something
+            self._changed.notify()
 
     async def inspect(self, task_id: TaskId) -> TaskLayer:
         """Read a task's layer now."""

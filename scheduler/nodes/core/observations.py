@@ -138,7 +138,7 @@ class _NodeState:
     second_servers: tuple[SecondServer, ...] = ()
     host_paths: tuple[HostPathReport, ...] = ()
     kept_volumes: KeptVolumeReport | None = None
-    layers: tuple[TaskLayer, ...] = ()
+    layers: tuple[TaskLayer, ...] | None = None
     routes: Mapping[ServiceKey, LoadedRoutes] | None = None
     ingress_error: str = ""
     service_ports: Mapping[ServiceKey, ServicePorts] | None = None
@@ -185,7 +185,8 @@ class _NodeState:
                 },
                 database_volumes=frozenset(n for n, v in self.volumes.items() if v.has_database),
                 kept_volumes=self.kept_volumes,
-                layers={layer.task_id: layer for layer in self.layers},
+                layers={layer.task_id: layer for layer in self.layers or ()},
+                has_reported_layers=self.layers is not None,
                 routes=self.routes,
                 ingress_error=self.ingress_error,
                 service_ports=self.service_ports,
@@ -285,7 +286,7 @@ class Observations:
         node.goodbye = node.encryption = None
         # It may have returned with an older release.
         node.kept_volumes = node.service_ports = node.cached_observation = None
-        node.busy_ports = node.layers = ()
+        node.busy_ports, node.layers = (), None
         node.entry = node.floating = None
         node.is_catching_up = bool(node.tasks)
         self._lease_requested_at_s.pop(hello.node.node_id, None)

@@ -110,7 +110,7 @@ class Snapshot:
         usage: The measured history of services.
         port_verdicts: What the tasks of services were seen to listen on.
         kept_tasks: The stopped tasks whose containers their nodes keep.
-        database_pins: The nodes of databases in anonymous volumes.
+        database_pins: The nodes of databases in containers, or in anonymous volumes.
         drains: The slots that each drained node had, and that were not failing; see `drain_key`.
         cron_verdicts: The progress of jobs' schedules.
         run_verdicts: The results of jobs' last runs, by job and number.

@@ -22,11 +22,17 @@ class AnonymousPath:
 
 @dataclass(frozen=True, slots=True)
 class DatabasePin:
-    """Where a slot has a database in an anonymous volume. Only earlier releases store it."""
+    """Where a slot has a database that no volume pin covers.
+
+    Attributes:
+        task_id: The task in whose container it is; empty: it is in an anonymous volume, which only
+            earlier releases record in this way.
+    """
 
     slot: SlotKey
     node_id: NodeId
     path: str
+    task_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,20 +55,21 @@ def find_data_loss(
     # A database counts even if its slot has started anew elsewhere.
     reported = nodes[node_id].anonymous_databases if node_id in nodes else ()
     databases = {(slot, path) for slot, path in reported if slot.service_key in snapshot.services}
-    stored = snapshot.database_pins.values()  # a new leader has no report of a node that is down
-    databases |= {
-        (pin.slot, pin.path)
-        for pin in stored
-        if pin.node_id == node_id and _is_unreported(nodes, node_id)
-    }
+    # A new leader has no report of a node that is down.
+    stored = [pin for pin in snapshot.database_pins.values() if pin.node_id == node_id]
+    if _is_unreported(nodes, node_id):
+        databases |= {(pin.slot, pin.path) for pin in stored if not pin.task_id}
     for item in sorted(databases.union(_list_anonymous_data(snapshot, nodes, node_id))):
         if (pin := find_pinned(snapshot, *item)) and _has_volume(nodes, node_id, pin):
             continue  # it was judged like a named volume
         commands = f"{'' if item in databases else drain}`dray volume rm`"
         advice = f"copy it to a named volume, or give it up with {commands}"
         lost.append(_Data(_name_anonymous_volume(*item), advice))
+    paths = {pin.slot: pin.path for pin in stored if pin.task_id}
     for task, database in list_layer_databases(snapshot, node_id, nodes.get(node_id)):
-        name = f"{task.slot.project}/{task.slot.service} (in its container, at {database.path})"
+        paths[task.slot] = database.path
+    for slot, path in paths.items():
+        name = f"{slot.project}/{slot.service} (in its container, at {path})"
         lost.append(_Data(name, "move it to a volume, as `dray status` describes"))
     if not lost:
         return None

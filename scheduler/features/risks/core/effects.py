@@ -165,8 +165,9 @@ def _explain_down(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str, 
         fix = "load the image on the other nodes, or deploy it from a registry"
         fix = "dray up --build" if is_sent(image) else fix
         return "image", f"the node that takes over cannot get the image {image}", fix
-    if path := base.find_lost_database(slot, loss.nodes):
-        cause = f"its database is in an anonymous volume at {path}, with no replica and no backup"
+    if database := base.find_lost_database(slot, loss.nodes):
+        place = "its container" if database.task_id else "an anonymous volume"
+        cause = f"its database is in {place} at {database.path}, with no replica and no backup"
         return "volume", cause, ANONYMOUS_DATABASE_FIX
     pins = [pin for pin in base.list_pins(slot) if stored[_get_key(pin)].node_id in loss.nodes]
     is_released = record.spec.dray.volume_loss is VolumeLoss.ACCEPT

@@ -66,6 +66,7 @@ from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import DatabasePin
 
 _PENDING_SLOTS_MAX: Final = 1_000  # of one service
 _PHASES_MAX: Final = 6  # different failover delays that are planned one after another
@@ -155,6 +156,7 @@ class Baseline:
             and not (has_data(record.spec.task.container) or (project and project.spec.gang))
             and not self.list_pins(SlotKey(key.project, key.service, 1))
             and not (list_owned_volumes(self.snapshot, key) or list_awaited_nodes(context, key))
+            and not list_database_pins(context, key)
             and all(
                 len(items) == 1 and context.matches_revision(items[0], record.revision)
                 for items in context.assigned_tasks.get(key, {}).values()
@@ -205,10 +207,10 @@ class Baseline:
         own = local_volume_pins(context, task_volume_keys(context, key, spec, slot.slot))
         return [*own, *external_volume_pins(context, key, spec)]
 
-    def find_lost_database(self, slot: SlotKey, lost: Set[NodeId]) -> str:
-        """Return the path of the anonymous database that a slot would wait for; empty: none."""
+    def find_lost_database(self, slot: SlotKey, lost: Set[NodeId]) -> DatabasePin | None:
+        """Return the database without a volume pin that a slot would wait for, or None."""
         pin = list_database_pins(self.context, slot.service_key).get(slot.slot)
-        return pin.path if pin and pin.node_id in lost else ""
+        return pin if pin and pin.node_id in lost else None
 
 
 @dataclass(slots=True)

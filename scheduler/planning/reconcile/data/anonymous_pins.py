@@ -5,7 +5,8 @@ database which no peer replicates. It stays pinned when it is emptied, and when 
 more replicas, stops or is removed.
 
 Earlier releases stored a `DatabasePin`, which lacks the volume's name. Such a record holds its task
-until the node has reported its volumes.
+until the node has reported its volumes. The same record holds a task with a database in its
+container.
 """
 
 from __future__ import annotations
@@ -39,6 +40,10 @@ from dray.scheduler.planning.reconcile.data.copies import (
     current_copy,
     is_copy_gone,
     pin_volume_to_node,
+)
+from dray.scheduler.planning.reconcile.data.layer_databases import (
+    holds_container,
+    list_container_pins,
 )
 from dray.scheduler.planning.reconcile.data.member_sets import has_replicating_peers
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
@@ -101,7 +106,12 @@ def find_pinned(snapshot: Snapshot, slot: SlotKey, path: str) -> VolumePin | Non
 
 def list_awaited_nodes(context: PlanningContext, key: ServiceKey) -> dict[int, NodeId]:
     """Return the nodes that have data of a service for which no pin is stored yet, by slot."""
-    nodes = {number: pin.node_id for number, pin in list_database_pins(context, key).items()}
+    nodes = {
+        number: pin.node_id
+        for number, pin in list_database_pins(context, key).items()
+        # While its node is up, moves ask about a container, and an update may go anywhere.
+        if not pin.task_id or context.is_down(pin.node_id)
+    }
     return nodes | {slot.slot: pin.node_id for slot, pin in _list_new_pins(context, key)}
 
 
@@ -118,9 +128,13 @@ def update_anonymous_pins(context: PlanningContext, key: ServiceKey) -> Iterator
             yield StoreVerdict(replace(pin, anonymous_key=""), reason)
         else:
             yield DeleteVerdict(pin, reason)
+    held = list_database_pins(context, key)
+    new = {p.slot: p for p in list_container_pins(context, key) if p.slot.slot not in held}
+    for found in new.values():
+        yield StoreVerdict(found, "its container holds a database")
     for slot in context.anonymous_data_slots.get(key, ()):
         stored = snapshot.database_pins.get(slot)
-        if stored is not None and not _is_in_force(context, stored):
+        if stored is not None and slot.slot not in held and slot not in new:
             yield DeleteVerdict(stored, "its database is pinned, gone or given up")
 
 
@@ -262,11 +276,11 @@ def _is_with_compose(snapshot: Snapshot, project: str) -> bool:
     return bool(takeover and takeover.is_running and takeover.phase is not TakeoverPhase.STARTING)
 
 
-# ---- records of earlier releases
+# ---- databases without a volume pin
 
 
 def list_database_pins(context: PlanningContext, key: ServiceKey) -> dict[int, DatabasePin]:
-    """Return the records of an earlier release that still hold a service's replicas, by slot."""
+    """Return the stored databases that a service's replicas would wait for, by slot."""
     pins = map(context.snapshot.database_pins.get, context.anonymous_data_slots.get(key, ()))
     return {pin.slot.slot: pin for pin in pins if pin and _is_in_force(context, pin)}
 
@@ -276,10 +290,13 @@ def list_database_waits(context: PlanningContext, key: ServiceKey) -> Iterator[r
     for number, pin in list_database_pins(context, key).items():
         is_wanted = number <= context.snapshot.services[key].spec.mode.replicas
         if is_wanted and context.is_down(pin.node_id):
-            yield reasons.AnonymousDatabaseLost(pin.path, context.node_name(pin.node_id))
+            node = context.node_name(pin.node_id)
+            yield reasons.AnonymousDatabaseLost(pin.path, node, is_in_container=bool(pin.task_id))
 
 
 def _is_in_force(context: PlanningContext, pin: DatabasePin) -> bool:
+    if pin.task_id:
+        return holds_container(context, pin)
     snapshot, node = context.snapshot, context.node_observation(pin.node_id)
     if node and node.has_reported_all_volumes and (pin.slot, pin.path) not in node.anonymous_data:
         return False

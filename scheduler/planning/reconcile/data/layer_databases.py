@@ -2,7 +2,8 @@
 
 A move would delete that database with the container. Nodes report such databases, but may be late,
 so the node inspects the container again before each move. Until it has responded, the task stays.
-Updates and the failover from a lost node are not held: waiting would not save the data.
+A node that is down cannot be asked, so a stored `DatabasePin` makes the task wait for it. Updates
+are not held: waiting would not save the data.
 """
 
 from __future__ import annotations
@@ -13,15 +14,24 @@ from typing import Final
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.cluster.notices import DELETED_DATABASE_WARNING, UNKNOWN_DATABASE_WARNING
 from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR
-from dray.model import JOB_KINDS, AttemptState, ServiceKey, TaskAssignment, VolumeLoss
-from dray.names import NodeId
+from dray.model import (
+    JOB_KINDS,
+    AttemptState,
+    ServiceKey,
+    ServiceModeKind,
+    TaskAssignment,
+    VolumeLoss,
+)
+from dray.names import NodeId, TaskId
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile.actions import Action, ActionReason, MoveTask, StopTask
+from dray.scheduler.planning.reconcile.data.member_sets import has_replicating_peers
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.node_checks import LayerNeed
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import DatabasePin
 
 _VOLUNTARY_MOVES: Final = frozenset(
     {ActionReason.NODE_DRAINED, ActionReason.NODE_ISOLATED, ActionReason.REBALANCED}
@@ -97,6 +107,51 @@ def find_reported_layer(
     node = context.node_observation(node_id)
     layer = node.layers.get(task.task_id) if node else None
     return layer if layer and _may_hold_data(context, task) else None
+
+
+def list_container_pins(context: PlanningContext, key: ServiceKey) -> Iterator[DatabasePin]:
+    """Yield a pin for each reported database that a service's containers would keep."""
+    if not context.has_layer_findings or not _waits_for_containers(context, key):
+        return
+    for node_id, task in _list_containers(context, key):
+        layer = find_reported_layer(context, node_id, task)
+        if layer and layer.databases and context.can_keep_containers(node_id):
+            yield DatabasePin(task.slot, node_id, layer.databases[0].path, task.task_id)
+
+
+def holds_container(context: PlanningContext, pin: DatabasePin) -> bool:
+    """Return whether a pin's task still has its container, and may have the database in it."""
+    key, node = pin.slot.service_key, context.node_observation(pin.node_id)
+    if not context.is_registered(pin.node_id) or not _waits_for_containers(context, key):
+        return False
+    # A node that has just connected, or cannot reach its engine, may not have read the container.
+    attempt = context.observed.attempts.get(TaskId(pin.task_id))
+    is_read = bool(node and node.has_reported_layers and attempt and attempt.container_id)
+    is_gone = is_read and node is not None and pin.task_id not in node.layers
+    tasks = (task for _, task in _list_containers(context, key, pin.slot.slot))
+    return not is_gone and any(task.task_id == pin.task_id for task in tasks)
+
+
+def _waits_for_containers(context: PlanningContext, key: ServiceKey) -> bool:
+    spec = context.snapshot.services[key].spec
+    return (
+        spec.mode.kind is ServiceModeKind.REPLICATED
+        and spec.keeps_containers
+        and needs_layer(context.snapshot, key)
+        and not has_replicating_peers(context.snapshot, key)
+    )
+
+
+def _list_containers(
+    context: PlanningContext, key: ServiceKey, number: int | None = None
+) -> Iterator[tuple[NodeId, TaskAssignment]]:
+    """Yield the tasks of a service, or of one slot, whose containers are to stay."""
+    slots = context.assigned_tasks.get(key, {})
+    for items in slots.values() if number is None else [slots.get(number, [])]:
+        yield from ((item.node_id, item.task) for item in items if not item.task.stop)
+    for slot, kept in context.list_kept_tasks(key).items():
+        if number in (None, slot.slot):
+            yield kept.node_id, kept.to_assignment()
 
 
 def find_move_obstacle(

@@ -78,6 +78,7 @@ class NodeObservation:
         unreadable_volumes: Those of `volumes` whose files its storage pool cannot provide.
         adopted_volumes: Those of `volumes` that are adopted, and whether a removal releases each.
         database_volumes: Those of `volumes` in which it has seen the files of a database.
+        has_reported_layers: It has inspected its containers since it connected.
     """
 
     condition: NodeCondition
@@ -114,6 +115,7 @@ class NodeObservation:
     unreadable_volumes: frozenset[str] = frozenset()
     adopted_volumes: Mapping[str, bool] = field(default_factory=dict)
     database_volumes: frozenset[str] = frozenset()
+    has_reported_layers: bool = False
     latest_anonymous_volumes: Mapping[SlotKey, Mapping[str, NodeVolume]] = field(
         default_factory=dict
     )

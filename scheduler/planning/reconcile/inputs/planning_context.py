@@ -236,6 +236,11 @@ class PlanningContext:
             slots.setdefault(slot.service_key, []).append(slot)
         return slots
 
+    @cached_property
+    def has_layer_findings(self) -> bool:
+        """Whether any container is known to hold a database, or cannot be inspected."""
+        return any(node.layers for node in self.observed.nodes.values())
+
     def list_kept_tasks(self, service: ServiceKey) -> Mapping[SlotKey, KeptTask]:
         """Return the stopped tasks of a service whose containers are kept."""
         return self._kept_tasks_by_service.get(service, {})

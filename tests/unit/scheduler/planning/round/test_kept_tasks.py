@@ -13,6 +13,7 @@ from dray.model import (
     Availability,
     NodeCondition,
     ServiceKey,
+    VolumeLoss,
 )
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning import reasons
@@ -20,7 +21,7 @@ from dray.scheduler.planning.reconcile import DeleteVerdict, NodeObservation, St
 from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
 from dray.scheduler.store.core.records import JobVerdict, KeptTask, ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.core.volume_records import VolumeOperation
+from dray.scheduler.store.core.volume_records import DatabasePin, VolumeOperation
 from tests.support.builders import a_record, node_id
 from tests.unit.dray.compose.loading import load_project
 from tests.unit.scheduler.planning.round.in_memory_leader import ROOM, Leader
@@ -38,7 +39,7 @@ class Cluster(Leader):
         project = replace(load_project(text + "volumes: {data: {name: data}}"), name="shop")
         self.snapshot = replace(self.snapshot, projects={"shop": ProjectRecord(project)})
         self.conditions, self.exits, self.lingering, self.notes = {}, {}, {}, []
-        self.is_slow_to_forget, self.layers = False, {}
+        self.is_slow_to_forget, self.layers, self.has_reported_layers = False, {}, True
         self.ask(*map(a_record, project.services))
         self.settle()
 
@@ -60,6 +61,7 @@ class Cluster(Leader):
                 info,
                 has_reported_all_attempts=True,
                 layers=self.layers,
+                has_reported_layers=self.has_reported_layers,
             )
             for key, info in self.infos.items()
         }
@@ -69,6 +71,7 @@ class Cluster(Leader):
         """Plan a round, and store its records."""
         before, planned = self.snapshot, super().round()
         stored = {KeptTask: dict(before.kept_tasks), JobVerdict: dict(before.job_verdicts)}
+        stored[DatabasePin] = dict(before.database_pins)
         for change in planned.plan.verdicts:
             if (records := stored.get(type(getattr(change, "verdict", None)))) is not None:
                 if isinstance(change, StoreVerdict):
@@ -80,6 +83,7 @@ class Cluster(Leader):
             self.snapshot,
             kept_tasks=stored[KeptTask],
             job_verdicts=stored[JobVerdict],
+            database_pins=stored[DatabasePin],
             volume_pins={**before.volume_pins, **dict(pins)},
         )
         # What a node gets right after the commit is built from the records before it.
@@ -286,6 +290,55 @@ def test_a_database_in_a_container_that_does_not_run_holds_it_on_a_drained_node(
         cluster.start()
     cluster.settle()
     assert (cluster.locate() == before) == has_database
+
+
+def start_with_database(options=""):
+    """Return a cluster whose only container has reported a database, and that container's node."""
+    cluster = Cluster(options)
+    [(task_id, node)] = cluster.locate().items()
+    cluster.layers[task_id] = TaskLayer(task_id, (LayerDatabase("/app/db.sqlite", "SQLite"),))
+    cluster.settle()
+    return cluster, node
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_database_in_a_container_is_waited_for_while_its_node_is_down(is_stopped):
+    """A new leader has no report of that node, and the node has none just after its return."""
+    cluster, node = start_with_database()
+    before = cluster.locate()
+    if is_stopped:
+        cluster.stop()
+    cluster.layers, cluster.has_reported_layers = {}, False
+    cluster.conditions[node] = NodeCondition.DOWN
+    if is_stopped:
+        cluster.start()
+    cluster.settle()
+    assert set(cluster.locate().values()) <= {node}
+    name = cluster.snapshot.nodes[node].name
+    assert reasons.AnonymousDatabaseLost("/app/db.sqlite", name, True) in cluster.notes
+    del cluster.conditions[node]
+    cluster.settle()
+    assert cluster.locate() == before
+    assert cluster.snapshot.database_pins
+
+
+@pytest.mark.parametrize("cause", ["deleted", "accepted", "replaced at each restart"])
+def test_a_database_that_is_gone_or_given_up_is_not_waited_for(cause):
+    """The loss can still be accepted while the node is down."""
+    is_replaced = cause.startswith("replaced")
+    cluster, node = start_with_database("x-dray: {on_restart: replace}" if is_replaced else "")
+    if cause == "deleted":
+        cluster.layers = {}
+        cluster.settle()
+    cluster.conditions[node] = NodeCondition.DOWN
+    cluster.settle()
+    if cause == "accepted":
+        spec = cluster.snapshot.services[WEB].spec
+        cluster.revise(replace(spec, dray=replace(spec.dray, volume_loss=VolumeLoss.ACCEPT)))
+        cluster.layers = {}
+        cluster.settle()
+    assert set(cluster.locate().values()) - {node}
+    assert not cluster.snapshot.database_pins
 
 
 def test_a_task_that_its_volume_holds_on_a_drained_node_keeps_its_container():
