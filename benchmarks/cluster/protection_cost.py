@@ -110,7 +110,7 @@ def measure_orders(site: Site, seconds: int) -> dict:
     def order() -> None:
         site.lab.switch_exec([*CLIENT, "get", address, f"/order/{time.time_ns()}"])
 
-    site.fetch(address, "/order/first")
+    site.fetch(address, "/page")
     return measure_load(site.cluster, seconds, order)
 
 
