@@ -95,6 +95,7 @@ from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.keeping import VolumeKeeping
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.local.mirrors import Mirrors
+from dray.utils.concurrency import wait_for_first
 from dray.views import LogQuery
 
 ADOPTION_WAIT_S: Final = 3.0  # for the engine, before a new daemon publishes its stored tasks
@@ -571,11 +572,23 @@ class Agent:
         )
         if state.ports.apply_to_endpoint(state.health) is Health.STARTING:
             return is_service_ready(discovery.view(), service)
-        await discovery.wait_until_propagated(service)
+        await wait_for_first(discovery.wait_until_propagated(service), self._wait_until_last(state))
         if not is_service_ready(discovery.view(), service):
             return False
         await self._clock.sleep(_CLIENT_DNS_CACHE_S)
         return True
+
+    async def _wait_until_last(self, state: TaskState) -> None:
+        """Return once a task is to be kept, and its service has no ready endpoint left.
+
+        No successor runs beside such a task, so gossip cannot bring news of one.
+        """
+        while not (
+            self.assigned
+            and state.task_id in self.assigned.assignment.kept_task_ids
+            and not is_service_ready(self._parts.discovery.view(), state.slot.service_key)
+        ):
+            await self._clock.sleep(_PUBLISH_DEBOUNCE_S)
 
     def on_process_exited(self, container_id: str, *, may_return: bool) -> None:
         """Publish a container's exit immediately; the engine reports it later.

@@ -125,6 +125,17 @@ async def test_a_kept_task_resumes_as_a_new_one_across_daemons(rig):
         await wait_for_engine(rig, lambda: not rig.engine.containers)
 
 
+async def test_the_last_task_of_a_service_stops_without_waiting_for_gossip_if_it_is_kept(
+    rig, monkeypatch
+):
+    """Any other task may have a successor that this node has yet to hear of."""
+    monkeypatch.setattr(rig.discovery, "wait_until_propagated", lambda _: asyncio.Event().wait())
+    async with rig.daemon():
+        await run_first(rig, keeping())
+        await rig.assign(a_task(stop=True), entries=(keeping(),), kept=(TASK.task_id,))
+        assert (await rig.reached(AttemptState.STOPPED)).container_id
+
+
 async def test_a_kept_container_that_a_user_starts_is_stopped(rig):
     """The leader takes its volumes for unused."""
     async with rig.daemon():
