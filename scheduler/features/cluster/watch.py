@@ -9,7 +9,7 @@ continues if nothing was written since; otherwise the client is told to discard 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import replace
 from typing import Any, Final
 
@@ -43,7 +43,8 @@ from dray.views import (
 
 HEARTBEAT_INTERVAL_S: Final = 10.0  # a reply reports the stream's revision at least this often
 CHANGES_PER_RESPONSE_MAX: Final = 1_000  # of one reply
-_DEBOUNCE_S: Final = 0.1  # changes that come together are sent together
+_DEBOUNCE_S: Final = 0.01  # changes that come together are sent together
+_RESPONSE_INTERVAL_MIN_S: Final = 0.05
 _USAGE_INTERVAL_S: Final = 5.0
 _CONVERGENCE_POLL_INTERVAL_S: Final = 0.5
 _INLINE_SERVICES_MAX: Final = 200  # services that are read without a thread, in about 20 ms
@@ -65,7 +66,8 @@ class WatchHandler(Handlers):
     ) -> AsyncIterator[WatchResponse]:
         """Yield replies from this scheduler's own state until the leader changes."""
         await self._states.update_index()
-        objects = _ObjectReader(self._states, self._environment.clock, kinds, request)
+        clock = self._environment.clock
+        objects = _ObjectReader(self._states, clock, kinds, request)
         state = self._states.current()
         sent = await objects.read(state)
         is_reset = _needs_reset(state, request)
@@ -77,11 +79,10 @@ class WatchHandler(Handlers):
         while True:
             if not was_observed and self._environment.remote_leader() is not None:
                 raise _leader_changed_error()  # only the leader knows what nodes report
-            is_settling = any(map(_is_waiting_to_converge, sent.values()))
-            await self._wait_for_change(
-                state, with_usage=request.with_usage, is_settling=is_settling
-            )
-            await self._environment.clock.sleep(objects.throttle_s)
+            timeout_s = _USAGE_INTERVAL_S if request.with_usage else HEARTBEAT_INTERVAL_S
+            timeout_s = min([timeout_s, *_list_convergence_waits_s(sent.values(), clock.unix_s())])
+            await self._wait_for_change(state, timeout_s)
+            await clock.sleep(max(_DEBOUNCE_S, objects.next_read_at_s - clock.monotonic_s()))
             state = self._states.current()
             if (state.leader_state is not None) != was_observed:
                 raise _leader_changed_error()
@@ -115,13 +116,8 @@ class WatchHandler(Handlers):
             self._environment, state.snapshot, is_observed=state.leader_state is not None
         )
 
-    async def _wait_for_change(
-        self, state: ClusterState, *, with_usage: bool, is_settling: bool
-    ) -> None:
-        """Wait for a change of stored or observed state, at most until the next heartbeat.
-
-        It polls more often while a service only needs time to converge.
-        """
+    async def _wait_for_change(self, state: ClusterState, timeout_s: float) -> None:
+        """Wait for a change of stored or observed state."""
         mirror = self._environment.mirror
         waits = [asyncio.create_task(mirror.wait_changed(state.snapshot.revision))]
         if state.leader_state is not None:
@@ -131,13 +127,7 @@ class WatchHandler(Handlers):
                 )
             )
         try:
-            timeout_s = _USAGE_INTERVAL_S if with_usage else HEARTBEAT_INTERVAL_S
-            timeout_s = min(timeout_s, _CONVERGENCE_POLL_INTERVAL_S) if is_settling else timeout_s
-            done, _ = await asyncio.wait(
-                waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
-            )
-            if done:
-                await self._environment.clock.sleep(_DEBOUNCE_S)
+            await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         finally:
             await cancel_and_wait(*waits)
 
@@ -146,14 +136,14 @@ class _ObjectReader:
     """Reads the objects of one watch, again and again.
 
     Attributes:
-        throttle_s: How long to wait before the next time, so that watches of a large project do not
-            keep the leader busy.
+        next_read_at_s: The earliest time for the next read, so that watches of a large or busy
+            project do not keep the leader busy.
     """
 
     def __init__(
         self, states: StateProvider, clock: Clock, kinds: frozenset[WatchKind], request: Any
     ) -> None:
-        self.throttle_s = 0.0
+        self.next_read_at_s = 0.0
         self._clock = clock
         self._states = states
         self._kinds = kinds
@@ -167,9 +157,9 @@ class _ObjectReader:
             objects = dict(self._watched_objects(state))
         else:
             objects = await asyncio.to_thread(lambda: dict(self._watched_objects(state)))
-        self.throttle_s = min(
-            _THROTTLE_FACTOR * (self._clock.monotonic_s() - start_s), HEARTBEAT_INTERVAL_S / 2
-        )
+        end_s = self._clock.monotonic_s()
+        throttle_s = min(_THROTTLE_FACTOR * (end_s - start_s), HEARTBEAT_INTERVAL_S / 2)
+        self.next_read_at_s = end_s + _RESPONSE_INTERVAL_MIN_S + throttle_s
         return objects
 
     def _watched_objects(self, state: ClusterState) -> Iterator[tuple[_ObjectKey, Any]]:
@@ -205,9 +195,12 @@ def _estimate_change_bytes(change: ObjectChange) -> int:
     return environment_bytes(environment_of(record)) + estimate_ports_bytes(record.spec.ports)
 
 
-def _is_waiting_to_converge(value: Any) -> bool:
-    """Return whether a service will have converged once its tasks have run for long enough."""
-    return isinstance(value, Service) and value.watched_until_unix_s > 0
+def _list_convergence_waits_s(values: Iterable[Any], now_unix_s: float) -> Iterator[float]:
+    """Yield when to look again at each service whose tasks only have to run for long enough."""
+    for value in values:
+        if isinstance(value, Service) and value.watched_until_unix_s > 0:
+            remaining_s = max(0.0, value.watched_until_unix_s - now_unix_s)
+            yield min(remaining_s, _CONVERGENCE_POLL_INTERVAL_S)  # the clock may be set meanwhile
 
 
 def _needs_reset(state: ClusterState, request: Any) -> bool:
