@@ -696,7 +696,8 @@ class ClusterState:
 
         A task with a health check is stable once that has succeeded, any other one after
         `monitor_s`. A container that has run well before is no new release, so by default it is
-        watched only briefly. After a crash it has to outlast its last runs as well.
+        watched only briefly, and a server only until it accepts connections. After a crash a task
+        has to outlast its last runs as well.
         """
         report = task.observed
         if report is None or task.state is SlotState.COMPLETED:
@@ -705,7 +706,7 @@ class ClusterState:
         if report.health is Health.HEALTHY:
             return report.started_unix_s + watch_s if watch_s else 0.0
         if report.has_run_well and record.spec.update.has_default_monitor:
-            monitor_s = LAST_WATCH_S
+            monitor_s = 0.0 if report.ports and report.ports.is_server else LAST_WATCH_S
         return report.started_unix_s + max(monitor_s, watch_s)
 
     def project_view(self, name: str) -> Project:

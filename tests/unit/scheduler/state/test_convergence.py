@@ -20,6 +20,7 @@ from dray.model import (
     PublishMode,
     RestartCondition,
     RestartPolicy,
+    TaskPorts,
 )
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
@@ -106,6 +107,18 @@ def test_an_unconfirmed_port_becomes_a_warning_after_the_confirmation_timeout():
     assert service.is_converged
     assert service.problems[0].startswith("not published on node n2")
     assert not view_web(reporting(()), **late).is_converged
+
+
+@pytest.mark.parametrize("has_run_well", [False, True])
+@pytest.mark.parametrize("is_server", [False, True])
+def test_only_a_server_that_has_run_well_converges_without_a_watch(has_run_well, is_server):
+    """That it accepts connections again says more than a second of uptime."""
+    ports = TaskPorts((80,), is_server=True) if is_server else TaskPorts()
+    report = replace(
+        HEALTHY, health=Health.NONE, started_unix_s=0.9, ports=ports, has_run_well=has_run_well
+    )
+    service = view([a_service()], [a_task(1)], [report])
+    assert service.is_converged == (has_run_well and is_server)
 
 
 def test_convergence_waits_until_a_removed_port_is_closed():
