@@ -2,7 +2,8 @@
 
 A first start and every update wait, whatever caused the update. They wait until each condition
 holds for the dependency's newest revision, and until no update or job is pending further down the
-chain. A service that still has tasks never waits: not after a crash, a failover or a scale-up.
+chain. A mere restart of a dependency is waited for only until its new tasks serve. A service that
+still has tasks never waits: not after a crash, a failover or a scale-up.
 
 An optional dependency is waited for until it has failed. The services of a gang are first placed
 together, so they wait for each other only in updates.
@@ -21,6 +22,7 @@ from dray.model import (
     Health,
     ServiceKey,
     ServiceRecord,
+    ServiceRevision,
     SlotKey,
 )
 from dray.scheduler.planning.reasons import Awaited, DependencyWait
@@ -229,9 +231,11 @@ def _find_pending_update(
     key = ServiceKey(other.project, dependency.service)
     live = _live_tasks(context, key)
     new = [task for task in live if context.matches_revision(task, other.revision)]
+    served = {task.task.slot for task in new if context.is_task_serving(task)}
     has_old = any(
         not context.matches_revision(task, other.revision)
         and not context.has_reported_final_exit(task)
+        and not (task.task.slot in served and _is_only_restarted(context, other, task))
         for task in live
     )
     rollout = context.snapshot.rollouts.get(key)
@@ -252,6 +256,14 @@ def _find_pending_update(
         task.task.slot.slot for task in new if _meets_condition(context, task, dependency.condition)
     }
     return Awaited.UPDATE if has_old or replacing - ready else None
+
+
+def _is_only_restarted(context: PlanningContext, record: ServiceRecord, old: AssignedTask) -> bool:
+    """Return whether a task's successor is just like it, and a VIP hides which of them remains."""
+    is_alike = record.is_restart and context.matches_revision(
+        old, ServiceRevision(record.revision - 1)
+    )
+    return is_alike and bool(record.vip)
 
 
 def _find_unmet_condition(

@@ -17,6 +17,7 @@ STARTED = {"condition": "service_started"}
 DB = {"healthcheck": {"test": ["CMD", "true"]}}
 REPORTS = {
     "healthy": {"state": AttemptState.RUNNING, "health": Health.HEALTHY},
+    "unchecked": {"state": AttemptState.RUNNING, "health": Health.NONE},
     "starting": {"state": AttemptState.RUNNING, "health": Health.STARTING},
     "completed": {"state": AttemptState.COMPLETED, "exit_code": 0, "started_unix_s": 1.0},
     "failed": {"state": AttemptState.FAILED, "exit_code": 1},
@@ -100,6 +101,16 @@ def test_a_migration_waits_for_the_new_database(order, replicas):
     assert stack.run() == ["db:2"]
     stack.behaviour.clear()
     assert stack.run(40) == [*["db:2"] * replicas, "migrate:2", "web:2"]
+
+
+@pytest.mark.parametrize("is_restart", [False, True])
+def test_only_a_real_change_of_a_dependency_is_monitored_before_its_dependent_follows(is_restart):
+    """The restarts of a chain would otherwise add up their monitoring periods."""
+    policy = {"update_config": {"order": "start-first", "monitor": "5m"}}
+    stack = Stack(web={"deploy": policy}, proxy={"depends_on": {"web": STARTED}})
+    stack.behaviour["web", 2] = "unchecked"
+    stack.change("web", "proxy", is_restart=is_restart, vip="10.0.0.1")
+    assert stack.run() == (["web:2", "proxy:2"] if is_restart else ["web:2"])
 
 
 def test_an_update_waits_for_the_update_of_a_transitive_dependency():
