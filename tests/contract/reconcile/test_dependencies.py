@@ -6,9 +6,19 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import AttemptReport, AttemptState, Health, NodeCondition, ServiceRevision
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    ExpectedPorts,
+    Health,
+    NodeCondition,
+    ServiceRevision,
+    TaskPorts,
+)
 from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.core.usage_records import PortsVerdict
 from tests.contract.reconcile.builders import compose_world
+from tests.contract.reconcile.world import World
 from tests.support.builders import a_key
 
 HEALTHY = {"condition": "service_healthy"}
@@ -17,7 +27,7 @@ STARTED = {"condition": "service_started"}
 DB = {"healthcheck": {"test": ["CMD", "true"]}}
 REPORTS = {
     "healthy": {"state": AttemptState.RUNNING, "health": Health.HEALTHY},
-    "unchecked": {"state": AttemptState.RUNNING, "health": Health.NONE},
+    "unchecked": {"state": AttemptState.RUNNING, "ports": TaskPorts((80,), is_server=True)},
     "starting": {"state": AttemptState.RUNNING, "health": Health.STARTING},
     "completed": {"state": AttemptState.COMPLETED, "exit_code": 0, "started_unix_s": 1.0},
     "failed": {"state": AttemptState.FAILED, "exit_code": 1},
@@ -104,10 +114,14 @@ def test_a_migration_waits_for_the_new_database(order, replicas):
 
 
 @pytest.mark.parametrize("is_restart", [False, True])
-def test_only_a_real_change_of_a_dependency_is_monitored_before_its_dependent_follows(is_restart):
+def test_only_a_real_change_of_a_dependency_is_monitored_before_its_dependent_follows(
+    is_restart, monkeypatch
+):
     """The restarts of a chain would otherwise add up their monitoring periods."""
-    policy = {"update_config": {"order": "start-first", "monitor": "5m"}}
-    stack = Stack(web={"deploy": policy}, proxy={"depends_on": {"web": STARTED}})
+    ports, read = {a_key("web"): PortsVerdict(a_key("web"), ExpectedPorts((80,)))}, World.snapshot
+    monkeypatch.setattr(World, "snapshot", lambda self: replace(read(self), port_verdicts=ports))
+    web = {"expose": [80], "deploy": {"update_config": {"monitor": "5m"}}}
+    stack = Stack(web=web, proxy={"depends_on": {"web": STARTED}})
     stack.behaviour["web", 2] = "unchecked"
     stack.change("web", "proxy", is_restart=is_restart, vip="10.0.0.1")
     assert stack.run() == (["web:2", "proxy:2"] if is_restart else ["web:2"])

@@ -21,6 +21,7 @@ from dray.model import (
     RestartCondition,
     RestartPolicy,
     TaskPorts,
+    UpdatePolicy,
 )
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
@@ -117,7 +118,8 @@ def test_only_a_server_that_has_run_well_converges_without_a_watch(has_run_well,
     report = replace(
         HEALTHY, health=Health.NONE, started_unix_s=0.9, ports=ports, has_run_well=has_run_well
     )
-    service = view([a_service()], [a_task(1)], [report])
+    spec = a_service(update=UpdatePolicy(has_default_monitor=True))
+    service = view([spec], [a_task(1)], [report])
     assert service.is_converged == (has_run_well and is_server)
 
 
