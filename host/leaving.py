@@ -24,6 +24,7 @@ POLL_INTERVAL_S: Final = 1.0
 SERVICES_SHOWN_MAX: Final = 3
 _DAEMON_STOP_ORDER: Final = ("docker-api", "node", "scheduler", "etcd")
 _FORCE_HINT: Final = "--force leaves anyway"
+_REMOVE_HINT: Final = "If other managers remain, run `dray node rm` for it there"
 
 _DAEMON_NAMES: Final = ("node", "docker-api", "scheduler", "etcd")
 
@@ -180,8 +181,7 @@ async def leave_cluster(actions: LeaveActions, options: LeaveOptions) -> Cleanup
             await wait_until_drained(
                 actions.node_registration, options.timeout_s, actions.report_progress
             )
-        keep_data = not (options.is_forced or options.removes_volumes)
-        for warning in await actions.node_registration.remove(keep_data=keep_data):
+        for warning in await _remove_node(actions.node_registration, options):
             actions.report_progress(f"warning: {warning}")
     if actions.etcd_membership is not None:
         await _leave_etcd(
@@ -197,6 +197,16 @@ async def leave_cluster(actions: LeaveActions, options: LeaveOptions) -> Cleanup
     return result
 
 
+async def _remove_node(registry: NodeRegistration, options: LeaveOptions) -> Sequence[str]:
+    """Remove the node, and return warnings. By force, a host also leaves a broken cluster."""
+    try:
+        return await registry.remove(keep_data=not (options.is_forced or options.removes_volumes))
+    except DrayError as error:
+        if not options.is_forced:
+            raise
+        return [f"the cluster may still list this node: {error.message}. {_REMOVE_HINT}"]
+
+
 async def _leave_etcd(
     store: EtcdMembership, report: Callable[[str], None], *, is_forced: bool
 ) -> None:
@@ -208,10 +218,8 @@ async def _leave_etcd(
         if isinstance(error, LastManager):
             report("this was the last manager: the cluster no longer exists")
         else:
-            report(
-                f"warning: this host could not be removed from etcd: {error.message}. If other "
-                "managers remain, run `dray node rm` for it there"
-            )
+            text = f"this host could not be removed from etcd: {error.message}"
+            report(f"warning: {text}. {_REMOVE_HINT}")
 
 
 async def wait_until_drained(

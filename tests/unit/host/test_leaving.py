@@ -248,6 +248,15 @@ def test_an_environment_file_is_parsed_as_in_systemd(tmp_path: Path) -> None:
     assert read_environment_file(file) == {"DRAY_NODE_NAME": "n1", "DRAY_NODE_LABELS": "disk=ssd"}
 
 
+@pytest.mark.parametrize("step", ["remove", "leave the store"])
+async def test_a_forced_leave_goes_on_when_the_cluster_fails(step):
+    """Just after the loss of quorum, a manager still answers reads, but stores nothing."""
+    machine = Machine(fails_at=step)
+    await leave_cluster(machine.parts(), LeaveOptions(is_forced=True))
+    assert machine.did == [name for name in ALL if name not in ("drain", step)]
+    assert any(f"{step} fails" in text and "dray node rm" in text for text in machine.said)
+
+
 @pytest.mark.parametrize("consent", ["is_forced", "removes_volumes"])
 async def test_a_node_with_volume_data_leaves_only_with_force_or_volume_removal(
     consent: str,
