@@ -120,6 +120,17 @@ def create_files(site: Site, first: int, end: int) -> None:
     site.cluster.dray("exec", "-f", FILE, "-T", "web", *program)
 
 
+def wait_until_replicated(cluster: Cluster) -> None:
+    """Wait until the replicas have all that was written so far."""
+    began_s = time.monotonic()
+
+    def is_replicated() -> bool:
+        ages_s = re.findall(r'"age_s": ([\d.]+)', cluster.dray("volume", "ls", "--format", "json"))
+        return max(map(float, ages_s)) < time.monotonic() - began_s
+
+    wait_for(is_replicated, "the replicas have caught up", deadline_s=300, poll_s=2)
+
+
 def measure_commits(site: Site, turns: int) -> dict:
     """Return the median commit rates of the site's database and of its copy under Compose."""
     tools = {
@@ -154,7 +165,7 @@ def measure_site(site: Site, args: argparse.Namespace) -> dict[str, Any]:
     if "site" in args.parts:
         result["site"]["protected"] = measure_orders(site, args.seconds)
         create_files(site, args.files, 10 * args.files)
-        site.wait_until_protected()
+        wait_until_replicated(site.cluster)
         result["site"]["more_files"] = measure_orders(site, args.seconds)
     if "commits" in args.parts:
         result["commits"] = measure_commits(site, args.turns)

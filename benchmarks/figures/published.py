@@ -303,27 +303,56 @@ IDLE_MANAGER: Final = Benchmark(
     subject="dray",
     is_routine=False,
 )
-COMMIT_RATE: Final = Benchmark(
-    "pool_commit_rate",
-    "Commits on a replicated volume",
-    "storage.pool_commit_rate --runs 3 --seconds 5 --wait-s 30",
-    1.5,
-    "pgbench runs three turns in a storage pool with a snapshot every 15 s, and three on the file "
-    "system that holds the pool, without containers. btrfs flushes the disk twice for each commit. "
-    "`--profile` separates the costs of the loop file, of copy-on-write and of the snapshots.",
-    tuple(
-        Figure(
-            text,
-            "/s",
-            pick(f"{clients}_clients", "pool", "commits_per_s"),
-            pick(f"{clients}_clients", "plain", "commits_per_s"),
-            is_higher_better=True,
-            is_in_readme=clients == 1,
-        )
-        for clients, text in (
-            (1, "PostgreSQL's commits on a replicated volume, with one client"),
-            (8, "PostgreSQL's commits with eight clients"),
-        )
+PROTECTION_COST: Final = Benchmark(
+    "protection_cost",
+    "The cost of replication",
+    "cluster.protection_cost",
+    9,
+    "Three managers run real containers, before and after `dray cluster protect`, with the "
+    "default interval. The site takes one order a second, which is a row and a small file. Each of "
+    "the 20 quiet projects flushes one line a second. Bytes and the machine's CPU use are the sum "
+    "of all three hosts. pgbench takes three turns in the site's database and in the same file "
+    "under Compose. btrfs flushes the disk twice for each commit.",
+    (
+        *(
+            Figure(
+                text,
+                "/s",
+                pick("commits", f"{clients}_clients", "dray"),
+                pick("commits", f"{clients}_clients", "compose"),
+                is_higher_better=True,
+                is_in_readme=clients == 1,
+            )
+            for clients, text in (
+                (1, "PostgreSQL's commits on a replicated volume, with one client"),
+                (8, "PostgreSQL's commits with eight clients"),
+            )
+        ),
+        *(
+            Figure(
+                text,
+                unit,
+                pick(part, "protected", key),
+                pick(part, "plain", key),
+                is_in_readme=(part, key) == ("site", "gb_per_day"),
+            )
+            for part, key, unit, text in (
+                (
+                    "site",
+                    "gb_per_day",
+                    "GB",
+                    "a day's disk writes of a replicated site with one order a second",
+                ),
+                (
+                    "site",
+                    "two_daemons_cpu_percent",
+                    "% of a core",
+                    "the CPU use of its two node daemons",
+                ),
+                ("quiet", "gb_per_day", "GB", "a day's disk writes of 20 quiet projects"),
+                ("quiet", "cpu_percent", "% of a core", "the machine's CPU use with them"),
+            )
+        ),
     ),
     baseline="a plain volume",
 )
@@ -532,8 +561,8 @@ YEAR_PROJECTS: Final = Benchmark(
     is_routine=False,
 )
 BENCHMARKS: Final = (
-    *(PAGE_TIMES, PLAIN_UPDATES, OUTAGES, FAILOVERS, EVERYDAY, COMMIT_RATE, REPLICATION_INTERVAL),
-    *(IDLE_MANAGER, ENCRYPTION, DNS),
+    *(PAGE_TIMES, PLAIN_UPDATES, OUTAGES, FAILOVERS, EVERYDAY, PROTECTION_COST),
+    *(REPLICATION_INTERVAL, IDLE_MANAGER, ENCRYPTION, DNS),
     *(ONE_NAME, FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
     *(FAILURES, PROJECTS, UP_NOTICES, YEAR_PROJECTS),
 )
