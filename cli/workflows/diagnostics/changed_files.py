@@ -31,6 +31,11 @@ async def list_drain_warnings(client: Client, node: str) -> list[str]:
     return await _list_warnings([client.preview_drain_files(node)])
 
 
+async def list_reboot_warnings(client: Client, nodes: Iterable[str]) -> list[str]:
+    """Return which files in containers the drains of a rolling reboot may discard."""
+    return await _list_warnings(map(client.preview_drain_files, nodes))
+
+
 async def list_rebalance_warnings(client: Client, moves: Iterable[PlannedAction]) -> list[str]:
     """Return which files in containers these moves of tasks discard."""
     slots_by_node = defaultdict(list)

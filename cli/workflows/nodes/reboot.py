@@ -11,6 +11,7 @@ from typing import Final
 from dray.cli.base.context import Context
 from dray.cli.terminal.confirm import require_confirmation
 from dray.cli.terminal.status_line import StatusLine
+from dray.cli.workflows.diagnostics.changed_files import list_reboot_warnings
 from dray.client import Client, Write
 from dray.clock import SystemClock
 from dray.errors import DeadlineExceeded, FailedPrecondition, NotLeader, Unavailable
@@ -37,6 +38,8 @@ def confirm_and_start(args: argparse.Namespace, context: Context) -> bool:
     elif not plan.outages:
         print("no service is expected to be down", file=context.out)
     context.out.flush()
+    for warning in context.call(lambda client: list_reboot_warnings(client, plan.nodes)):
+        context.warn(f"warning: {warning}")
     if args.dry_run:
         return False
     require_confirmation(args, context, "Reboot them?")
