@@ -285,6 +285,38 @@ PLAIN_UPDATES: Final = Benchmark(
     ),
     baseline="Docker Compose",
 )
+DAILY_COMMANDS: Final = Benchmark(
+    "daily_commands",
+    "The commands of every day",
+    "client.daily_commands",
+    9,
+    "An installed wheel drives a site of four services on three managers, in turns with Compose on "
+    "one of the hosts. Times are medians. A command that changes containers is timed until it has "
+    "exited and the site serves. dray's updates and its `restart` start a new container first, and "
+    "watch it for 5 s.",
+    tuple(
+        Figure(
+            text,
+            "s",
+            pick("rows", row, "dray_s"),
+            pick("rows", row, "compose_s"),
+            is_in_readme=row in ("ps", "unchanged up", "up with a new variable"),
+        )
+        for row, text in (
+            ("ps", "`ps`"),
+            ("logs web", "`logs web`"),
+            ("exec web true", "`exec web true`"),
+            ("run --rm web true", "`run --rm web true`"),
+            ("first up", "the first `up`"),
+            ("unchanged up", "`up` without a change"),
+            ("up with a new variable", "`up` with a new variable"),
+            ("restart", "`restart` of all services"),
+            ("restart --in-place web", "`restart --in-place web`"),
+            ("stop and start", "`stop`, then `start`"),
+        )
+    ),
+    baseline="Docker Compose",
+)
 IDLE_MANAGER: Final = Benchmark(
     "idle_manager",
     "An idle manager",
@@ -561,7 +593,7 @@ YEAR_PROJECTS: Final = Benchmark(
     is_routine=False,
 )
 BENCHMARKS: Final = (
-    *(PAGE_TIMES, PLAIN_UPDATES, OUTAGES, FAILOVERS, EVERYDAY, PROTECTION_COST),
+    *(PAGE_TIMES, DAILY_COMMANDS, PLAIN_UPDATES, OUTAGES, FAILOVERS, EVERYDAY, PROTECTION_COST),
     *(REPLICATION_INTERVAL, IDLE_MANAGER, ENCRYPTION, DNS),
     *(ONE_NAME, FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
     *(FAILURES, PROJECTS, UP_NOTICES, YEAR_PROJECTS),

@@ -40,6 +40,8 @@ TARGETS: Final = {
     "unchanged up": (6, 0),
     "up with a new variable": (1, 6),
     "restart": (4, 0),
+    "restart --in-place web": (1.5, 0),
+    "stop and start": (1.5, 0),
 }
 
 
