@@ -356,7 +356,7 @@ class Operator:
 
     def _memory_pressure(self) -> None:
         """Let a node report little free memory. Lab hosts share the machine's real memory."""
-        node = self._choose_node()
+        node, began_s = self._choose_node(), time.monotonic()
         lines = [f"{name}: {size_kb} kB\n" for name, size_kb in _LOW_MEMORY_KB.items()]
         node.outside_path("/run/meminfo").write_text("".join(lines))
         node.exec(["mount", "--bind", "/run/meminfo", "/proc/meminfo"])
@@ -372,6 +372,7 @@ class Operator:
                 installation.outcome.is_pressure_unreported = True
         node.exec(["umount", "--lazy", "/proc/meminfo"])
         self._wait_for_cluster()
+        self._run_for_cluster("events", "--since", f"{time.monotonic() - began_s:.0f}s")
 
     def _upgrade(self) -> None:
         for node in self._hosts.nodes:

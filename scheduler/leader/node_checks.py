@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Mapping, Set
+from dataclasses import replace
 from typing import Final, assert_never
 
 from dray.cluster.node_messages import LayerQuery, OpenRelay, TaskLayer
@@ -24,6 +25,7 @@ from dray.model import (
     PullPolicy,
     ServiceKey,
     ServiceRecord,
+    SlotKey,
 )
 from dray.names import NodeId
 from dray.scheduler.commands.contents import ProjectContentStore
@@ -154,13 +156,22 @@ class NodeChecks:
                     return RoleCheck(failure=_REMOVED)
                 return await query_role(self._environment.relays, record, need)
             case LayerNeed():
-                return await query_layer(self._environment.relays, need)
+                return await self._check_layer(need)
             case ResponseNeed():
                 return (
                     await self._check_response(need, record) if record else ResponseCheck.RESPONDED
                 )
             case _:
                 assert_never(need)
+
+    async def _check_layer(self, need: LayerNeed) -> TaskLayer:
+        """Look for databases; if nothing holds the task, also for the files that its move names."""
+        relays = self._environment.relays
+        layer = await query_layer(relays, need)
+        if layer.databases or layer.problem:
+            return layer
+        listed = await query_layer(relays, need, lists_files=True)
+        return replace(layer, changed_files=listed.changed_files)
 
     async def _check_response(self, need: ResponseNeed, record: ServiceRecord) -> ResponseCheck:
         """Wait for a node's response, and publish it as silent while that is late."""
@@ -242,9 +253,12 @@ def _choose_ttl_s(check: NodeCheck) -> float:
     return RESPONSE_RETRY_S if check is ResponseCheck.SILENT else CHECK_TTL_S
 
 
-async def query_layer(relays: RelayBroker, need: LayerNeed) -> TaskLayer:
+async def query_layer(
+    relays: RelayBroker, need: LayerNeed, *, lists_files: bool = False
+) -> TaskLayer:
     """Return what a task keeps in its container now, or why its node cannot tell."""
-    request = OpenRelay(inspect_layer=LayerQuery(need.task_id))
+    no_slot = SlotKey(need.service.project, need.service.service, 0)  # the node knows the task
+    request = OpenRelay(inspect_layer=LayerQuery(need.task_id, no_slot if lists_files else None))
     layer = TaskLayer(need.task_id, problem="it has not responded")
     try:
         async with asyncio.timeout(LAYER_TIMEOUT_S), relays.open(need.node_id, request) as relay:
