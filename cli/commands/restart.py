@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 from functools import partial
-from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_format_flag, add_stop_flags, read_stop_grace_s
 from dray.cli.base.context import Context
@@ -22,9 +21,6 @@ from dray.cli.workflows.services.selection import (
     note_discarded_files,
     select_services,
 )
-
-if TYPE_CHECKING:
-    from dray.compose import Loaded
 
 EXAMPLES = {
     "dray restart shop/web": "replace the containers of web in a rolling update",
@@ -54,13 +50,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     project, names = parse_services(args.services, args, context)
-    local = load_local_project(args, context, project)
-    return asyncio.run(_restart_services(args, context, project, names, local))
+    return asyncio.run(_restart_services(args, context, project, names))
 
 
 async def _restart_services(
-    args: argparse.Namespace, context: Context, project: str, names: list[str], local: Loaded | None
+    args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
+    import asyncio
+
     from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.services.databases import confirm_deleted_databases
@@ -71,6 +68,9 @@ async def _restart_services(
     write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
     async with open_client(context) as client:
         deployed = await fetch_services(client, project)
+        local = None
+        if not names or set(names) - deployed.keys():  # otherwise it would change nothing
+            local = await asyncio.to_thread(load_local_project, args, context, project)
         if local is not None:
             selected = select_services(project, deployed, names, local)
             if not selected:
