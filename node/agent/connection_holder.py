@@ -104,7 +104,14 @@ class ConnectionHolder:
             self._absent_until_s[state.address] = self._clock.monotonic_s() + WITHDRAWAL_S
             self._tasks.changed.notify()
         await self._write()
-        await self._clock.sleep(FIRST_REQUEST_S)
+        if await self._may_have_connections(state):
+            await self._clock.sleep(FIRST_REQUEST_S)
+        return True
+
+    async def _may_have_connections(self, state: TaskState) -> bool:
+        with contextlib.suppress(DrayError):  # then it is unknown
+            if (container := await self._runtime.inspect(state.container_id)) and container.pid:
+                return await self._network.count_connections(container.pid) > 0
         return True
 
     async def hold_before_start(self, work: AttemptSpec) -> None:

@@ -23,6 +23,7 @@ from dray.node.network.linux.netlink_dump import dump_table
 from dray.node.runtime.processes import open_socket_beside_process
 
 _TCP_ESTABLISHED: Final = "01"  # include/net/tcp_states.h
+_TCP_SYN_RECV: Final = "03"
 _TCP_LISTEN: Final = "0A"
 
 _TIMEOUT_S: Final = 5.0
@@ -60,7 +61,7 @@ def count_open_connections(pid: int) -> int:
 
 
 def list_inbound_connections(pid: int) -> list[TcpConnection]:
-    """Return the connections that `count_open_connections` counts, with their counters.
+    """Return the established ones of `count_open_connections`, with their counters.
 
     Raises:
         Unavailable: The process has ended, or the kernel lacks `tcp_diag`.
@@ -147,7 +148,7 @@ def _read_tcp_tables(pid: int) -> list[str]:
 
 
 def count_inbound_connections(tables: Iterable[str]) -> int:
-    """Return how many connections others have to listening ports. Pure.
+    """Return how many connections others have, or are making, to listening ports. Pure.
 
     Args:
         tables: Content of /proc/net/tcp and tcp6.
@@ -157,7 +158,7 @@ def count_inbound_connections(tables: Iterable[str]) -> int:
     served = {port for _, port, _, state in sockets if state == _TCP_LISTEN}
     return sum(
         port in served
-        and state == _TCP_ESTABLISHED
+        and state in (_TCP_ESTABLISHED, _TCP_SYN_RECV)
         and remote != local
         and not _is_loopback(_parse_address(remote))
         for local, port, remote, state in sockets

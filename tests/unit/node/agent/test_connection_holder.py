@@ -52,7 +52,7 @@ class Node:
         self.clock, self.world = ManualClock(), World()
         self.tasks = TaskTable(self.clock, get_logger(__name__), lambda data: None)
         self.holder = ConnectionHolder(self.tasks, self, self.world, self, self.clock)
-        self.listens, self.held = True, (set(), set())
+        self.listens, self.held, self.connection_count = True, (set(), set()), 1
 
     async def hold_connections(self, absent, starting):
         """Record the addresses."""
@@ -61,6 +61,11 @@ class Node:
     async def is_listening(self, pid):
         """Return what the test has set."""
         return self.listens
+
+    async def count_connections(self, pid):
+        """Return what the test has set; new connections must be held by now."""
+        assert self.held[0]
+        return self.connection_count
 
     async def inspect(self, container_id):
         """Return the container."""
@@ -115,6 +120,19 @@ async def running_node():
     finally:
         assert not loop.done()
         await cancel_and_discard(loop)
+
+
+@pytest.mark.parametrize("connection_count", [0, 1])
+async def test_a_held_server_waits_for_last_requests_only_if_it_has_clients(connection_count):
+    """A client that has just connected has yet to send its request."""
+    node = Node()
+    node.connection_count = connection_count
+    work = node.assign(1, AttemptState.STOPPING, is_wanted=False)
+    stop = asyncio.create_task(node.holder.hold_before_stop(work, node.tasks.states[task_id(1)]))
+    await node.clock.advance(0.01)
+    assert stop.done() == (connection_count == 0)
+    await node.clock.advance(1)
+    assert await stop
 
 
 async def test_connections_are_held_from_the_stop_until_the_successor_listens():

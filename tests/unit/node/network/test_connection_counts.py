@@ -36,6 +36,8 @@ def test_only_inbound_connections_are_counted() -> None:
     assert count_inbound_connections([TCP]) == 1
     assert count_inbound_connections([TCP, TCP6]) == 2
     assert count_inbound_connections([HEAD]) == 0
+    handshake = "   7: 0202C00A:1B58 0204C00A:C355 03 0:0 0\n"
+    assert count_inbound_connections([TCP + handshake]) == 2
 
 
 def test_counting_reads_proc_ignores_self_connections_and_fails_for_a_dead_pid() -> None:
