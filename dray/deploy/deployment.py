@@ -53,6 +53,7 @@ from dray.deploy.volume_checks import (
     check_protection,
     fetch_changed_replication,
     fetch_protected_sources,
+    has_default_backup,
 )
 from dray.errors import (
     DeadlineExceeded,
@@ -328,7 +329,11 @@ class Deployment:
     async def _find_unprotected_databases(self, client: Client) -> list[Notice]:
         project, kept = self.loaded.project, {spec.name for spec in self._list_other_services()}
         protected = await fetch_protected_sources(client, project)
-        return list(list_unprotected_databases(self._deployed, project, kept, protected))
+        notices = list(list_unprotected_databases(self._deployed, project, kept, protected))
+        if notices and self._options.dry_run and await has_default_backup(client, project.name):
+            # The cluster applies its defaults only to what it has stored.
+            return [notice for notice in notices if notice.is_deployed is not False]
+        return notices
 
     def _report_lifecycle(self, applied: ProjectSpec) -> None:
         self.notices.add(list_lifecycle_notices(self._deployed, applied, self.loaded.config))

@@ -184,6 +184,16 @@ async def fetch_protected_sources(client: Client, project: ProjectSpec) -> Prote
     )
 
 
+async def has_default_backup(client: Client, project: str) -> bool:
+    """Return whether the cluster's defaults name a backup target for a project."""
+    try:
+        defaults = (await client.get_protection([project])).defaults
+    except DrayError:  # advice must not stop a deployment
+        return False
+    targets = [item.backup_target for item in defaults if item.project in ("", project)]
+    return bool(next((target for target in reversed(targets) if target is not None), ""))
+
+
 async def fetch_changed_replication(
     client: Client, before: ProjectSpec | None, project: ProjectSpec
 ) -> tuple[ReplicatedVolume, ...]:

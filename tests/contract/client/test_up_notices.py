@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
+import pytest
+
 from dray.cli.base.exit_status import ExitCode
 from dray.client import Client
 from dray.deploy.notes import ProtectedSources
@@ -14,7 +16,14 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.interface import Put
-from dray.views import DataEntry, DataInventory, DataWriter, ImageInfo
+from dray.views import (
+    DataEntry,
+    DataInventory,
+    DataWriter,
+    GetProtectionResponse,
+    ImageInfo,
+    ProtectionDefaults,
+)
 from tests.contract.client.commands import OLD_DIGEST, run_command
 from tests.contract.client.rig import cluster, with_nodes
 from tests.support.builders import node_id
@@ -126,6 +135,26 @@ async def test_a_database_that_has_lost_its_backup_in_the_cluster_is_new(tmp_pat
         [line] = await up(made, tmp_path)
         assert "has no backup" in line
         assert await up(made, tmp_path) == []
+
+
+@pytest.mark.parametrize(
+    ("targets", "is_warned"),
+    [({}, True), ({"": "s3"}, False), ({"shop": "s3"}, False), ({"": "s3", "shop": ""}, True)],
+)
+async def test_a_dry_run_knows_that_the_defaults_will_back_up_a_new_database(
+    targets, is_warned, tmp_path, monkeypatch
+):
+    """The project is not stored, so the cluster lists no backups of it."""
+
+    async def get_protection(*_):
+        defaults = (ProtectionDefaults(key, backup_target=name) for key, name in targets.items())
+        return GetProtectionResponse(defaults=tuple(defaults))
+
+    monkeypatch.setattr(Client, "get_protection", get_protection)
+    async with cluster() as made:
+        await add_nodes(made)
+        lines = await up(made, tmp_path, "--dry-run")
+    assert any("has no backup" in line for line in lines) == is_warned
 
 
 async def test_a_database_that_only_its_node_recognizes_is_reported_once(tmp_path):
