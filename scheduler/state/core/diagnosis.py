@@ -18,7 +18,7 @@ from dray.scheduler.state.core.consequences import (
     link_consequences,
     select_consequences,
 )
-from dray.scheduler.state.core.outages import add_sites
+from dray.scheduler.state.core.outages import add_sites, is_unavailable
 from dray.scheduler.state.core.recent_changes import add_recent_change
 from dray.scheduler.state.core.symptoms import ProblemKey, Symptom
 from dray.scheduler.store.core.alert_records import TrackedProblem
@@ -26,7 +26,8 @@ from dray.views import Diagnosis, Problem, RolloutState, Verdict
 
 LISTED_MAX: Final = 500
 CHANGES_MAX: Final = 30  # problems whose service's history is searched
-# Likely causes come before their effects. A kind that is not listed comes after "job".
+# Among problems that take down as much, likely causes come before their effects.
+# A kind that is not listed comes after "job".
 _KIND_ORDER: Final = (
     *("zone-down", "node-down", "node", "disk", "quorum", "memory"),
     *("database", "crash-loop", "port", "replicas", "route", "job", "", "rollout"),
@@ -104,7 +105,7 @@ def diagnose(
 def complete_problems(
     state: ClusterState, failures: Iterable[Symptom]
 ) -> dict[ProblemKey, Problem]:
-    """Return the problems as users see them: in order, and each cause before its consequences."""
+    """Return the problems by what they take down, and each cause before its consequences."""
     linked = link_consequences(state, sorted(failures, key=_rank))
     # The consequences of one cause must not crowd out other causes.
     kept = sorted(linked, key=lambda item: bool(item.problem.caused_by))[:LISTED_MAX]
@@ -112,7 +113,22 @@ def complete_problems(
         symptom.key: complete_problem(state, symptom, with_change=index < CHANGES_MAX)
         for index, symptom in enumerate(kept)
     }
-    return {symptom.key: problems[symptom.key] for symptom in linked if symptom.key in problems}
+    groups: list[list[ProblemKey]] = []
+    for key in (symptom.key for symptom in linked if symptom.key in problems):
+        if not problems[key].caused_by:
+            groups.append([])
+        groups[-1].append(key)
+    groups.sort(key=lambda keys: min(_rank_harm(state, problems[key]) for key in keys))
+    return {key: problems[key] for keys in groups for key in keys}
+
+
+def _rank_harm(state: ClusterState, problem: Problem) -> int:
+    """Return 0 if a site is down, 1 if one is affected, 2 if a service is down, and otherwise 3."""
+    key = ServiceKey(problem.project, problem.service)
+    is_service = problem.kind in REPLICA_KINDS and key in state.snapshot.services
+    is_down = problem.kind == "port" or (is_service and is_unavailable(state, key))
+    harms = (bool(problem.down_sites), bool(problem.affected_sites), is_down, True)
+    return harms.index(True)
 
 
 def _complete_warnings(

@@ -190,9 +190,12 @@ def _build_dead_port_symptom(
         grace_s = math.inf  # it may be starting; but a lack of visitors ends no problem
     message = f"requests to {route.url} fail: {describe_closed_port(route.port, tasks)}"
     topic, _ = build_dead_port_key(key, route.port)
-    fix = suggest("dray up", "after correcting the port in the file")
-    problem = _build_problem(key, message, "explain", fix)
-    return Symptom(topic, grace_s, problem, may_follow_update=True)
+    is_running = any(task.state in _STARTED_STATES for task in tasks)
+    fixes = [suggest("dray up", "after correcting the port in the file")] if is_running else []
+    problem = _build_problem(key, message, "explain", *fixes)
+    return Symptom(
+        topic, grace_s, problem, may_follow_update=True, may_follow_dependency=not is_running
+    )
 
 
 def has_settled(task: Task, now_unix_s: float) -> bool:

@@ -43,6 +43,8 @@ from dray.scheduler.server import FEATURES
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.interfaces import LeaderState
+from dray.scheduler.state.core.route_failures import _build_dead_port_symptom
+from dray.scheduler.state.core.traffic import RequestStats
 from dray.scheduler.store.core.alert_records import ProblemLog
 from dray.scheduler.store.core.records import RolloutVerdict, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -331,10 +333,9 @@ def test_a_taken_port_is_named_although_the_container_runs():
     assert show_status(build_state(node=refusing, spec=spec))[1] == "node n1 cannot publish a port"
     busy = replace(refusing, busy_ports=("8081/tcp",))
     broken = replace(busy, faults=(replace(fault, message=f"no route; {fault.message}"),))
-    assert show_status(build_state(node=broken, spec=spec))[:2] == [
-        "Not healthy: 2 problems.",
-        "node n1 has a fault",
-    ]
+    problems = run_diagnosis(build_state(node=broken, spec=spec)).problems
+    headlines = [problem.headline for problem in problems]
+    assert headlines == ["shop/web cannot publish its port", "node n1 has a fault"]
     assert show_status(build_state(node=busy, spec=spec)) == [
         "Not healthy: 1 problem.",
         "shop/web cannot publish its port",
@@ -455,6 +456,31 @@ def test_a_lost_volume_suggests_its_node_first_and_names_what_the_other_way_lose
     assert first.purpose.startswith("bring n2 back")
     assert other.command == command
     assert ("lose the" if command else "gives up all its data") in other.purpose
+
+
+@pytest.mark.parametrize("spec", [WEB, PUBLISHED], ids=["service", "site"])
+def test_what_is_down_comes_before_a_lost_node_that_ran_nothing(spec):
+    """By their kinds, nodes come first."""
+    snapshot = a_snapshot([a_record(spec)], {1: [a_task(1, a_slot(1))]}, nodes=map(a_node, (1, 2)))
+    nodes = {node_id(1): READY, node_id(2): replace(READY, condition=NodeCondition.DOWN)}
+    memory = LeaderState(ObservedState(nodes, {task_id(1): LOOPING}))
+    state = ClusterState(snapshot, TaskIndex(snapshot), memory, NOW_S)
+    assert [item.kind for item in run_diagnosis(state).problems] == ["crash-loop", "node-down"]
+
+
+def test_a_route_that_waits_for_a_crashing_dependency_does_not_blame_its_port():
+    """Its service has no container that could listen."""
+    route = ServiceExtensions(ingress=(IngressRoute("a.test", 80),))
+    app = replace(a_service("app", replicas=1, dray=route), depends_on=(Dependency("web"),))
+    snapshot = a_snapshot(map(a_record, (app, WEB)), {1: [a_task(1, a_slot(1))]})
+    memory = LeaderState(ObservedState({node_id(1): READY}, {task_id(1): LOOPING}))
+    state = ClusterState(snapshot, TaskIndex(snapshot), memory, NOW_S)
+    key, stats = a_key("app"), RequestStats(requests=9, errors=9)
+    symptom = _build_dead_port_symptom(state, key, route.ingress[0], stats, state.tasks_of(key))
+    assert "dray up" not in [action.command for action in symptom.problem.actions]
+    problems = diagnose(state, [*list_symptoms(FEATURES, state, ()), symptom], ()).problems
+    [waiting] = [item for item in problems if item.kind == "route" and item.service == "app"]
+    assert waiting.caused_by == "crash-loop shop/web"
 
 
 def test_a_crash_points_to_a_dependency_that_crashes_too():

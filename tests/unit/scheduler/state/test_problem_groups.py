@@ -139,7 +139,7 @@ def test_failures_that_a_dead_host_does_not_explain_keep_their_own_place():
     earlier = run_diagnosis(build_shop(CRASHED, condition=DOWN), since_by_key=since)
     pulling = replace(RUNNING, state=AttemptState.PULLING, reason="denied")
     for diagnosis in (earlier, run_diagnosis(build_shop(pulling, condition=DOWN))):
-        assert list_causes(diagnosis) == ["n2", "shop/web"]
+        assert list_causes(diagnosis) == ["shop/web", "n2"]  # the first takes the site down
     etcd = [replace(server, is_healthy=server is not ETCD[2]) for server in ETCD]
     assert list_causes(run_diagnosis(build_shop(condition=DOWN), etcd)) == ["n2", "etcd"]
 
