@@ -9,6 +9,7 @@ import pytest
 
 from dray.model import VolumeSpec
 from dray.node.volumes.handover import SILENCE_TIMEOUT_S
+from dray.scheduler.features.volumes.core.handovers import BEGIN_TIMEOUT_S
 from dray.scheduler.features.volumes.core.operations import STEPS, Kind, Step
 from dray.scheduler.features.volumes.steps import replicas
 from dray.scheduler.planning.replication.nodes import ReplicationView
@@ -128,6 +129,18 @@ def test_a_shutdown_does_not_wait_long_for_an_impossible_handover(missing):
         await source.shut_down()
         assert world.loop.time() - began_s < SILENCE_TIMEOUT_S + 1.0
         assert world.checker.home is source
+
+    play(story)
+
+
+def test_a_shutdown_waits_for_a_move_that_takes_long():
+    """The wait for a handover to begin is shorter than this one's snapshots."""
+
+    async def story(world):
+        source, target, world.transfer_s = world.checker.home, world.other, BEGIN_TIMEOUT_S
+        await source.shut_down()
+        assert target.started_s is not None
+        assert list_kinds(world) == [Kind.MOVE]
 
     play(story)
 

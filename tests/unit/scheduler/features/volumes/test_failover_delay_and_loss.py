@@ -6,7 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.replication import WRITE_LEASE_S, LeaseState
 from dray.convert import from_bytes
+from dray.data.replication import DEFAULT_FAILOVER_SILENCE_S
 from dray.model import Dependency, VolumeSpec
 from dray.scheduler.features.volumes.core import delays, leases, lost_writes, promotion
 from dray.scheduler.features.volumes.core.file_order import find_awaited_database, list_file_groups
@@ -36,6 +38,8 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_store,
 )
 
+KILL_MARGIN_S = 0.5  # from the expiry of a lease to the end of its writer
+
 
 @pytest.mark.parametrize(
     ("service_keys", "cluster_keys", "silence_s", "extension_s"),
@@ -56,6 +60,20 @@ def test_a_users_delay_wins_and_the_lease_fits_it(
     view = with_store(view, cluster=replace(view.snapshot.cluster, **cluster_keys))
     assert delays.find_default_silence_s(view, group_of(view)) == silence_s
     assert delays.choose_lease_extension_s(view, group_of(view)) == extension_s
+
+
+@pytest.mark.parametrize("extension_s", [7.5, 16.0])
+def test_a_fast_witness_does_not_end_an_extended_lease_early(extension_s):
+    """Its clock is 5 % fast and the writer's 5 % slow, as in the simulation."""
+    lease, writer_rate, witness_rate = replace(LEASE, extension_s=extension_s), 0.95, 1.05
+
+    def has_expired(silent_s):
+        state = LeaseState(lease.lease_id, is_revoked=True, silent_s=silent_s)
+        return leases.has_expired(lease, state)
+
+    writes_for_s = (WRITE_LEASE_S + extension_s) / writer_rate
+    assert not has_expired(writes_for_s * witness_rate + KILL_MARGIN_S)
+    assert has_expired(DEFAULT_FAILOVER_SILENCE_S)
 
 
 def test_no_lease_is_extended_beside_an_older_manager():
