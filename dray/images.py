@@ -28,6 +28,7 @@ __all__ = [
     "is_digest",
     "is_imported",
     "is_meant",
+    "is_named_after",
     "is_reference",
     "is_sent",
     "names_registry",
@@ -118,6 +119,11 @@ def has_same_content(reference: str, other: str) -> bool:
     """Return whether two references are names that `dray up` gave to one image."""
     is_same = reference.rpartition("-")[2] == other.rpartition("-")[2]
     return is_same and is_sent(reference) and is_sent(other)
+
+
+def is_named_after(reference: str, image_id: str) -> bool:
+    """Return whether a name from `dray up` or an import was derived from this image id."""
+    return is_sent(reference) and image_id.startswith(f"sha256:{reference[-12:]}")
 
 
 def is_meant(reference: str, image_id: str, found_id: str) -> bool:

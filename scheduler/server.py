@@ -283,6 +283,7 @@ class Server:
             clock=self._clock,
             log=self._log,
         )
+        leadership.describe_arrivals = nodes.transfers.images.describe_arrivals
         secrets_keys = (
             SecretsKeySync(sealer, path, state_file.scheduler_id, store, self._log)
             if (path := self._settings.secrets_key) is not None

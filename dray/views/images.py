@@ -68,6 +68,7 @@ class ImageLookup:
         with_config: Return `ImageInfo.config` too.
         with_platform_check: Set `ImageInfo.problem` if the node has the image, but can neither run
             nor emulate its platform. An older node does not check that.
+        with_layers: Return `ImageInfo.layers` and `ImageInfo.size_bytes` too.
     """
 
     reference: str
@@ -77,6 +78,7 @@ class ImageLookup:
     held_chains: tuple[str, ...] = ()
     with_config: bool = False
     with_platform_check: bool = False
+    with_layers: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +118,8 @@ class ImageInfo:
         problem: Why the registry gave no digest, or why the platform check failed; empty: neither
             applies.
         config: None: it was not asked for, the node lacks the image, or the node is older.
+        layers: As `ImageLayers.digests`; none: they were not asked for, or the node is older.
+        size_bytes: Its size in the engine; 0: as for `layers`.
     """
 
     index: int = 0
@@ -123,6 +127,8 @@ class ImageInfo:
     digests: tuple[str, ...] = ()
     problem: str = ""
     config: ImageConfig | None = None
+    layers: tuple[str, ...] = ()
+    size_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from dray.addresses import parse_host_port
 from dray.clock import Clock
@@ -33,10 +33,15 @@ def continue_planner_time(mirror: StoreCache, clock: Clock) -> WallClock:
 
 
 class SchedulerLeadership:
-    """The `Leadership` of one scheduler. `begin_term` and `end_term` mark its own terms."""
+    """The `Leadership` of one scheduler. `begin_term` and `end_term` mark its own terms.
+
+    Attributes:
+        describe_arrivals: Returns `LeaderState.image_arrivals`.
+    """
 
     def __init__(self, mirror: StoreCache, scheduler_id: SchedulerId) -> None:
         """Start as a scheduler that does not lead."""
+        self.describe_arrivals: Callable[[], Mapping[tuple[NodeId, str], str]] = dict
         self._mirror = mirror
         self._scheduler_id = scheduler_id
         self._streams: NodeStreams | None = None
@@ -132,6 +137,7 @@ class SchedulerLeadership:
                 probe_evidence=observations.failed_probe_evidence(),
                 orphans=observations.orphans(),
                 image_pulls=observations.image_pulls(),
+                image_arrivals=self.describe_arrivals(),
                 pending_reasons=self._pending_reasons,
                 planning_notes=self._notes_by_subject,
                 earlier_attempts=observations.earlier_attempts(),

@@ -9,20 +9,11 @@ from dataclasses import replace
 from typing import Final, assert_never
 
 from dray.cluster.node_messages import LayerQuery, OpenRelay, TaskLayer
-from dray.cluster.port_reports import PortQuery
 from dray.errors import (
     DrayError,
     ErrorCode,
-    NotFound,
-    PermissionDenied,
-    ResourceExhausted,
 )
-from dray.images import DISK_FULL_KEY, abbreviate_digests
 from dray.model import (
-    NetworkMode,
-    PublishedPort,
-    PublishMode,
-    PullPolicy,
     ServiceKey,
     ServiceRecord,
     SlotKey,
@@ -31,9 +22,11 @@ from dray.names import NodeId
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.leader.member_roles import query_role
 from dray.scheduler.nodes.images import ImagePuller
+from dray.scheduler.nodes.starts import list_start_lookups, prepare_start
 from dray.scheduler.planning.reconcile.node_checks import (
     ImageCheck,
     ImageNeed,
+    ImageProgress,
     LayerNeed,
     NodeCheck,
     NodeNeed,
@@ -44,20 +37,17 @@ from dray.scheduler.planning.reconcile.node_checks import (
 )
 from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.scheduler.state.environment import SchedulerEnvironment
-from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import ImageLookup
 
 CHECK_TTL_S: Final = 15.0  # an image may be pruned, and a registry may come back
+PROGRESS_INTERVAL_S: Final = 3.0
 RESPONSE_RETRY_S: Final = 1.0
 LATE_RESPONSE_S: Final = 2.0  # after the request; users are then told which node is silent
 ROLE_TTL_S: Final = 3.0
 ROLE_RETRY_S: Final = 60.0  # a command that hangs stays in its container
 CONCURRENT_PULLS_MAX: Final = 4  # of one project, so that a slow registry delays no other
 CONCURRENT_QUERIES_MAX: Final = 16  # of one project: checks that only need a response
-_FULL_DISK_KEYS: Final = frozenset({"image", DISK_FULL_KEY})  # other limits have the same code
 _REMOVED: Final = "is not asked for a removed revision"
 
-QUERY_TIMEOUT_S: Final = 10.0
 LAYER_TIMEOUT_S: Final = 60.0  # a node reads a few layers at a time, each for up to 20 s
 LAYER_RETRY_S: Final = 3.0
 
@@ -195,48 +185,23 @@ class NodeChecks:
         return True
 
     async def _check_image(self, need: ImageNeed, record: ServiceRecord) -> ImageCheck:
-        """Look for the image where a task would: on its node, in the registry, on other nodes."""
-        relays, snapshot = self._environment.relays, self._environment.mirror.snapshot
-        if conflict := await find_port_conflict(relays, snapshot, record, need.node_id):
-            return ImageCheck(f"cannot publish: {conflict}", is_final=True)
-        image = record.spec.pinned_image
-        is_local_only = image.pull_policy is PullPolicy.NEVER
-        name = image.reference.partition("@")[0]
-        lookups = list_start_lookups(record)
-        try:
-            info = await self._puller.find_image(need.node_id, lookups)
-            if not info.image_id:
-                if is_local_only:
-                    raise NotFound("it is not on the node", context={"image": name})
-                await self._puller.fetch(need.node_id, record)
-                lookups = list_start_lookups(record, is_fresh=True)
-                info = await self._puller.find_image(need.node_id, lookups)
-        except DrayError as error:
-            if error.code is ErrorCode.UNIMPLEMENTED:  # a node of an older release
-                return ImageCheck()
-            # Errors of the relay, such as a lost node, do not name the image.
-            is_refused = isinstance(error, NotFound | PermissionDenied) and "image" in error.context
-            is_full = isinstance(error, ResourceExhausted) and not _FULL_DISK_KEYS.isdisjoint(
-                error.context
-            )
-            failure = f"cannot pull {name}: {abbreviate_digests(error.message)}"
-            return ImageCheck(failure, is_refused or is_full)
-        if info.problem:
-            return ImageCheck(f"cannot run it: {abbreviate_digests(info.problem)}", is_final=True)
-        return ImageCheck()
+        """Prepare a node, and publish the progress of the image meanwhile."""
+        environment = self._environment
 
+        async def publish_progress() -> None:
+            while True:
+                await environment.clock.sleep(PROGRESS_INTERVAL_S)
+                arrivals = environment.transfers.images.describe_arrivals()
+                text, last = arrivals.get((need.node_id, record.project)), self.checks.get(need)
+                # A failure stays until the next attempt has ended.
+                if text and not isinstance(last, ImageCheck) and last != ImageProgress(text):
+                    self._publish(need, ImageProgress(text))
 
-def list_start_lookups(record: ServiceRecord, *, is_fresh: bool = False) -> list[ImageLookup]:
-    """Return the lookups that show whether a node has a revision's image, and can run it.
-
-    An old copy of a tag that tasks pull again shows nothing about their platform.
-    """
-    image = record.spec.pinned_image
-    is_used = image.pull_policy in (PullPolicy.MISSING, PullPolicy.NEVER) or "@" in image.reference
-    return [
-        ImageLookup(name, platform=image.platform, with_platform_check=is_used or is_fresh)
-        for name in record.local_image_names
-    ]
+        async with asyncio.TaskGroup() as group:
+            timer = group.create_task(publish_progress())
+            check = await prepare_start(environment, self._puller, record, need.node_id)
+            timer.cancel()
+        return check
 
 
 def _get_queue(need: NodeNeed) -> tuple[str, bool | NodeId]:
@@ -270,58 +235,3 @@ async def query_layer(
     except TimeoutError:
         return layer
     return layer
-
-
-async def find_port_conflict(
-    relays: RelayBroker, snapshot: Snapshot, record: ServiceRecord, node_id: NodeId
-) -> str:
-    """Return why a task of a revision could not publish its ports on a node; empty: it could.
-
-    A port in ingress mode counts only if it is busy on every node. A node that cannot be asked
-    shows no conflict: `dray up` still fails if the nodes do not confirm the port later.
-    """
-    ports = _list_new_ports(snapshot, record)
-    on_host = tuple(port for port in ports if port.mode is PublishMode.HOST)
-    if on_host and (conflict := await _ask(relays, node_id, on_host)):
-        return conflict
-    ingress = tuple(port for port in ports if port.mode is PublishMode.INGRESS)
-    conflict = await _ask(relays, node_id, ingress) if ingress else ""
-    if not conflict:
-        return ""
-    others = (_ask(relays, other, ingress) for other in snapshot.nodes if other != node_id)
-    return f"{conflict} on every node" if all(await asyncio.gather(*others)) else ""
-
-
-def _list_new_ports(snapshot: Snapshot, record: ServiceRecord) -> list[PublishedPort]:
-    """Return the fixed IPv4 ports that the project's present tasks certainly do not hold."""
-    ports = [
-        port
-        for port in record.spec.ports
-        if port.published and not (port.published_end or port.takes_over or ":" in port.listens_on)
-    ]
-    revisions = {
-        (task.slot.service_key, task.service_revision)
-        for assignment in (snapshot.assignments.values() if ports else ())
-        for task in assignment.tasks
-        if task.slot.project == record.project
-    }
-    present = [other.spec for key in revisions if (other := snapshot.service_revision(*key))]
-    if any(spec.task.network_mode is NetworkMode.HOST for spec in present):
-        return []  # such a container looks like another program
-    held = {port for spec in present for port in spec.ports if port.mode is PublishMode.INGRESS}
-    return [port for port in ports if port not in held]
-
-
-async def _ask(relays: RelayBroker, node_id: NodeId, ports: tuple[PublishedPort, ...]) -> str:
-    try:
-        async with (
-            asyncio.timeout(QUERY_TIMEOUT_S),
-            relays.open(node_id, OpenRelay(check_ports=PortQuery(ports))) as relay,
-        ):
-            async for _ in relay.output():
-                pass
-    except DrayError as error:
-        return error.message if error.code is ErrorCode.ALREADY_EXISTS else ""
-    except TimeoutError:
-        pass
-    return ""

@@ -49,6 +49,7 @@ class CopyOrder:
         from_holders: Such requests for any node that has confirmed the same subject.
         is_partial: The sources omit what the target is thought to have. Its refusal of an archive
             is then final, so that the caller can ask for all of it.
+        on_progress: Gets the bytes that the present source has sent.
     """
 
     subject: str
@@ -56,6 +57,7 @@ class CopyOrder:
     sources: Sequence[tuple[NodeId, OpenRelay | LocalSource]]
     from_holders: Sequence[OpenRelay] = ()
     is_partial: bool = False
+    on_progress: Callable[[int], None] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,19 +194,30 @@ class NodeCopier:
                 self._clock.monotonic_s(),
                 waits_for_holders=uses_holders,
             )
-            if source is not None or not tree.running:
+            traffic = self._transfers.images
+            if source is not None and not traffic.may_export(source, order.subject):
+                changed = traffic.export_ended
+            elif source is not None or not tree.running:
                 return source
-            if not uses_holders and not any(attempts.requests.values()):
+            elif not uses_holders and not any(attempts.requests.values()):
                 return None
+            else:
+                changed = spread.changed
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(POLL_INTERVAL_S):
-                    await spread.changed.wait()
+                    await changed.wait()
 
     async def _attempt(self, attempts: _Attempts, source: NodeId) -> int | None:
         """Run the copy that has begun in the tree; return its size, or None to try another."""
         tree, target = attempts.tree, attempts.order.target[0]
+        progress = tree.running[target]
+
+        def is_slow() -> bool:
+            return progress.moved_bytes > 0 and progress.is_slow(self._clock.monotonic_s())
+
         try:
-            copied_bytes = await self._transfer(attempts, attempts.requests[source][0])
+            with self._transfers.images.track_export(source, attempts.order.subject, is_slow):
+                copied_bytes = await self._transfer(attempts, attempts.requests[source][0])
         except BaseException as error:
             if not (isinstance(error, DrayError) and attempts.can_retry_after(error)):
                 tree.abandon(target)
@@ -220,6 +233,8 @@ class NodeCopier:
 
         def count(size_bytes: int) -> None:
             progress.record_progress(size_bytes, self._clock.monotonic_s())
+            if order.on_progress is not None:
+                order.on_progress(progress.moved_bytes)
 
         async def read() -> RelayOutput | None:
             with attempts.blame_source():

@@ -5,23 +5,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Final, TypeAlias, TypeVar
 
-from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
+from dray.cluster.node_messages import OpenRelay, ProjectImageRequest, PullProgress
 from dray.errors import (
     DeadlineExceeded,
     DrayError,
     ErrorCode,
+    InvalidRequest,
     NotFound,
     PeerMisbehaved,
     ResourceExhausted,
     Unavailable,
 )
+from dray.image_archive import compute_chain_ids
 from dray.images import (
     HELD_LAYERS_KEY,
     IMAGES_PER_QUERY_MAX,
-    abbreviate_digests,
     is_sent,
     reference_for_copied_image,
     registry_of,
@@ -37,10 +39,10 @@ from dray.scheduler.nodes.copies import (
     create_copier,
 )
 from dray.scheduler.nodes.core.image_sources import list_image_sources
-from dray.scheduler.planning.replication.groups import ServiceImage
 from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.state.environment import SchedulerEnvironment
+from dray.scheduler.state.image_traffic import Arrival
 from dray.scheduler.state.transfers import End
 from dray.views import ImageFetch, ImageIdentity, ImageInfo, ImageLayers, ImageLookup, ImageQuery
 
@@ -61,6 +63,7 @@ async def copy_service_image(
     sources: Sequence[tuple[NodeId, ImageLookup]],
     *,
     is_partial: bool = False,
+    on_progress: Callable[[int], None] | None = None,
 ) -> None:
     """Copy an image from the nodes of `list_image_sources`.
 
@@ -79,7 +82,7 @@ async def copy_service_image(
             copier.add_holder(subject, node_id)
     requests = [(node_id, OpenRelay(save_image=lookup)) for node_id, lookup in sources]
     from_holders = [OpenRelay(save_image=lookup) for lookup in by_name]
-    await copier.copy(CopyOrder(subject, target, requests, from_holders, is_partial))
+    await copier.copy(CopyOrder(subject, target, requests, from_holders, is_partial, on_progress))
 
 
 class ImageStreamer:
@@ -169,38 +172,19 @@ class ImagePuller:
         self._copier = create_copier(environment)
         self._read_credentials = read_credentials
 
-    async def pull(self, node_id: NodeId, images: tuple[ServiceImage, ...]) -> str:
-        """Get the images that a node lacks; return the first failure, or "" if it has them all."""
-        failures = []
-        for image in images:
-            records = services_of(self._environment.mirror.snapshot, image.project).values()
-            record = next((r for r in records if _get_service_image(r) == image), None)
-            if record is None:  # the service has changed meanwhile
-                continue
-            lookups = [ImageLookup(n, platform=image.platform) for n in record.local_image_names]
-            try:
-                if not await self.find_image_id(node_id, lookups):
-                    await self.fetch_spare(node_id, record)
-            except DrayError as error:
-                name = image.reference.partition("@")[0]
-                failures.append(f"cannot pull {name}: {abbreviate_digests(error.message)}")
-        return next(iter(failures), "")
-
     async def fetch(self, node_id: NodeId, record: ServiceRecord) -> None:
         """Bring an image to a node, from its registry or else from another node.
 
         Raises:
             DrayError: Neither can provide it.
         """
-        failure = await self._try_pull(node_id, record)
-        if failure is not None:
-            if not (sources := await self._find_sources(node_id, record)):
+        with self._track(node_id, record) as arrival:
+            failure = await self._try_pull(arrival, record)
+            if failure is not None and not await self._try_copy(arrival, record):
                 raise failure
-            target = self._build_target(node_id, record, sources[0][1].image_id)
-            await copy_service_image(self._copier, target, sources)
 
     async def fetch_spare(self, node_id: NodeId, record: ServiceRecord) -> str:
-        """Bring an image to a node for a failover; return its id on the source, if it was copied.
+        """Bring a node the image that runs elsewhere; return its id on the source, if copied.
 
         An unpinned image is copied first: a registry may have another one of its name.
 
@@ -208,18 +192,19 @@ class ImagePuller:
             DrayError: Neither its registry nor another node can provide it.
         """
         failure, is_pinned = None, record.spec.image_pin is not None
-        if is_pinned and (failure := await self._try_pull(node_id, record)) is None:
-            return ""
-        if not (sources := await self._find_sources(node_id, record)):
-            if failure := failure or await self._try_pull(node_id, record):
+        with self._track(node_id, record) as arrival:
+            if is_pinned and (failure := await self._try_pull(arrival, record)) is None:
+                return ""
+            image_id = await self._try_copy(arrival, record)
+            if not image_id and (failure := failure or await self._try_pull(arrival, record)):
                 raise failure
-            return ""
-        target = self._build_target(node_id, record, sources[0][1].image_id)
-        if await self._needs_copy(target):
-            await copy_service_image(self._copier, target, sources)
-        return sources[0][1].image_id
+            return image_id
 
-    async def _try_pull(self, node_id: NodeId, record: ServiceRecord) -> DrayError | None:
+    def _track(self, node_id: NodeId, record: ServiceRecord) -> AbstractContextManager[Arrival]:
+        reference = record.spec.pinned_image.reference
+        return self._environment.transfers.images.track_arrival(node_id, record.project, reference)
+
+    async def _try_pull(self, arrival: Arrival, record: ServiceRecord) -> DrayError | None:
         """Pull an image unless the node has it; return a failure that a copy may remedy.
 
         Raises:
@@ -239,17 +224,52 @@ class ImagePuller:
                 if record.has_project_image
                 else OpenRelay(fetch_image=fetch)
             )
-            await ask_node(self._relays, node_id, request, ImageInfo, PULL_TIMEOUT_S)
+            opening = self._relays.open(arrival.node_id, request)
+            async with asyncio.timeout(PULL_TIMEOUT_S), opening as relay:
+                async for message in relay.output():
+                    if isinstance(message, PullProgress):
+                        arrival.done_bytes = message.done_bytes
+                        arrival.total_bytes = message.total_bytes
+        except TimeoutError:
+            return DeadlineExceeded(f"no response within {PULL_TIMEOUT_S:g} s")
         except ResourceExhausted:
             raise
         except DrayError as error:
             return error
         return None
 
+    async def _try_copy(self, arrival: Arrival, record: ServiceRecord) -> str:
+        """Copy the layers that a node lacks; return the image's id, or "" if no node has it."""
+        image, sources = await self._find_sources(arrival.node_id, record)
+        if not sources:
+            return ""
+        target = self._build_target(arrival.node_id, record, image)
+
+        def note(done_bytes: int) -> None:
+            arrival.done_bytes = done_bytes
+
+        async def copy(held_count: int) -> None:
+            arrival.done_bytes, arrival.total_bytes = 0, 0 if held_count else image.size_bytes
+            chains = tuple(compute_chain_ids(image.layers[:held_count])[-1:])
+            lookups = [(peer, replace(lookup, held_chains=chains)) for peer, lookup in sources]
+            await copy_service_image(
+                self._copier, target, lookups, is_partial=bool(chains), on_progress=note
+            )
+
+        async with self._environment.transfers.images.lock_target(arrival.node_id):
+            if (held_count := await self._count_held_layers(target)) is not None:
+                try:
+                    await copy(held_count)
+                except InvalidRequest:  # the node has lost those layers meanwhile
+                    if not held_count:
+                        raise
+                    await copy(0)
+        return image.image_id
+
     async def _find_sources(
         self, node_id: NodeId, record: ServiceRecord
-    ) -> list[tuple[NodeId, ImageLookup]]:
-        """Return a node that has an image, with its id there, and then those not yet asked.
+    ) -> tuple[ImageInfo, list[tuple[NodeId, ImageLookup]]]:
+        """Return an image as the first node with it reports it, that node, and those not yet asked.
 
         Raises:
             Unavailable: None was found, but some could not be asked.
@@ -270,31 +290,43 @@ class ImagePuller:
         attempts = state.observed.attempts
         sources = list_image_sources(snapshot, attempts, platforms, node_id, record)
         for index, (peer, lookup) in enumerate(sources):
-            copy = replace(lookup, reference=reference_for_copied_image(lookup.reference))
+            names = dict.fromkeys((lookup.reference, reference_for_copied_image(lookup.reference)))
+            lookups = [replace(lookup, reference=name, with_layers=True) for name in names]
             try:
-                if image_id := await self.find_image_id(peer, list(dict.fromkeys((lookup, copy)))):
-                    return [(peer, replace(lookup, image_id=image_id)), *sources[index:]]
+                image = await self.find_image(peer, lookups)
+                if image.image_id:
+                    first = peer, replace(lookup, image_id=image.image_id)
+                    return image, [first, *sources[index:]]
             except DrayError as error:
                 is_complete &= error.code is ErrorCode.UNIMPLEMENTED
         if not is_complete:
             raise Unavailable("a node that may have it does not respond")
-        return []
+        return ImageInfo(), []
 
-    def _build_target(self, node_id: NodeId, record: ServiceRecord, image_id: str) -> End:
+    def _build_target(self, node_id: NodeId, record: ServiceRecord, image: ImageInfo) -> End:
         """Return the request that makes a node load a copy of a revision's image."""
         state = self._environment.leadership.leader_state()
         node = state.observed.nodes.get(node_id) if state else None
         name = reference_for_copied_image(record.spec.pinned_image.reference)
         if node and node.info and node.info.wire_minor >= SPARE_IMAGE_WIRE_MINOR:
             name = record.spare_image_name or name
-        identity = ImageIdentity(name, image_id, ImageLayers())
-        if record.has_project_image:
-            request = ProjectImageRequest(record.project, load=identity)
-            return node_id, OpenRelay(project_images=request)
-        return node_id, OpenRelay(load_image=identity)
+        if not record.has_project_image:
+            identity = ImageIdentity(name, image.image_id, ImageLayers(image.layers))
+            return node_id, OpenRelay(load_image=identity)
+        # A tenant's image reuses only the layers of images that are named here.
+        others = services_of(self._environment.mirror.snapshot, record.project).values()
+        references = [other.spec.pinned_image.reference for other in others]
+        related = dict.fromkeys((*references, *map(reference_for_copied_image, references)))
+        layers = ImageLayers(image.layers, tuple(related)[:IMAGES_PER_QUERY_MAX])
+        identity = ImageIdentity(name, image.image_id, layers)
+        return node_id, OpenRelay(project_images=ProjectImageRequest(record.project, load=identity))
 
-    async def _needs_copy(self, target: End) -> bool:
-        """Ask a node by an empty archive; raises `NotFound` if its release takes no such copy."""
+    async def _count_held_layers(self, target: End) -> int | None:
+        """Ask a node by an empty archive; None: it has the image, and has given it this name.
+
+        Raises:
+            NotFound: Its release takes no such copy.
+        """
         try:
             async with asyncio.timeout(STALL_TIMEOUT_S), self._relays.open(*target) as relay:
                 await relay.end_input()
@@ -303,10 +335,10 @@ class ImagePuller:
         except TimeoutError:
             raise DeadlineExceeded(f"no response within {STALL_TIMEOUT_S:g} s") from None
         except NotFound as error:
-            if HELD_LAYERS_KEY not in error.context:
+            if not (count := error.context.get(HELD_LAYERS_KEY, "")).isdecimal():
                 raise
-            return True
-        return False
+            return int(count)
+        return None
 
     async def find_image_id(self, node_id: NodeId, lookups: Sequence[ImageLookup]) -> str:
         """Return the id of one of these images on a node; empty: it has none of them.
@@ -333,8 +365,3 @@ class ImagePuller:
                 if info.image_id and 0 <= info.index < len(batch):
                     present[batch[info.index]] = info
         return present
-
-
-def _get_service_image(record: ServiceRecord) -> ServiceImage:
-    image = record.spec.pinned_image
-    return ServiceImage(record.project, image.reference, image.platform, record.has_project_image)

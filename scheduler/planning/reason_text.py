@@ -132,8 +132,8 @@ def _describe_node_reason(reason: reasons.NodeReason) -> str:
 
 def _describe_update_reason(reason: reasons.UpdateReason) -> str:
     match reason:
-        case reasons.ImagePending(node, failure):
-            state = failure or "is pulling the image"
+        case reasons.ImagePending(node, failure, progress):
+            state = failure or progress or "is pulling the image"
             return f"{node} {state}; no task stops until it is there, except by `dray stop`"
         case reasons.ConfirmationPending(node):
             return (

@@ -228,6 +228,7 @@ class ImagePending:
 
     node: str
     failure: str
+    progress: str = ""
 
 
 @dataclass(frozen=True, slots=True)

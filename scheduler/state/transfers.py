@@ -20,6 +20,7 @@ from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.model import NodeInfo
 from dray.names import NodeId
 from dray.scheduler.state.core.interfaces import Relay, RelayBroker, RelayOutput
+from dray.scheduler.state.image_traffic import ImageTraffic
 
 ROUTE_TIMEOUT_S: Final = 20.0  # beyond a node's timeouts for connecting
 RETRY_DIRECT_AFTER_S: Final = 60.0  # until then, no transfer waits for a path that has failed
@@ -59,7 +60,11 @@ class Transfer:
 
 
 class Transfers:
-    """The transfers between nodes that this scheduler grants while it leads."""
+    """The transfers between nodes that this scheduler grants while it leads.
+
+    Attributes:
+        images: Those of images, and the pulls that it has asked for.
+    """
 
     def __init__(
         self,
@@ -69,6 +74,7 @@ class Transfers:
         clock: Clock,
     ) -> None:
         """Start without knowing any path; `find_info` returns a node's latest description."""
+        self.images = ImageTraffic()
         self._relays = relays
         self._find_info = find_info
         self._random_bytes = random_bytes

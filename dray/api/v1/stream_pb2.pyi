@@ -743,6 +743,7 @@ class ImageLookup(_message.Message):
     HELD_CHAINS_FIELD_NUMBER: _builtins.int
     WITH_CONFIG_FIELD_NUMBER: _builtins.int
     WITH_PLATFORM_CHECK_FIELD_NUMBER: _builtins.int
+    WITH_LAYERS_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     """Its reference."""
     image_id: _builtins.str
@@ -759,6 +760,8 @@ class ImageLookup(_message.Message):
     """Set `ImageInfo.problem` if the node has the image, but can neither run nor emulate its
     platform. An older node does not check that.
     """
+    with_layers: _builtins.bool
+    """Return `ImageInfo.layers` and `ImageInfo.size_bytes` too."""
     @_builtins.property
     def held_chains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a copy between nodes: the OCI chain ids of layers that the archive may omit, at most 512.
@@ -775,10 +778,11 @@ class ImageLookup(_message.Message):
         held_chains: _abc.Iterable[_builtins.str] | None = ...,
         with_config: _builtins.bool = ...,
         with_platform_check: _builtins.bool = ...,
+        with_layers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "held_chains", b"held_chains", "image_id", b"image_id", "platform", b"platform", "reference", b"reference", "with_config", b"with_config", "with_platform_check", b"with_platform_check"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "held_chains", b"held_chains", "image_id", b"image_id", "platform", b"platform", "reference", b"reference", "with_config", b"with_config", "with_layers", b"with_layers", "with_platform_check", b"with_platform_check"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -823,12 +827,16 @@ class ImageInfo(_message.Message):
     DIGESTS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
+    LAYERS_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """Position of the image in the query."""
     image_id: _builtins.str
     """The engine's id of it; empty: the node lacks it, or the registry was asked."""
     problem: _builtins.str
     """Why the registry gave no digest, or why the platform check failed; empty: neither applies."""
+    size_bytes: _builtins.int
+    """Its size in the engine; 0: as for `layers`."""
     @_builtins.property
     def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Its digests in its repository; none: it was built or loaded, or there is a problem."""
@@ -836,6 +844,10 @@ class ImageInfo(_message.Message):
     @_builtins.property
     def config(self) -> Global___ImageConfig:
         """Absent: it was not asked for, the node lacks the image, or the node is older."""
+
+    @_builtins.property
+    def layers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As `ImageLayers.digests`; none: they were not asked for, or the node is older."""
 
     def __init__(
         self,
@@ -845,10 +857,12 @@ class ImageInfo(_message.Message):
         digests: _abc.Iterable[_builtins.str] | None = ...,
         problem: _builtins.str = ...,
         config: Global___ImageConfig | None = ...,
+        layers: _abc.Iterable[_builtins.str] | None = ...,
+        size_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "digests", b"digests", "image_id", b"image_id", "index", b"index", "problem", b"problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "digests", b"digests", "image_id", b"image_id", "index", b"index", "layers", b"layers", "problem", b"problem", "size_bytes", b"size_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

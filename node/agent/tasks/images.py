@@ -19,6 +19,7 @@ from dray.images import (
     abbreviate_digests,
     has_same_content,
     is_imported,
+    is_named_after,
     is_sent,
     reference_for_copied_image,
     spare_image_name,
@@ -248,9 +249,7 @@ class TaskImageProvider:
             if isinstance(local := await self._find_local_image(work), PullResult):
                 return local
             bases = await store.list_image_layers(tuple(self._built_references)) if is_built else ()
-            # `docker image prune -a` leaves a used image only one of its names.
-            twin = next((b for b in bases if has_same_content(b.reference, image.reference)), None)
-            if twin is not None:
+            if twin := _find_twin(bases, image.reference):
                 await store.tag_image(twin.image_id, image.reference)
                 if isinstance(local := await self._find_local_image(work), PullResult):
                     return local
@@ -263,6 +262,16 @@ class TaskImageProvider:
             if isinstance(local := await self._find_local_image(work), Refused):
                 raise NotFound(local.message)
             return local
+
+
+def _find_twin(images: Sequence[LocalLayers], reference: str) -> LocalLayers | None:
+    """Return an image under another name, such as the one that Compose has used."""
+    for image in images:
+        if has_same_content(image.reference, reference) or is_named_after(
+            reference, image.image_id
+        ):
+            return image
+    return None
 
 
 def _list_copy_names(work: AttemptSpec, image: ImageOptions) -> list[str]:

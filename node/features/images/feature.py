@@ -283,7 +283,7 @@ async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[
 async def receive_image(
     store: ImageStore, image: ImageIdentity, chunks: AsyncIterator[bytes]
 ) -> None:
-    """Load an archive, unless the node has the image, also under a related name.
+    """Load an archive, unless the node has the image, also under another name.
 
     Raises:
         NotFound: The archive is empty. With `image.layers`, the error's context tells how many of
@@ -298,7 +298,8 @@ async def receive_image(
         return
     bases = await store.list_image_layers(layers.related)
     for base in bases:
-        if has_same_content(base.reference, reference) and base.layers == layers.digests:
+        is_same = base.image_id == image.image_id or has_same_content(base.reference, reference)
+        if is_same and base.layers == layers.digests:
             await store.tag_image(base.image_id, reference)
             return
     if first := await anext(chunks, b""):

@@ -6,6 +6,7 @@ import contextlib
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -49,7 +50,10 @@ async def inspect_image(client: EngineClient, lookup: ImageLookup) -> ImageInfo:
     names = (name for name in image.get("RepoDigests") or () if repository_of(name) == repository)
     digests = sorted({name.partition("@")[2] for name in names})
     config = config_from_image(image) if lookup.with_config else None
-    return ImageInfo(image_id=image["Id"], digests=tuple(digests), config=config)
+    info = ImageInfo(image_id=image["Id"], digests=tuple(digests), config=config)
+    if lookup.with_layers:
+        return replace(info, layers=_get_layers(image), size_bytes=int(image.get("Size") or 0))
+    return info
 
 
 @contextlib.asynccontextmanager

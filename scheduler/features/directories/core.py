@@ -3,41 +3,29 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from hashlib import sha256
-from typing import Final, NamedTuple
+from typing import Final
 
 from dray.model import (
     Availability,
-    MountKind,
     NodeRecord,
     ServerDirectory,
     ServiceRecord,
     VolumeSpec,
 )
 from dray.names import NodeId, TaskId
+from dray.scheduler.nodes.core.directories import Version
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
+from dray.scheduler.planning.reconcile.node_checks import list_start_needs
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import could_expand_to
 from dray.views import DataInventory, DirectoryClaim
 
 HOLDERS_MIN: Final = 3  # nodes that keep a version, besides those that use it
 MirrorUsers = dict[NodeId, tuple[TaskId, ...]]
-
-
-class Version(NamedTuple):
-    """A version of one of a project's local directories."""
-
-    project: str
-    digest: str
-
-
-def rank_holders(project: str, nodes: Iterable[NodeId]) -> list[NodeId]:
-    """Return nodes in a project's own order, so that a new version meets the earlier ones."""
-    return sorted(nodes, key=lambda node_id: sha256(f"{project} {node_id}".encode()).digest())
 
 
 def list_users(snapshot: Snapshot) -> dict[Version, set[NodeId]]:
@@ -72,9 +60,7 @@ def list_users(snapshot: Snapshot) -> dict[Version, set[NodeId]]:
 
 
 def _list_trees(record: ServiceRecord) -> Iterator[Version]:
-    for mount in record.spec.task.container.mounts:
-        if mount.files_digest and mount.kind is MountKind.TMPFS and not mount.server_directory:
-            yield Version(record.project, mount.files_digest)
+    return (Version(record.project, digest) for digest in list_start_needs(record).trees)
 
 
 def list_mirror_users(snapshot: Snapshot) -> dict[ServerDirectory, MirrorUsers]:

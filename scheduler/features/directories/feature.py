@@ -38,24 +38,19 @@ from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.core.rules.places import check_may_join_place
 from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.directories.core import (
-    Version,
     find_existing_data,
     find_imported_file,
     list_copies,
-    rank_holders,
     suits_new_volume,
 )
-from dray.scheduler.features.directories.distribution import (
-    Distribution,
-    ask_node,
-    copy_version,
-    list_ready_nodes,
-)
+from dray.scheduler.features.directories.distribution import Distribution
 from dray.scheduler.features.directories.mirroring import Mirroring, inspect_server_directory
 from dray.scheduler.features.directories.retirement import Retirement
 from dray.scheduler.features.volumes.core.inventory.unchecked_nodes import SEARCH_LIMITS
 from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.features.volumes.handlers.inventory import NODES_MAX, InventoryHandlers
+from dray.scheduler.nodes.core.directories import Version, rank_holders
+from dray.scheduler.nodes.directories import ask_node, copy_version, list_ready_nodes
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node, pinned_node_name
 from dray.scheduler.state.core.lookup import find_node, find_project
 from dray.scheduler.state.environment import HandlerResult

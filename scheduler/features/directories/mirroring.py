@@ -17,17 +17,11 @@ from dray.cluster.mirrors import name_mirror
 from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.model import ServerDirectory
 from dray.names import NodeId
-from dray.scheduler.features.directories.core import (
-    HOLDERS_MIN,
-    MirrorUsers,
-    Version,
-    list_mirror_users,
-    rank_holders,
-)
-from dray.scheduler.features.directories.distribution import (
-    POLL_INTERVAL_S,
+from dray.scheduler.features.directories.core import HOLDERS_MIN, MirrorUsers, list_mirror_users
+from dray.scheduler.features.directories.distribution import POLL_INTERVAL_S, RECHECK_INTERVAL_S
+from dray.scheduler.nodes.core.directories import Version, rank_holders
+from dray.scheduler.nodes.directories import (
     QUERY_TIMEOUT_S,
-    RECHECK_INTERVAL_S,
     ask_node,
     copy_version,
     list_ready_nodes,

@@ -9,8 +9,8 @@ from dray.clock import sleep_in_step
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.names import NodeId
-from dray.scheduler.features.directories.distribution import ask_node
 from dray.scheduler.features.volumes.core.host_paths import list_commands
+from dray.scheduler.nodes.directories import ask_node
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.views import DirectoryAction, DirectoryCommand
 

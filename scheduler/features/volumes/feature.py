@@ -42,6 +42,7 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
 def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
     observed = state.leader_state.observed if state.leader_state else None
     nodes = observed.nodes if observed else {}
+    arrivals = state.leader_state.image_arrivals if state.leader_state else {}
     return {
         "volumes": partial(problems.list_replication_symptoms, state.snapshot),
         "lost writes": partial(list_loss_symptoms, state.snapshot),
@@ -51,7 +52,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
         "unused databases": partial(list_unused_copy_symptoms, state.snapshot),
         "host paths": partial(list_host_path_symptoms, state.snapshot, nodes),
         "mirrors": partial(list_frozen_mirror_symptoms, state.snapshot),
-        "operations": partial(problems.list_operation_symptoms, state.snapshot),
+        "operations": partial(problems.list_operation_symptoms, state.snapshot, arrivals),
         "missing backups": partial(list_missing_backup_symptoms, state.snapshot, nodes),
         "backups": partial(problems.list_backup_symptoms, state.snapshot, state.now_unix_s),
     }

@@ -20,7 +20,6 @@ from dray.scheduler.features.volumes.core.handovers import is_handover_due
 from dray.scheduler.features.volumes.core.health import (
     GRACE_S,
     HolderHealth,
-    ImageCheck,
     describe_problem_change,
     explain_lost_quorum,
     find_problem,
@@ -41,34 +40,28 @@ from dray.scheduler.features.volumes.lease_sync import LeaseSync
 from dray.scheduler.features.volumes.node_cleanup import NodeCleanup
 from dray.scheduler.features.volumes.rounds import find_due_time, run_round
 from dray.scheduler.features.volumes.runner import Runner
-from dray.scheduler.features.volumes.start_checks import find_start_obstacle
+from dray.scheduler.features.volumes.start_checks import check_holder, list_due_checks
 from dray.scheduler.features.volumes.steps.replicas import inspect_replicas
 from dray.scheduler.features.volumes.term import Change
 from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import (
-    ServiceImage,
     VolumeGroup,
-    list_companions,
-    list_group_images,
-    list_registry_images,
 )
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.volume_records import VolumeOperation, is_armed
-from dray.utils.backoff import Backoff
 
 POLL_INTERVAL_S: Final = 0.5
 IDLE_POLL_INTERVAL_S: Final = 2.0  # while the cluster has no replicated volume
 RECONNECT_GRACE_S: Final = 5.0  # of a term: until then, a silent witness or holder is not replaced
 RETRY_INTERVAL_S: Final = 5.0
 REFUSALS_UNTIL_REPLACED: Final = 4
-IMAGE_CHECK_INTERVAL_S: Final = 900.0  # a user may have pruned the holder's images
-IMAGE_RETRY_INTERVAL_MAX_S: Final = 300.0
 # Of each kind at once; they bound the leader's relays, and those of one node.
 _RUNNING_MAX: Final = {
     "round": 24,
     "leases": 16,
     "clean-up": 4,
-    "images": 4,
+    "images": 16,
+    "urgent images": 32,  # a failover waits for these, so no other copy may delay them
     "ages": 16,
     "state": 16,
     "urgent": 32,
@@ -288,42 +281,9 @@ class ReplicationLoop:
     # ---- images
 
     def _start_image_checks(self, view: ReplicationView, group: VolumeGroup) -> None:
-        """Keep the images on the holders: the lost node may be the only other one with them."""
-        health, images = self._term.health_of(group), list_group_images(view.snapshot, group)
-        services = (*group.running_services, *list_companions(view.snapshot, group))
-        revisions = tuple(view.snapshot.services[key].revision for key in services)
-        is_lost = view.is_lost(group.node_id)
-        if is_lost:  # one more check, so that a pruned image is pulled while the failover waits
-            revisions = ()
-        for node_id in filter(view.is_connected, group.holders if is_lost else health.synced):
-            check = health.image_checks.get(node_id, ImageCheck())
-            is_changed = (images, revisions) != (check.images, check.revisions)
-            is_due = is_changed or self._clock.monotonic_s() >= check.due_at_s
-            if is_due and node_id in group.holders:
-                work = partial(self._check_images, group, node_id, images, revisions)
-                self._start("images", (group.key, node_id), work)
-
-    async def _check_images(
-        self,
-        group: VolumeGroup,
-        node_id: NodeId,
-        images: tuple[ServiceImage, ...],
-        revisions: tuple[int, ...],
-    ) -> None:
-        health = self._term.health_of(group)
-        obstacle = await find_start_obstacle(self._term, group.running_services, node_id)
-        failure = await self._term.images.pull(node_id, images) or obstacle
-        failures = health.image_checks.get(node_id, ImageCheck()).failures + 1 if failure else 0
-        delay_s = Backoff(RETRY_INTERVAL_S, IMAGE_RETRY_INTERVAL_MAX_S).step_s(failures + 1)
-        due_at_s = self._clock.monotonic_s() + (delay_s if failure else IMAGE_CHECK_INTERVAL_S)
-        health.image_checks[node_id] = ImageCheck(
-            images, failure, failures, due_at_s, bool(obstacle), revisions
-        )
-        # The volumes can fail over without their companions, so a failed pull is no obstacle.
-        snapshot = self._term.view().snapshot
-        for image in list_registry_images(snapshot, group, list_companions(snapshot, group)):
-            if image not in images:
-                await self._term.images.pull(node_id, (image,))
+        for node_id, successors, is_lost in list_due_checks(self._term, view, group):
+            work = partial(check_holder, self._term, group, node_id, successors, is_lost)
+            self._start("urgent images" if is_lost else "images", (group.key, node_id), work)
 
     # ---- operations
 

@@ -7,12 +7,37 @@ from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
 from dray.cluster.node_messages import TaskLayer
-from dray.model import ServiceKey, ServiceRevision
+from dray.model import MountKind, PublishedPort, ServiceKey, ServiceRecord, ServiceRevision
 from dray.names import NodeId, TaskId
 
 
+class StartNeeds(NamedTuple):
+    """What a node must have before a task of a revision can start there.
+
+    Attributes:
+        image_names: The image, under any of these.
+        trees: The digests of the read-only local directories.
+    """
+
+    image_names: tuple[str, ...]
+    platform: str
+    ports: tuple[PublishedPort, ...]
+    trees: tuple[str, ...]
+
+
+def list_start_needs(record: ServiceRecord) -> StartNeeds:
+    """Return a revision's needs. A node that has confirmed equal ones need not be asked again."""
+    trees = tuple(
+        mount.files_digest
+        for mount in record.spec.task.container.mounts
+        if mount.files_digest and mount.kind is MountKind.TMPFS and not mount.server_directory
+    )
+    platform = record.spec.task.container.image.platform
+    return StartNeeds(record.local_image_names, platform, record.spec.ports, trees)
+
+
 class ImageNeed(NamedTuple):
-    """The image and ports of a revision, on the node that is about to get one of its tasks."""
+    """The `StartNeeds` of a revision, on the node that is about to get one of its tasks."""
 
     service: ServiceKey
     revision: ServiceRevision
@@ -21,10 +46,24 @@ class ImageNeed(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ImageCheck:
-    """Why a node cannot get an image (empty: it can), and whether waiting cannot help."""
+    """Whether a node has a revision's `StartNeeds`.
+
+    Attributes:
+        failure: Why it lacks one, as the text after its name; empty: it has them all.
+        is_final: Waiting cannot help.
+        is_local: The cause is on this node, so another one may do better.
+    """
 
     failure: str = ""
     is_final: bool = False
+    is_local: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ImageProgress:
+    """How far a node is with an image that it still lacks, as the text after its name."""
+
+    text: str
 
 
 class ResponseNeed(NamedTuple):
@@ -76,4 +115,4 @@ class LayerNeed(NamedTuple):
 
 
 NodeNeed: TypeAlias = LayerNeed | ImageNeed | ResponseNeed | RoleNeed
-NodeCheck: TypeAlias = ImageCheck | ResponseCheck | RoleCheck | TaskLayer
+NodeCheck: TypeAlias = ImageCheck | ImageProgress | ResponseCheck | RoleCheck | TaskLayer

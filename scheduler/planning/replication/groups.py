@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 from dray.cluster.replication import ReplicaVolume
 from dray.data.kinds import DataKind, classify_mount, classify_volume
 from dray.data.replication import is_sent_continuously
-from dray.images import is_sent
 from dray.model import (
     JOB_KINDS,
     MountKind,
-    PullPolicy,
     ServiceKey,
     ServiceSpec,
     TaskAssignment,
@@ -300,38 +297,9 @@ def list_group_tasks(snapshot: Snapshot, group: VolumeGroup) -> list[TaskAssignm
     return sorted(tasks.values(), key=lambda task: (task.slot, task.task_id))
 
 
-class ServiceImage(NamedTuple):
-    """The image of a service; a tenant's is kept apart from the node's own."""
-
-    project: str
-    reference: str
-    platform: str
-    is_project_image: bool
-
-
 def list_companions(snapshot: Snapshot, group: VolumeGroup) -> dict[ServiceKey, ServiceSpec]:
     """Return the other members of the project's group, which should move with these volumes."""
     project = get_project_group(snapshot, group.key.project)
     if project is None or group.services.keys().isdisjoint((*project.specs, *project.anchors)):
         return {}
     return {key: spec for key, spec in project.specs.items() if key not in group.services}
-
-
-def list_group_images(snapshot: Snapshot, group: VolumeGroup) -> tuple[ServiceImage, ...]:
-    """Return the images of a group's running services that come from a registry."""
-    return list_registry_images(snapshot, group, group.running_services)
-
-
-def list_registry_images(
-    snapshot: Snapshot, group: VolumeGroup, services: Iterable[ServiceKey]
-) -> tuple[ServiceImage, ...]:
-    """Return the images that come from a registry, of some services in a group's project."""
-    records = (snapshot.services.get(key) for key in services)
-    images = (
-        ServiceImage(group.key.project, image.reference, image.platform, record.has_project_image)
-        for record in records
-        if record is not None
-        if (image := record.spec.pinned_image).pull_policy is not PullPolicy.NEVER
-        if not is_sent(image.reference)
-    )
-    return tuple(sorted(set(images)))

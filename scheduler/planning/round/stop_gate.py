@@ -5,7 +5,7 @@ A task that stops before its successor starts leaves a gap. It keeps running unt
 1. its service (`unavailable_max`) or its set (`set_budget`) can spare it, counting replicas that
    are down for any reason;
 2. a node can take its successor; and
-3. that node has the successor's image, and no other program holds its ports.
+3. that node has the successor's image and local directories, and no other program holds its ports.
 
 A task that is known not to serve skips the first; the others delay no repair, since its successor
 could not start sooner, and it may still work or recover. A displaced task waits only for the third,
@@ -63,7 +63,13 @@ from dray.scheduler.planning.reconcile.budget import (
 from dray.scheduler.planning.reconcile.data.layer_databases import confirm_no_database
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set, list_member_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
-from dray.scheduler.planning.reconcile.node_checks import ImageCheck, ImageNeed, NodeNeed
+from dray.scheduler.planning.reconcile.node_checks import (
+    ImageCheck,
+    ImageNeed,
+    ImageProgress,
+    NodeNeed,
+    list_start_needs,
+)
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.project_ties import ProjectTies
@@ -333,17 +339,12 @@ class StopGate:
         return {slot: node_id for slot, node_id in targets.items() if slot not in unplaced}
 
     def _can_start(self, move: MoveTask, node_id: NodeId) -> bool:
-        """Return whether a successor's image is on its node, and its ports are free."""
+        """Return whether a successor's node has all that it needs to start."""
         key, find = move.slot.service_key, self._snapshot.service_revision
         tasks = self._assigned[key][move.slot.slot]
         old = next(item.task for item in tasks if item.task.task_id == move.old_task_id)
         before, after = find(key, old.service_revision), find(key, move.service_revision)
-        is_same = (
-            before
-            and after
-            and (before.local_image_names, before.spec.ports)
-            == (after.local_image_names, after.spec.ports)
-        )
+        is_same = before and after and list_start_needs(before) == list_start_needs(after)
         return (bool(is_same) and node_id == move.old_node_id) or self._has_image(
             move.slot, move.service_revision, node_id
         )
@@ -354,13 +355,15 @@ class StopGate:
             return True
         need = ImageNeed(slot.service_key, revision, node_id)
         check = self._observed.node_checks.get(need)
-        assert check is None or isinstance(check, ImageCheck), need
-        if check is not None and not check.failure:
+        assert check is None or isinstance(check, ImageCheck | ImageProgress), need
+        if isinstance(check, ImageCheck) and not check.failure:
             return True
         self._decision.node_needs.add(need)
         node = self._snapshot.nodes.get(node_id)
         self._decision.wait_by_slot[slot] = reasons.ImagePending(
-            node.name if node else node_id, check.failure if check else ""
+            node.name if node else node_id,
+            check.failure if isinstance(check, ImageCheck) else "",
+            check.text if isinstance(check, ImageProgress) else "",
         )
         return False
 

@@ -81,6 +81,8 @@ class LeaderState:
         silent_nodes: Nodes that do not respond to their peers, but have no verdict yet.
         orphans: Containers without an assignment, by node.
         image_pulls: Images that are being pulled, by node.
+        image_arrivals: How far nodes are with images that the leader has ordered, by node and
+            project.
         condition_reasons: One sentence on each node's condition.
         pending_reasons: Why slots have no task, from the last round.
         planning_notes: Why the last round postponed or skipped something, by subject: "shop/web".
@@ -110,6 +112,7 @@ class LeaderState:
     scaling: Mapping[ServiceKey, ServiceScaling] = field(default_factory=dict)
     silent_nodes: frozenset[NodeId] = frozenset()
     traffic: TrafficRates = field(default_factory=TrafficRates)
+    image_arrivals: Mapping[tuple[NodeId, str], str] = field(default_factory=dict)
     replaced_tasks: Mapping[ServiceKey, tuple[Task, ...]] = field(default_factory=dict)
 
 

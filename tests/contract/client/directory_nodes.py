@@ -17,8 +17,9 @@ from dray.node.system.signals import ChangeSignal
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.local.mirrors import Mirrors
 from dray.node.volumes.transfers import VolumeTransfers
-from dray.scheduler.features.directories.core import Version, list_users
-from dray.scheduler.features.directories.distribution import copy_version
+from dray.scheduler.features.directories.core import list_users
+from dray.scheduler.nodes.core.directories import Version
+from dray.scheduler.nodes.directories import copy_version
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin

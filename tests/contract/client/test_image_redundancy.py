@@ -20,7 +20,6 @@ from dray.scheduler.features.images.redundancy import (
     MissingCopy,
 )
 from dray.scheduler.nodes.images import ImagePuller
-from dray.scheduler.planning.replication.groups import ServiceImage
 from dray.scheduler.state.transfers import Transfers
 from dray.views import ImageInfo, RolloutState, StorageAnswer, StoredImage
 from tests.contract.client.rig import FakeRelay, cluster, project_of, running, with_nodes
@@ -234,5 +233,5 @@ async def test_a_pull_of_an_image_that_no_registry_has_copies_it_from_another_no
         engines = Engines({1: {"app": "v1"}}, NotFound("no such repository"))
         report(made, wire_minor=16 if is_older else WIRE_MINOR)
         puller = ImagePuller(Nodes.connect(engines, made.first.environment), None)
-        assert await puller.pull(node_id(2), (ServiceImage("shop", "app", "", False),)) == ""
+        assert await puller.fetch_spare(node_id(2), record) == "v1"
         assert engines.ids[node_id(2)] == {"app" if is_older else record.spare_image_name: "v1"}

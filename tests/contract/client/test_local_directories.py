@@ -13,7 +13,7 @@ from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import LocalDirectory, VolumeSpec
 from dray.node.volumes.local.merge import VolumeDirectory
 from dray.scheduler.features.directories import feature
-from dray.scheduler.features.directories.distribution import copy_version
+from dray.scheduler.nodes.directories import copy_version
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import DataEntry, DataInventory, DataWriter, DirectoryClaim, ProjectFile
 from tests.contract.client.commands import run_command

@@ -37,8 +37,9 @@ from dray.node.system.signals import cancel_and_discard
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.local import directories
 from dray.scheduler.features.directories import feature as handlers
-from dray.scheduler.features.directories.core import Version, list_mirror_users
+from dray.scheduler.features.directories.core import list_mirror_users
 from dray.scheduler.features.directories.mirroring import MirroredDirectory
+from dray.scheduler.nodes.core.directories import Version
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import takeover_key, volume_key

@@ -67,6 +67,20 @@ async def test_an_archive_without_layers_the_node_has_loads_as_a_complete_image(
         assert (await runtime.inspect_image(ImageLookup(alias.reference))).image_id
 
 
+async def test_an_image_that_the_node_has_under_another_name_is_only_tagged(rig: Rig) -> None:
+    """The leader asks the source for its id and layers, and the target with an empty archive."""
+    layers = build_layers(rig)
+    own = identify(layers)
+    async with rig.runtime() as runtime:
+        await receive_image(runtime, own, stream(pack(build_image_files(layers))))
+        info = await runtime.inspect_image(ImageLookup(own.reference, with_layers=True))
+        assert (info.layers, info.size_bytes > 0) == (own.layers.digests, True)
+        copy = ImageIdentity(f"dray-test/{rig.name()}:1", info.image_id, ImageLayers(info.layers))
+        assert await count_held(ProjectImages(runtime, "shop"), copy) == 0
+        await receive_image(runtime, copy, stream(b""))
+        assert (await runtime.inspect_image(ImageLookup(copy.reference))).image_id == info.image_id
+
+
 async def test_a_tenants_archive_that_omits_another_projects_layer_is_refused(rig: Rig) -> None:
     """The engine itself would accept each of these archives, since it has the layer."""
     base, old, new = build_layers(rig)

@@ -85,6 +85,14 @@ class SimApi:
         )
         return await self._collect(self._replication.promote_replica, request)
 
+    async def describe(self):
+        """Return the first replicated volume, as it is listed."""
+        leader = self._calls.environment.leadership.leader_state()
+        state = SimpleNamespace(snapshot=self._mirror.snapshot, leader_state=leader)
+        self._replication._states = SimpleNamespace(current=lambda: state)
+        request = rpc.ListReplicatedVolumesRequest()
+        return (await self._replication.list_replicated(request)).reply.volumes[0]
+
     async def transfer(self, write, *, node):
         """Move the plain volume."""
         request = rpc.TransferVolumeRequest(

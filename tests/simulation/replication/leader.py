@@ -16,6 +16,7 @@ from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.volumes.backups.operations import BackupOperations
 from dray.scheduler.features.volumes.leadership import VolumeLeader
 from dray.scheduler.features.volumes.term import Term
+from dray.scheduler.nodes.images import ImagePuller
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.data.copies import is_copy_gone
 from dray.scheduler.state.transfers import Transfers
@@ -25,7 +26,6 @@ from dray.scheduler.store.core.sealing import NO_SEALER
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
-from dray.views import ImageInfo
 from tests.simulation.replication.api import SimApi
 from tests.simulation.replication.relays import SimRelayBroker
 from tests.simulation.scheduler.faulty_store import Gate, SimStore
@@ -76,7 +76,7 @@ class SimLeader:
             placement_rules=None,
             certificates=SimpleNamespace(derive_key=str.encode),
         )
-        images = SimpleNamespace(pull=self._pull, find_image=self._find_image)
+        images = ImagePuller(environment, _read_no_login)
         term = Term(environment, self._fence, self.epoch, images)
         jobs = BackupOperations(environment)
         jobs.repositories.derive_node_password = _keep_password
@@ -136,16 +136,6 @@ class SimLeader:
         """Do what `dray volume move` does."""
         self.call(self.api.promote(self.api.new_write(), node=node_id))
 
-    async def _find_image(self, *_: object) -> ImageInfo:
-        return ImageInfo()
-
-    async def _pull(self, node_id: NodeId, _: object) -> str:
-        await asyncio.sleep(0.01)
-        if self.world.is_registry_down:
-            return "cannot pull db: the registry is down"
-        self.world.nodes[node_id].has_image = True
-        return ""
-
     # ---- the nodes' conditions
 
     def _observe(self, node: SimNode) -> None:
@@ -173,7 +163,7 @@ class SimLeader:
             new = replace(new, condition=condition, condition_since_unix_s=self._clock.unix_s())
         if old is None or old.condition is not new.condition:
             self.world.trace(node.name, "is", new.condition.name, "in term", self.epoch)
-        self.observed = ObservedState({**self.observed.nodes, node.node_id: new})
+        self.observed = replace(self.observed, nodes={**self.observed.nodes, node.node_id: new})
 
     def _judge_absent(self, node: SimNode, now_s: float) -> NodeCondition:
         absent_s = now_s - self._connected_at_s.get(node.node_id, self._began_s)
@@ -247,6 +237,10 @@ class SimLeader:
     def _note_end(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()):
             self.world.checker.fail(f"crash: {error!r}")
+
+
+async def _read_no_login(*_: str) -> bytes:
+    return b""
 
 
 async def _keep_password(passphrase: str) -> str:

@@ -43,7 +43,8 @@ class SimNode:
         self.pool = Pool(self.now_s, lambda: () if self.started_s is None else world.volume_names)
         self.keeper: LeaseKeeper | None = None
         self.has_daemon = False
-        self.has_image = False
+        self.images: dict[str, str] = {}  # their ids by name
+        self.is_image_disk_broken = False
         self.damages_copies = False
         self.life = 0
         self.peer: SimPeer | None = None
@@ -103,12 +104,13 @@ class SimNode:
         """Start or stop the writer, as the assignment says."""
         if not self.has_daemon or self.assignment is None:
             return
-        if all(task.stop for task in self.assignment.tasks):
+        if all(task.stop for task in self.assignment.tasks if task.slot.service == "db"):
             self._stop_writer("assignment")
         elif (
             self.started_s is None
             and all(name in self.pool.volumes for name in self.world.volume_names)
             and not self.keeper.list_expiring(self.now_s())
+            and self.world.can_get_image(self, "db")
         ):
             self.started_s = self.world.loop.time()
             self.world.checker.note_start(self)

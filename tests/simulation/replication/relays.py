@@ -13,6 +13,7 @@ from dray.errors import DrayError, Unavailable
 from dray.names import NodeId
 from dray.node.volumes.handover import HANDOVER_ACTIONS
 from tests.simulation.replication import node_storage_commands
+from tests.simulation.replication.images import ImageRelay, is_for_images
 
 if TYPE_CHECKING:
     from tests.simulation.replication.leader import SimLeader
@@ -161,7 +162,8 @@ class SimRelayBroker:
         if node.leader is not self._leader or not world.is_reachable(node):
             await asyncio.sleep(world.rng.choice((0.0, 5.0)))
             raise Unavailable(f"node {node.name} did not open the relay")
-        self.open_relays.append(relay := SimRelay(node, request))
+        kind = ImageRelay if is_for_images(request) else SimRelay
+        self.open_relays.append(relay := kind(node, request))
         try:
             yield relay
         finally:

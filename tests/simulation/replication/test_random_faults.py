@@ -136,22 +136,32 @@ async def fail_last_step_of_move(world: World) -> None:
     assert f"a move to {holder.name}, which failed: " in world.format_history()
 
 
+async def lose_images_and_registry(world: World) -> None:
+    """Prune all images; the next leader notices that at once."""
+    world.is_registry_down = True
+    for node in world.nodes.values():
+        node.images.clear()
+    world.stop_leader(world.leaders[-1])
+    world.elect()
+    await asyncio.sleep(10.0)
+
+
 async def start_without_registry(world: World) -> None:
     """A holder that cannot pull the image is reported, and gets it once the registry is back."""
-    world.is_registry_down = True
     await start(world)
+    await lose_images_and_registry(world)
     await asyncio.sleep(30.0)
     state = world.checker.pins[world.volume_names[0]].replication
-    assert state.problem.endswith("cannot pull db: the registry is down")
+    assert state.problem.endswith("cannot pull web:1: the registry is down")
     world.is_registry_down = False
     await world.settle()
-    assert world.nodes[state.holders[0]].has_image
+    assert world.nodes[state.holders[0]].images
 
 
 async def move_without_registry(world: World) -> None:
     """A move to a node that can neither pull nor copy the image stops nothing."""
-    world.is_registry_down = True
     await start(world)
+    await lose_images_and_registry(world)
     home = world.checker.home
     holders = world.checker.pins[world.volume_names[0]].replication.holders
     world.leaders[-1].move(holders[0])

@@ -76,7 +76,9 @@ class World:
         self.failover_delay_s: float | None = 0.0
         self.datagram_loss = self.relay_fault_rate = 0.0
         self.datagram_delay_max_s = 15.0
+        self.registry = {a_container().image.reference: "sha256:1"}
         self.is_registry_down = False
+        self.image_transfer_s = 0.0
         self.way = Way()
         self.cuts: Counter[tuple[str, str]] = Counter()
         self.leaders: list[SimLeader] = []
@@ -88,6 +90,10 @@ class World:
     def use_defaults(self) -> None:
         """Set neither `every` nor a failover delay."""
         self.is_continuous, self.interval_s, self.failover_delay_s = True, 15.0, None
+
+    def can_get_image(self, node: SimNode, service: str) -> bool:
+        """Return whether a node's agent would find the image of a task."""
+        return True
 
     def trace(self, *parts: object) -> None:
         """Record a line for `format_history`."""

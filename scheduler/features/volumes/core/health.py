@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -35,12 +35,11 @@ from dray.scheduler.planning.replication.drains import (
 )
 from dray.scheduler.planning.replication.groups import (
     GroupVolume,
-    ServiceImage,
     VolumeGroup,
     lineage_of,
-    list_group_images,
 )
 from dray.scheduler.planning.replication.nodes import ReplicationView, count_needed_managers
+from dray.scheduler.planning.replication.successors import Role, Successor, list_successors
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.volume_records import is_armed
 from dray.views import Replica, ReplicatedVolume
@@ -78,25 +77,29 @@ class HolderHealth:
     waits_since_s: float = 0.0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ImageCheck:
-    """The last attempt to have a holder pull the services' images.
+    """What a holder has of the images and other needs of a group's services.
 
     Attributes:
-        images: Those that it was asked for.
-        failure: Why it lacks one; empty: it has them all.
+        confirmed: The services that could start there.
+        failure: Why another one could not, as of the last attempt; empty: none is known.
         failures: Failed attempts in a row.
         due_at_s: When it is asked again.
         is_obstructed: The failure is that of this node alone, so another holder may do better.
-        revisions: Those of the services at that time.
+        progress: That of the image which it is getting; empty: none.
+        asked: The services of the last attempt, and whether the group's copy was lost then.
+        settled_at: The same with the store's revision, at which those were still the services.
     """
 
-    images: tuple[ServiceImage, ...] = ()
+    confirmed: frozenset[Successor] = frozenset()
     failure: str = ""
     failures: int = 0
     due_at_s: float = 0.0
     is_obstructed: bool = False
-    revisions: tuple[int, ...] = ()
+    progress: str = ""
+    asked: tuple[Sequence[Successor], bool] | None = None
+    settled_at: tuple[int, bool] | None = None
 
 
 @dataclass(slots=True)
@@ -254,15 +257,28 @@ def _explain_missing_image(
     holders: Iterable[NodeId],
     checks: Mapping[NodeId, ImageCheck] | None,
 ) -> str:
-    """Return a holder that may lack an image; a failover takes the newest replica regardless."""
+    """Return a holder that lacks something that a service needs; a failover may choose any."""
     if checks is None:
         problem = group.volumes[0].state.problem
         return problem.removeprefix(f"{_NO_IMAGE}: ") if problem.startswith(_NO_IMAGE) else ""
-    images = list_group_images(view.snapshot, group)
-    for node_id in filter(view.is_connected, holders):
-        check = checks.get(node_id, ImageCheck())
-        if node_id in group.holders and (check.failure or check.images != images):
-            return f"{view.name_of(node_id)} {check.failure or 'has yet to pull the images'}"
+    connected = (node for node in holders if node in group.holders and view.is_connected(node))
+    reasons = (explain_unprepared(view, group, node_id, checks) for node_id in connected)
+    return next(filter(None, reasons), "")
+
+
+def explain_unprepared(
+    view: ReplicationView,
+    group: VolumeGroup,
+    node_id: NodeId,
+    checks: Mapping[NodeId, ImageCheck],
+    roles: Collection[Role] = tuple(Role),
+) -> str:
+    """Return why the services in these roles could not all start on a holder; empty: they could."""
+    check = checks.get(node_id, ImageCheck())
+    for successor in list_successors(view, group, node_id):
+        if successor.role in roles and successor not in check.confirmed:
+            awaited = f"has yet to get the image of {successor.service.service}"
+            return f"{view.name_of(node_id)} {check.failure or check.progress or awaited}"
     return ""
 
 

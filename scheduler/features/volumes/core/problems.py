@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
 from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.errors import DrayError
 from dray.model import ONLY_BY_HAND
+from dray.names import NodeId
 from dray.scheduler.features.volumes.core.backups.history import is_overdue
 from dray.scheduler.features.volumes.core.backups.status import (
     describe_protected_volumes,
@@ -17,7 +18,7 @@ from dray.scheduler.features.volumes.core.backups.status import (
 )
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.features.volumes.core.leases import lacks_third_node
-from dray.scheduler.features.volumes.core.operations import Kind, describe
+from dray.scheduler.features.volumes.core.operations import Kind, Step, describe, name_kind
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
@@ -183,7 +184,9 @@ def list_server_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
         yield Symptom("database", 0.0, problem)
 
 
-def list_operation_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
+def list_operation_symptoms(
+    snapshot: Snapshot, arrivals: Mapping[tuple[NodeId, str], str] | None = None
+) -> Iterator[Symptom]:
     """Yield the running operations; one becomes a problem sooner if it waits or holds a volume."""
     for pin in snapshot.volume_pins.values():
         operation = pin.running_operation
@@ -191,6 +194,10 @@ def list_operation_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
         if operation is None or operation.kind == Kind.FAILOVER:
             continue
         name, text = volume_display_name(snapshot, pin), describe(operation)
+        target = snapshot.nodes.get(operation.node_id) if operation.node_id else None
+        if target and arrivals and operation.step in (Step.PULL_IMAGES, Step.CHECK_TARGET):
+            arrival = arrivals.get((target.node_id, pin.project))
+            text = f"{name_kind(operation)}: {target.name} {arrival}" if arrival else text
         step, topic = f"dray volume cancel {name}", f"operation {operation.operation_id}"
         if operation.problem:
             message, grace_s, topic = (

@@ -22,7 +22,7 @@ from dray.scheduler.features.volumes.attempt import Attempt
 from dray.scheduler.features.volumes.core import delays, leases, promotion
 from dray.scheduler.features.volumes.core.file_order import find_awaited_database
 from dray.scheduler.features.volumes.core.handovers import is_handover_due
-from dray.scheduler.features.volumes.core.health import HolderHealth
+from dray.scheduler.features.volumes.core.health import HolderHealth, explain_unprepared
 from dray.scheduler.features.volumes.core.intents import choose_destination
 from dray.scheduler.features.volumes.core.operations import Kind, Postponed
 from dray.scheduler.features.volumes.core.promotion import Takeover
@@ -30,17 +30,14 @@ from dray.scheduler.features.volumes.core.snapshots import find_replica
 from dray.scheduler.features.volumes.layer_checks import require_no_layer_database
 from dray.scheduler.features.volumes.lease_sync import LeaseSync
 from dray.scheduler.features.volumes.rounds import run_round
-from dray.scheduler.features.volumes.start_checks import find_start_obstacle
+from dray.scheduler.features.volumes.start_checks import prepare_target
 from dray.scheduler.features.volumes.steps.transfers import list_stored_volumes
 from dray.scheduler.features.volumes.term import PinChange, Term
-from dray.scheduler.nodes.core.image_sources import can_copy_by_name
 from dray.scheduler.planning.reconcile.data.handovers import list_preparing_moves
 from dray.scheduler.planning.replication.drains import explain_immovable
-from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_images
+from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.planning.replication.trial_placement import (
-    list_sidecars,
-)
+from dray.scheduler.planning.replication.successors import Role, Successor, list_successors
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import is_armed
@@ -56,37 +53,29 @@ _TAKEOVERS_MAX: Final = 32  # at once; it bounds the leader's relays
 # ---- planned moves
 
 
-async def _check_can_start(term: Term, group: VolumeGroup, node_id: NodeId) -> None:
-    view = term.view()
-    services = (*group.running_services, *list_sidecars(view.snapshot, group.running_services))
-    if obstacle := await find_start_obstacle(term, services, node_id):
-        term.health_of(group).image_checks.pop(node_id, None)  # a new check may replace the holder
+def _list_stopping(view: ReplicationView, attempt: Attempt) -> list[Successor]:
+    successors = list_successors(view, attempt.find_group(view), attempt.node_id)
+    return [successor for successor in successors if successor.role is not Role.FOLLOWER]
+
+
+async def _prepare_successors(attempt: Attempt) -> list[Successor]:
+    """Give the node all that the services need which a move stops, and return those."""
+    term, view = attempt.term, attempt.term.view()
+    group, successors = attempt.find_group(view), _list_stopping(view, attempt)
+    if obstacle := await prepare_target(attempt, (item.service for item in successors)):
+        if check := term.health_of(group).image_checks.get(attempt.node_id):
+            check.due_at_s = 0.0  # a new check may replace the holder
         raise FailedPrecondition(
-            f"{group.display_name} cannot move: {view.name_of(node_id)} {obstacle}",
+            f"{group.display_name} cannot move: {obstacle}",
             hint="nothing was stopped; correct that, or choose another node",
         )
+    return successors
 
 
 async def pull_images(attempt: Attempt) -> None:
-    """Make the node a holder, unless a port is busy, or it can neither pull nor copy an image."""
-    term, node_id, view = attempt.term, attempt.node_id, attempt.term.view()
-    group = attempt.find_group(view)
-    await _check_can_start(term, group, node_id)
-    records = filter(None, map(view.snapshot.services.get, group.running_services))
-    needed = {
-        record.spec.pinned_image.reference
-        for record in records
-        if not can_copy_by_name(view.snapshot, record)
-    }
-    for image in list_group_images(view.snapshot, group):
-        failure = await term.images.pull(node_id, (image,))
-        if failure and image.reference in needed:
-            raise FailedPrecondition(
-                f"{group.display_name} cannot move: {view.name_of(node_id)} {failure}",
-                hint="nothing was stopped; make the registry reachable, or `docker load` the "
-                "image there",
-            )
-    await _check_can_start(term, group, node_id)  # a pulled image may be for another platform
+    """Make the node a holder, once the services could start there."""
+    node_id = attempt.node_id
+    await _prepare_successors(attempt)
 
     def add_holder(view: ReplicationView) -> PinChange:
         now = attempt.find_group(view)
@@ -110,6 +99,7 @@ async def catch_up(attempt: Attempt) -> None:
         if duration_s < CAUGHT_UP_ROUND_S or duration_s > CATCH_UP_RATIO_MAX * previous_s:
             break
         previous_s = duration_s
+    prepared = await _prepare_successors(attempt)  # again: a first copy can take hours
 
     def check(view: ReplicationView) -> PinChange:
         group = attempt.find_group(view)
@@ -117,6 +107,8 @@ async def catch_up(attempt: Attempt) -> None:
         if operation.is_automatic and not is_due:
             raise Postponed(f"{group.display_name} no longer has to move")
         choose_destination(view, group, attempt.node_id)
+        if _list_stopping(view, attempt) != prepared:
+            raise Postponed(f"{group.display_name} was deployed meanwhile", retryable=True)
         return (), ()
 
     term.caught_up_moves.add(operation.operation_id)
@@ -247,12 +239,13 @@ class Failover:
         """
         async with self._slots:
             group, operation = attempt.find_group(self._term.view()), attempt.operation
+            candidates = [operation.node_id] if operation.node_id else list(group.holders)
             if operation.kind == Kind.FAILOVER:
                 await self._require_turn(group)
+                candidates = self._drop_unprepared(group, candidates)
             stopped_s = await self._stop_writers(group, is_dry_run=False)
             if operation.kind == Kind.FAILOVER and isinstance(stopped_s, str):
                 raise FailedPrecondition(stopped_s)
-            candidates = [operation.node_id] if operation.node_id else list(group.holders)
             while True:
                 takeover = await self._choose(
                     group, candidates, stopped_s, is_manual=operation.kind != Kind.FAILOVER
@@ -275,6 +268,21 @@ class Failover:
                 f"it waits for the failover of {database.display_name}, whose data may refer to "
                 "its files"
             )
+
+    def _drop_unprepared(self, group: VolumeGroup, node_ids: Sequence[NodeId]) -> list[NodeId]:
+        """Leave out the nodes on which the services could not start: the writes might return.
+
+        Raises:
+            Unavailable: No connected node is left.
+        """
+        view, checks = self._term.view(), self._term.health_of(group).image_checks
+        reasons = {
+            node_id: explain_unprepared(view, group, node_id, checks, [Role.USER])
+            for node_id in filter(view.is_connected, node_ids)
+        }
+        if reasons and all(reasons.values()):
+            raise Unavailable("; ".join(reasons.values()))
+        return [node_id for node_id in node_ids if not reasons.get(node_id)]
 
     async def _promote(self, attempt: Attempt, group: VolumeGroup, takeover: Takeover) -> None:
         def describe(view: ReplicationView, now: VolumeGroup) -> list[EventDraft]:

@@ -18,7 +18,7 @@ from dray.scheduler.features.volumes.attempt import Attempt, list_running_pins
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.moves import check_move
 from dray.scheduler.features.volumes.layer_checks import require_no_layer_database
-from dray.scheduler.features.volumes.start_checks import find_start_obstacle
+from dray.scheduler.features.volumes.start_checks import prepare_target
 from dray.scheduler.features.volumes.term import PinChange, Term
 from dray.scheduler.planning.reconcile.data.copies import pin_after_copy_removed, pin_volume_to_node
 from dray.scheduler.planning.reconcile.data.users import list_tasks
@@ -63,10 +63,9 @@ async def check_target(attempt: Attempt) -> None:
     running = {
         task.slot.service_key for _, task in list_tasks(view.snapshot, key_of(attempt.pins[0]))
     }
-    if obstacle := await find_start_obstacle(term, sorted(running), attempt.node_id):
+    if obstacle := await prepare_target(attempt, sorted(running)):
         raise FailedPrecondition(
-            f"{view.name_of(attempt.node_id)} {obstacle}",
-            hint="nothing was stopped; correct that, or choose another node",
+            obstacle, hint="nothing was stopped; correct that, or choose another node"
         )
     # An earlier release would empty a volume before it has received the archive.
     target = _locate(attempt, attempt.node_id)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Final, TypeAlias
@@ -149,6 +149,11 @@ def list_mounts(snapshot: Snapshot, key: VolumeKey) -> list[DataMount]:
     index, name = _get_mount_index(snapshot), strip_slot_suffix(key.volume)
     mounts = (*index.newest.find(name), *index.older.find(name))
     return [mount for mount in mounts if _is_same_data(snapshot, mount, key)]
+
+
+def list_project_tasks(snapshot: Snapshot, project: str) -> Sequence[tuple[NodeId, TaskAssignment]]:
+    """Return the assigned tasks of a project with their nodes, also those that stop."""
+    return _group_tasks(IndexKey(snapshot, (snapshot.assignments,))).get(project, ())
 
 
 def list_tasks(

@@ -12,7 +12,7 @@ import pytest
 
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition, NotFound, Unavailable
-from dray.images import spare_image_name
+from dray.images import imported_reference, spare_image_name
 from dray.model import (
     AttemptState,
     Confinement,
@@ -41,7 +41,7 @@ from dray.node.runtime.interface import (
 )
 from dray.views import ImageLookup
 from tests.support.clusters.node_agent import Contents, Rig, a_task, an_entry
-from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.engine import FakeEngine, image_digest
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.image_archives import stream
 from tests.unit.node.agent.agent_harness import PINNED, a_work
@@ -164,6 +164,17 @@ async def test_a_built_image_present_under_another_services_name_needs_no_peer_c
     runtime = a_runtime("api:dray-ba9876543210", "worker:dray-0123456789ab")
     images = TaskImageProvider(runtime, contents, lambda *_: pytest.fail("it was copied"))
     work = replace(a_work(), spec_entry=an_entry(image=ImageOptions("web:dray-0123456789ab")))
+    assert isinstance(await images.ensure_image(work, lambda _: None), PullResult)
+
+
+async def test_an_imported_image_that_the_node_has_under_its_own_tag_needs_no_peer_copy(
+    tmp_path: Path,
+) -> None:
+    """The name that the import has given it ends in its id."""
+    contents = ContentFileStore(Contents(), tmp_path, tmp_path)
+    images = TaskImageProvider(a_runtime("db:1"), contents, lambda *_: pytest.fail("it was copied"))
+    image = ImageOptions(imported_reference("db:1", image_digest("db:1")))
+    work = replace(a_work(), spec_entry=an_entry(image=image))
     assert isinstance(await images.ensure_image(work, lambda _: None), PullResult)
 
 

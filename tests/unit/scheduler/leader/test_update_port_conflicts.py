@@ -4,7 +4,7 @@ import pytest
 
 from dray.errors import AlreadyExists, Unimplemented
 from dray.model import PublishedPort, PublishMode
-from dray.scheduler.leader.node_checks import find_port_conflict
+from dray.scheduler.nodes.starts import find_port_conflict
 from tests.contract.client.rig import FakeRelays
 from tests.support.builders import a_node, a_record, a_service, a_snapshot, a_task, node_id
 

@@ -20,6 +20,7 @@ from dray.scheduler.features.upgrades.spread import BundleSpread
 from dray.scheduler.nodes.copies import FAILURES_MAX, CopyOrder, create_copier
 from dray.scheduler.nodes.core.copy_tree import FANOUT, SLOW_WINDOW_S
 from dray.scheduler.nodes.images import copy_service_image
+from dray.scheduler.state.image_traffic import SENT_IMAGES_MAX, SENT_IMAGES_WITH_SLOW_MAX
 from dray.scheduler.state.transfers import Transfers
 from dray.views import ImageIdentity, ImageLookup
 from tests.contract.client.rig import FakeRelay
@@ -89,6 +90,25 @@ async def test_a_failed_source_is_replaced_and_then_avoided(script):
     assert await nodes.copy("n3", "n1", "n2") == "n2"
     await nodes.copy("n4", "n1", "n2")
     assert (nodes.sends["n3"], [source for source, _ in nodes.asked].count("n1")) == (DATA, 1)
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+async def test_a_source_sends_few_images_at_a_time(has_begun):
+    """All parts of the leader count together. Slow targets take further slots, but not all."""
+    release = asyncio.Event()
+    nodes = Nodes({"n0": [b"one"] * has_begun + [release, b"two"]})
+    orders = (CopyOrder(f"image {n}", (f"n{n}", LOAD), [("n0", SAVE)]) for n in range(1, 10))
+    copying = asyncio.gather(*(create_copier(nodes.environment).copy(order) for order in orders))
+    await nodes.clock.advance(1.0)
+    assert len(nodes.asked) == SENT_IMAGES_MAX
+    for _ in range(3):
+        await nodes.clock.advance(SLOW_WINDOW_S)
+        with nodes.environment.transfers.images.track_export("other", "", bool):  # wakes them
+            pass
+        await nodes.clock.advance(1.0)
+    assert len(nodes.asked) == (SENT_IMAGES_WITH_SLOW_MAX if has_begun else SENT_IMAGES_MAX)
+    release.set()
+    assert len(await copying) == 9
 
 
 async def test_a_slow_source_is_replaced():

@@ -1,7 +1,6 @@
 """Data goes only to nodes where placement would start its services, and sidecars follow."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
@@ -15,14 +14,12 @@ from dray.model import (
     NetworkMode,
     PublishedPort,
     PublishMode,
-    PullPolicy,
 )
 from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core.holders import choose_holders
 from dray.scheduler.features.volumes.core.intents import choose_destination
 from dray.scheduler.features.volumes.core.moves import check_move
 from dray.scheduler.features.volumes.core.restore_plan import choose_restore_node
-from dray.scheduler.features.volumes.start_checks import find_start_obstacle
 from dray.scheduler.planning.placement.node import NodeClass, PlacementRules
 from dray.scheduler.planning.replication.drains import list_drain_moves
 from dray.scheduler.planning.replication.trial_placement import TrialPlacement
@@ -33,8 +30,7 @@ from dray.scheduler.store.core.volume_records import (
     VolumeOperation,
     VolumeReplication,
 )
-from dray.views import ImageInfo
-from tests.support.builders import a_key, a_slot, a_task, node_id, reserving
+from tests.support.builders import a_slot, a_task, node_id, reserving
 from tests.unit.scheduler.features.risks import cluster as risks
 from tests.unit.scheduler.features.volumes.builders import (
     DATA,
@@ -147,22 +143,9 @@ def test_a_sidecar_that_does_not_fit_prevents_a_move_but_no_failover():
     assert (move.slot.service, move.to_node) == ("exporter", "n3")
 
 
-async def test_a_node_lacking_a_never_pulled_image_is_ineligible_and_a_holder_is_added():
-    """Only the node knows its images."""
-    spec = service()
-    image = replace(spec.task.container.image, pull_policy=PullPolicy.NEVER)
-    task = replace(spec.task, container=replace(spec.task.container, image=image))
-    view = with_web_on_holder(replace(spec, task=task))
-
-    async def find_image(node, _):
-        problem = "it is linux/arm64" if node == N1 else ""
-        return ImageInfo(image_id="" if node == N2 else "sha256:1", problem=problem)
-
-    images, environment = SimpleNamespace(find_image=find_image), SimpleNamespace(relays=None)
-    term = SimpleNamespace(view=lambda: view, images=images, environment=environment)
-    assert "web:1" in await find_start_obstacle(term, [a_key("db")], N2)
-    assert "arm64" in await find_start_obstacle(term, [a_key("db")], N1)
-    assert not await find_start_obstacle(term, [a_key("db")], N3)
+def test_a_holder_is_added_if_the_present_one_reports_an_obstacle():
+    """Only the node knows its images and its ports."""
+    view = with_web_on_holder(service())
     assert next_holders(view, N2, obstructed=[N2]) == (N2, N3)
 
 

@@ -27,8 +27,8 @@ from dray.scheduler.features.volumes.core.promotion import (
     is_failover_due,
 )
 from dray.scheduler.planning.replication.drains import explain_immovable, list_movable_volumes
-from dray.scheduler.planning.replication.groups import list_group_images
 from dray.scheduler.planning.replication.remains import with_remains
+from dray.scheduler.planning.replication.successors import list_successors
 from dray.scheduler.store.core.volume_records import is_armed
 from tests.support.builders import a_record, node_id, reserving
 from tests.unit.scheduler.features.volumes.builders import (
@@ -304,7 +304,7 @@ def test_a_transient_obstacle_suspends_failover_but_is_no_problem_yet(view) -> N
 
 def test_failover_is_not_armed_if_the_replica_node_cannot_pull_the_image() -> None:
     """The stored problem carries that to `volume ls`."""
-    problem = problem_of(protected(), image_checks={N2: ImageCheck((), "cannot pull db", 1)})
+    problem = problem_of(protected(), image_checks={N2: ImageCheck(failure="cannot pull db")})
     volume = describe(with_state(protected(), problem=problem))
     assert (volume.is_failover_armed, volume.failover_obstacle) == (False, "n2 cannot pull db")
 
@@ -312,12 +312,22 @@ def test_failover_is_not_armed_if_the_replica_node_cannot_pull_the_image() -> No
 def test_failover_has_an_obstacle_until_the_replica_node_has_pulled_the_images() -> None:
     """A deployment would otherwise end before the pull has failed."""
     view = protected()
-    images = list_group_images(view.snapshot, group_of(view))
+    confirmed = frozenset(list_successors(view, group_of(view), N2))
     obstacles = [
-        next(describe_volumes(view, group_of(view), {N2: 5.0}, "", checks)).failover_obstacle
-        for checks in ({}, {N2: ImageCheck(images, "cannot pull db")}, {N2: ImageCheck(images)})
+        next(describe_volumes(view, group_of(view), {N2: 5.0}, "", {N2: check})).failover_obstacle
+        for check in (
+            ImageCheck(),
+            ImageCheck(progress="is receiving the image db"),
+            ImageCheck(failure="cannot pull db"),
+            ImageCheck(confirmed),
+        )
     ]
-    assert obstacles == ["n2 has yet to pull the images", "n2 cannot pull db", ""]
+    assert obstacles == [
+        "n2 has yet to get the image of db",
+        "n2 is receiving the image db",
+        "n2 cannot pull db",
+        "",
+    ]
 
 
 @pytest.mark.parametrize(

@@ -19,11 +19,9 @@ from dray.model import (
     Availability,
     EventKind,
     EventLevel,
-    ImageOptions,
     Mount,
     MountKind,
     NodeCondition,
-    PullPolicy,
     ServiceKey,
     ServiceMode,
     ServiceModeKind,
@@ -44,7 +42,6 @@ from dray.scheduler.planning.replication.drains import (
 )
 from dray.scheduler.planning.replication.groups import (
     lineage_of,
-    list_group_images,
     list_group_tasks,
     list_groups,
 )
@@ -252,20 +249,6 @@ def test_a_volume_group_uses_the_most_copies_and_the_shortest_interval():
     assert list_group_tasks(view.snapshot, group) == [DB, second]
     volume = group.volumes[0]
     assert volume.for_node == ReplicaVolume("shop", volume.spec, LINEAGE)
-
-
-def test_holders_pull_only_the_images_that_a_failover_would_pull():
-    """Not those of jobs and stopped services, nor those that no registry has."""
-    never = ImageOptions("local:1", pull_policy=PullPolicy.NEVER)
-    view = cluster(
-        with_container(service(), image=ImageOptions("db:1", "linux/arm64")),
-        with_container(service("local"), image=never),
-        service("job", mode=JOB),
-        service("stopped", replicas=0),
-    )
-    assert list_group_images(view.snapshot, group_of(view)) == (
-        ("shop", "db:1", "linux/arm64", False),
-    )
 
 
 # ---- holders
