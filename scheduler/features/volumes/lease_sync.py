@@ -31,13 +31,15 @@ from dray.scheduler.features.volumes.term import Change, Term
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.planning.replication.remains import with_remains
+from dray.utils.backoff import Backoff
 
 POLL_INTERVAL_S: Final = (
     15.0  # of a node with leases; a blocked port shows in its witnesses' reports
 )
 ACQUIRE_POLL_INTERVAL_S: Final = 1.0
 RETRY_INTERVAL_S: Final = 2.0
-UNREACHABLE_TTL_S: Final = 300.0  # then a witness that got no renewals is tried again
+UNREACHABLE_TTL_S: Final = 300.0  # while other witnesses respond; without any, all are asked
+REFUSAL_BACKOFF: Final = Backoff(5.0, UNREACHABLE_TTL_S)  # of a node that cannot be a witness
 _COMMAND_TIMEOUT_S: Final = 5.0
 
 
@@ -49,6 +51,7 @@ class _NodeLeases:
     sent: tuple[int, LeaseAssignment, tuple[StandingGrant, ...]] | None = None
     due_at_s: float = 0.0
     error: str = ""
+    refusals: int = 0  # of assignments that make it a witness, in a row
 
 
 class LeaseSync:
@@ -59,7 +62,7 @@ class LeaseSync:
         self._term = term
         self._nodes: defaultdict[NodeId, _NodeLeases] = defaultdict(_NodeLeases)
         self._assignments: dict[NodeId, LeaseAssignment] = {}
-        self._assignments_pins: object = None
+        self._assignments_inputs: tuple[object, int] = (None, 0)
         self._grants: dict[NodeId, tuple[StandingGrant, ...]] = {}
         self._grants_inputs: tuple[object, object] = (None, None)
         self._unreachable_until_s: dict[tuple[NodeId, NodeId], float] = {}
@@ -76,6 +79,11 @@ class LeaseSync:
             for (writer, witness), until_s in self._unreachable_until_s.items()
             if writer in (node_id, witness) and now_s < until_s
         ]
+
+    def list_refusing(self, node_ids: Collection[NodeId]) -> list[NodeId]:
+        """Return those of these nodes that have lately refused their leases."""
+        banned = self._unreachable_until_s
+        return [node for node in node_ids if self.error_of(node) or (node, node) in banned]
 
     def list_due_nodes(
         self, view: ReplicationView, node_ids: Collection[NodeId]
@@ -104,15 +112,20 @@ class LeaseSync:
             if node_id in _list_nodes(group):
                 with log_failure(term.environment.log, "lease state not stored", DrayError):
                     await term.commit(group, _record_remains)
+        revision = term.view().snapshot.revision
         states = await self._assign(node_id, ())
         view = term.view()
         acquired = {lease_id for lease_id, state in states.items() if state.is_acquired}
+        term.first_leases.note_report(node_id, acquired, revision)
         for group in term.list_groups(view.snapshot):
             if group.node_id != node_id:
                 self._note_silence(view, group, node_id, states)
             elif any(
                 with_acquired(v.state.leases, acquired) != v.state.leases for v in group.volumes
             ):
+                for lease in group.volumes[0].state.leases:
+                    for witness in lease.witnesses if lease.lease_id in acquired else ():
+                        self._unreachable_until_s.pop((node_id, witness), None)
                 await term.update(
                     group,
                     lambda v: replace(v.state, leases=with_acquired(v.state.leases, acquired)),
@@ -163,8 +176,11 @@ class LeaseSync:
                 delay_s = RETRY_INTERVAL_S if has_leases or error.retryable else UNREACHABLE_TTL_S
                 state.error, state.due_at_s = str(error), now_s + delay_s
                 if wanted.witnessed and not error.retryable:
-                    self._unreachable_until_s[node_id, node_id] = now_s + UNREACHABLE_TTL_S
+                    state.refusals += 1
+                    until_s = now_s + REFUSAL_BACKOFF.step_s(state.refusals)
+                    self._unreachable_until_s[node_id, node_id] = until_s
                 raise
+        state.refusals = 0 if wanted.witnessed else state.refusals
         is_acquiring = any(not held.leases[-1].is_acquired for held in wanted.held)
         delay_s = ACQUIRE_POLL_INTERVAL_S if is_acquiring else POLL_INTERVAL_S
         state.error, state.due_at_s = "", term.clock.monotonic_s() + delay_s
@@ -191,9 +207,11 @@ class LeaseSync:
                 self._unreachable_until_s[writer, witness] = until_s
 
     def _build_assignments(self, view: ReplicationView) -> dict[NodeId, LeaseAssignment]:
-        if view.snapshot.volume_pins is not self._assignments_pins:
-            self._assignments_pins = view.snapshot.volume_pins
-            self._assignments = build_assignments(view.snapshot)
+        snapshot, first = view.snapshot, self._term.first_leases
+        pins, version = self._assignments_inputs
+        if snapshot.volume_pins is not pins or first.version != version:
+            self._assignments_inputs = snapshot.volume_pins, first.version
+            self._assignments = build_assignments(snapshot, first.list_pins(snapshot))
         return self._assignments
 
     @cached_property

@@ -186,7 +186,7 @@ class ReplicationLoop:
         is_revoked = any(lease.is_revoked for v in group.volumes for lease in v.state.leases)
         if is_settled or (is_revoked and view.is_connected(group.node_id)):
             unreachable = self._lease_sync.list_unreachable(group.node_id)
-            refusing = list(filter(self._lease_sync.error_of, unreachable))
+            refusing = self._lease_sync.list_refusing(unreachable)
             witnesses = leases.choose_witnesses(view, group, holders, unreachable, refusing)
         wants_lease = group.loss_max_s and not (
             explain_immovable(group) or explain_lost_quorum(view, group.node_id)

@@ -224,7 +224,7 @@ class _Round:
         for files in list_remaining():
             volumes = tuple(volume.for_node for volume in files.replicated)
             report = await self._holder.execute(ReplicaCommand(ReplicaAction.INSPECT, volumes))
-            if find_replica(files.replicated, report) is None:
+            if find_replica(files.replicated, report, with_origin=True) is None:
                 done.add(files.key)
         state.waits_since_s = term.clock.monotonic_s()
         while remaining := list_remaining():

@@ -26,6 +26,7 @@ from dray.scheduler.features.volumes.connection import (
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.health import GroupHealth
 from dray.scheduler.features.volumes.core.operations import is_placeholder
+from dray.scheduler.features.volumes.first_leases import FirstLeases
 from dray.scheduler.nodes.images import ImagePuller
 from dray.scheduler.planning.replication.groups import (
     GroupVolume,
@@ -61,6 +62,7 @@ class Term:
 
     Attributes:
         round_locks: By group and holder; held while a snapshot is sent.
+        first_leases: Those of the targets of moves.
         promotion_counts: The promotions that were attempted on each node.
         caught_up_moves: The ids of the moves that are ready to stop their services.
     """
@@ -78,6 +80,7 @@ class Term:
         self.round_locks: defaultdict[tuple[VolumeKey, str, NodeId], asyncio.Lock] = defaultdict(
             asyncio.Lock
         )
+        self.first_leases = FirstLeases()
         self.promotion_counts: Counter[NodeId] = Counter()
         self.caught_up_moves: set[str] = set()
         self._health: dict[tuple[VolumeKey, str], GroupHealth] = {}

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from dray.scheduler.features.volumes.core import leases
+from dray.scheduler.store.core.volume_records import is_armed
 from tests.simulation.replication import faults
 from tests.simulation.replication.world import World, run_story
 from tests.simulation.scheduler.virtual_time_loop import UNIX_AT_START_S
@@ -89,9 +90,32 @@ async def recover_by_hand_at_once(world: World) -> None:
     assert world.checker.counts["recoveries"] == 1
 
 
+async def reach_witnesses_late(world: World) -> None:
+    """A node without witnesses keeps asking them, and needs no write to the store for that."""
+    await start(world)
+    home = world.checker.home
+    home.is_port_blocked = True
+    await asyncio.sleep(100.0)
+    assert (home.started_s is not None, is_armed(get_state(world).leases)) == (True, False)
+    stored, world.checker.may_writer_stop = world.checker.pins["shop_data"], False
+    await asyncio.sleep(60.0)
+    assert world.checker.pins["shop_data"] is stored
+    home.is_port_blocked = False
+    await world.wait_for(lambda: "no lease" * (not is_armed(get_state(world).leases)), 5.0)
+    acquired = get_state(world).leases
+    await asyncio.sleep(60.0)
+    assert (get_state(world).leases, get_state(world).problem) == (acquired, "")
+
+
 @pytest.mark.parametrize(
     "story",
-    [lose_link_briefly, lose_power_with_the_leader, lose_idle_volume, recover_by_hand_at_once],
+    [
+        reach_witnesses_late,
+        lose_link_briefly,
+        lose_power_with_the_leader,
+        lose_idle_volume,
+        recover_by_hand_at_once,
+    ],
 )
 def test_a_blip_loses_nothing_and_a_power_cut_little(story) -> None:
     """No story has a second writer or a needless stop."""

@@ -17,7 +17,7 @@ from dray.scheduler.store.core import keys
 from tests.simulation.replication import faults
 from tests.simulation.replication.operation_scenarios import OUTAGE_S, AppliedWorld
 from tests.simulation.replication.pool import Volume
-from tests.simulation.replication.world import run_story
+from tests.simulation.replication.world import LEADER, run_story
 from tests.support.builders import PROJECT
 
 
@@ -178,25 +178,71 @@ def test_the_volumes_of_a_project_stop_together(monkeypatch):
     play(story)
 
 
-@pytest.mark.parametrize("after_s", [0.0, 3.0])
-def test_a_user_can_return_to_the_old_node_if_the_new_one_is_lost_before_its_first_round(after_s):
-    """The old node still has the snapshot that was moved, which beats a backup."""
+async def lose_target_after_move(world, after_s, *, is_isolated=False):
+    """Drain the volume's node, and lose the new one; return the old node and its writes."""
+    source, moved = world.checker.home, asyncio.Event()
+    world.checker.on_step = lambda _: world.checker.home is not source and moved.set()
+    world.set_drained(source, is_drained=True)
+    await asyncio.wait_for(moved.wait(), 60.0)
+    target, writes = world.checker.home, source.pool.volumes["shop_data"].writes
+    await asyncio.sleep(after_s)
+    if is_isolated:
+        others = [LEADER, *(node.name for node in world.nodes.values())]
+        world.cuts.update(x for name in others for x in ((target.name, name), (name, target.name)))
+    else:
+        target.power_off()
+    return source, writes
+
+
+@pytest.mark.parametrize("is_isolated", [False, True])
+@pytest.mark.parametrize("after_s", [0.0, 1.5, 3.0, 6.0])
+def test_a_handover_whose_target_is_lost_fails_over_by_itself(after_s, is_isolated):
+    """The drained node may have the only replica, and hands it on. A cut-off target is fenced."""
 
     async def story(world):
-        source, moved = world.checker.home, asyncio.Event()
-        world.checker.on_step = lambda _: world.checker.home is not source and moved.set()
-        world.set_drained(source, is_drained=True)
-        await asyncio.wait_for(moved.wait(), 60.0)
-        target, writes = world.checker.home, source.pool.volumes["shop_data"].writes
-        await asyncio.sleep(after_s)
-        target.power_off()
+        target = world.other
+        source, writes = await lose_target_after_move(world, after_s, is_isolated=is_isolated)
+        (third,) = (node for node in world.nodes.values() if node not in (source, target))
+        await world.wait_for(lambda: "it is down" * (third.started_s is None), 60.0)
+        assert third.pool.volumes["shop_data"].writes[: len(writes)] == writes
+        assert Kind.FAILOVER in list_kinds(world)
+        world.cuts.clear()
+        target.power_on()
         world.set_drained(source, is_drained=False)
+        await world.settle()
+
+    play(story)
+
+
+def test_a_drained_node_takes_no_failover_that_it_could_not_hand_on():
+    """That would give up writes, and start nothing. A user can still return to the old node."""
+
+    async def story(world):
+        target = world.other
+        (third,) = (n for n in world.nodes.values() if n not in (world.checker.home, target))
+        source, writes = await lose_target_after_move(world, 3.0)
+        world.set_drained(third, is_drained=True)
         await asyncio.sleep(45.0)
         assert world.checker.home is target
+        world.loss_max_s = 0.0
+        world.deploy()
+        world.set_drained(source, is_drained=False)
+        await asyncio.sleep(5.0)
         world.leaders[-1].recover()
         await world.wait_for(lambda: "not recovered" * (world.checker.home is not source), 30.0)
         assert source.pool.volumes["shop_data"].writes[: len(writes)] == writes
-        target.power_on()
-        await world.settle()
+
+    play(story)
+
+
+def test_a_move_does_not_depend_on_the_first_lease_of_its_target():
+    """Its port is blocked, so it runs without a lease, as any such node does."""
+
+    async def story(world):
+        target, world.other.is_port_blocked = world.other, True
+        world.leaders[-1].move(target.node_id)
+        await world.wait_for(lambda: "not moved" * (target.started_s is None), 20.0)
+        world.checker.may_writer_stop = False
+        await asyncio.sleep(60.0)
 
     play(story)

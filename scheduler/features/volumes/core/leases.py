@@ -10,12 +10,14 @@ rules that rule out two writers:
 3. A lease is marked as revoked before any witness is asked, so that every leader replaces it.
 4. The leader waits for a lease's extension, which witnesses do not know. A leader that does not
    know it either finds the volume unarmed (`dray.scheduler.store.core.extended_leases`).
+5. The target of a move acquires its first lease before it has the volume, and the switch stores it
+   (`dray.scheduler.features.volumes.first_leases`).
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -34,6 +36,7 @@ from dray.scheduler.features.volumes.core.delays import find_expiry_silence_s
 from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView, is_essential_manager
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import is_armed
 
@@ -74,14 +77,17 @@ def choose_witnesses(
     if missing <= 0:
         return tuple(kept[: 2 * (group.copies - 1)])
     zone = view.zone_of(group.node_id)
-    candidates = sorted(
+    ranked = sorted(
         (view.zone_of(node) == zone, node not in holders, node not in managers, record.name, node)
         for node, record in nodes.items()
-        if node not in (group.node_id, *kept)
-        and node not in unreachable
-        and view.is_connected(node)
+        if node not in (group.node_id, *kept) and view.is_connected(node)
     )
-    chosen = [*kept, *(candidate[-1] for candidate in candidates[:missing])]
+    candidates = [item[-1] for item in ranked]
+    chosen = [*kept, *[node for node in candidates if node not in unreachable][:missing]]
+    if not chosen and not any(lease.is_acquired and lease.witnesses for lease in leases):
+        # A lease binds its node only once a witness has responded, so it can go on asking them.
+        willing = (node for node in candidates if node not in refusing)
+        return tuple(sorted(sorted(willing, key=lambda node: node not in present)[:missing]))
     if len(chosen) % 2:  # one more does not raise the quorum, and counts as soon as it is reached
         spare = (node for node in present if node not in chosen and node not in refusing)
         chosen += list(filter(view.is_connected, spare))[:1]
@@ -192,12 +198,19 @@ def list_addresses(
     return tuple(WitnessAddress(node, addresses[node]) for node in witnesses if node in addresses)
 
 
-def build_assignments(snapshot: Snapshot) -> dict[NodeId, LeaseAssignment]:
-    """Return the leases of each node that has any, without a version."""
+def build_assignments(
+    snapshot: Snapshot, arriving: Iterable[VolumePin] = ()
+) -> dict[NodeId, LeaseAssignment]:
+    """Return the leases of each node that has any, without a version.
+
+    Args:
+        arriving: The pins that running moves are going to store.
+    """
     held: defaultdict[NodeId, list[HeldLeases]] = defaultdict(list)
     witnessed: defaultdict[NodeId, list[WriteLease]] = defaultdict(list)
     addresses: defaultdict[NodeId, dict[NodeId, WitnessAddress]] = defaultdict(dict)
-    for _, pin in sorted(snapshot.volume_pins.items()):
+    stored = (pin for _, pin in sorted(snapshot.volume_pins.items()))
+    for pin in (*stored, *(replace(pin, stale_copies=()) for pin in arriving)):
         if (state := pin.replication) is None:
             continue
         if state.leases:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.replication import WRITE_LEASE_S, PoolSnapshot, ReplicaReport
-from dray.model import JOB_KINDS, AttemptState, EventKind, EventLevel
+from dray.model import JOB_KINDS, AttemptState, Availability, EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.delays import find_start_delay_s
 from dray.scheduler.features.volumes.core.leases import find_lease_duration_s
@@ -162,6 +162,7 @@ def choose_takeover(
     stopped_s: float | None,
     *,
     with_origin: bool = False,
+    with_drained: bool = False,
 ) -> Takeover | str:
     """Return the newest replica on a node that can run the services, or why there is none.
 
@@ -170,6 +171,7 @@ def choose_takeover(
         reports: What they have. They were asked after `stopped_s` was measured, so that the time
             in between adds to the loss.
         stopped_s: For how long the leases have forbidden writes; None: they have not.
+        with_drained: If no other node has a replica, a drained one may take it and hand it on.
     """
     if reason := _explain_data_left_behind(view, group):
         return reason
@@ -177,23 +179,35 @@ def choose_takeover(
     if not all(volume.state.is_pooled for volume in group.volumes):
         return explain_immovable(group) or "it has no replica"
     unreachable_s = _measure_unreachable_s(view, group, stopped_s)
-    takeovers, reasons = [], []
+    takeovers, reasons = list[Takeover](), []
     for node_id, report in reports.items():
         replica = find_replica(group.volumes, report, with_origin=with_origin)
         if replica is None:
             reasons.append(f"{view.name_of(node_id)} has no complete replica")
-        elif reason := view.explain_unsuitable(group, node_id, with_sidecars=False):
+        elif (reason := view.explain_unsuitable(group, node_id, with_sidecars=False)) and not (
+            with_drained and _can_hand_on(view, group, node_id)
+        ):
             reasons.append(reason)
         else:
             loss_max_s = _find_loss_max_s(view, group, replica, stopped_s)
             crash_loss_s = max(0.0, replica.age_s - unreachable_s) if unreachable_s else None
             takeovers.append(Takeover(node_id, replica, loss_max_s, view.now_unix_s, crash_loss_s))
     if takeovers:
-        return min(takeovers, key=lambda takeover: takeover.snapshot.age_s)
+        return min(takeovers, key=lambda item: (view.is_drained(item.node_id), item.snapshot.age_s))
     reasons += [
         f"{view.name_of(node)} does not respond" for node in node_ids if node not in reports
     ]
     return "; ".join(reasons) or "it has no replica"
+
+
+def _can_hand_on(view: ReplicationView, group: VolumeGroup, node_id: NodeId) -> bool:
+    """Return whether a node is drained, and another one could then get a group from it."""
+    record = view.snapshot.nodes.get(node_id)
+    if record is None or record.availability is not Availability.DRAIN:
+        return False
+    return not view.is_shutting_down(node_id) and not all(
+        view.explain_unsuitable(group, other) for other in view.snapshot.nodes
+    )
 
 
 def _measure_unreachable_s(

@@ -41,10 +41,12 @@ from dray.scheduler.planning.replication.successors import Role, Successor, list
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import is_armed
+from dray.utils.polling import poll
 
 CATCH_UP_ROUNDS_MAX: Final = 5
 CAUGHT_UP_ROUND_S: Final = 2.0  # after a round this short, the services stop for the last one
 CATCH_UP_RATIO_MAX: Final = 0.8  # of a round's time to the one before; above it, more do not help
+FIRST_LEASE_TIMEOUT_S: Final = 4.0  # a blocked port must not prevent a move
 _SIBLING_POLL_INTERVAL_S: Final = 0.1
 _INSPECT_TIMEOUT_S: Final = 5.0
 _TAKEOVERS_MAX: Final = 32  # at once; it bounds the leader's relays
@@ -74,8 +76,10 @@ async def _prepare_successors(attempt: Attempt) -> list[Successor]:
 
 async def pull_images(attempt: Attempt) -> None:
     """Make the node a holder, once the services could start there."""
-    node_id = attempt.node_id
+    term, node_id, operation_id = attempt.term, attempt.node_id, attempt.operation.operation_id
     await _prepare_successors(attempt)
+    view, secret = term.view(), term.environment.random_bytes(32)
+    term.first_leases.create(view, attempt.find_group(view), operation_id, node_id, secret)
 
     def add_holder(view: ReplicationView) -> PinChange:
         now = attempt.find_group(view)
@@ -91,6 +95,9 @@ async def catch_up(attempt: Attempt) -> None:
     The leader's moves of one project wait for each other here, so that the project pauses once.
     """
     term, clock, operation = attempt.term, attempt.term.clock, attempt.operation
+    async for _ in poll(clock, _SIBLING_POLL_INTERVAL_S, FIRST_LEASE_TIMEOUT_S):
+        if not term.first_leases.is_pending(operation.operation_id):
+            break
     previous_s = math.inf
     for _ in range(CATCH_UP_ROUNDS_MAX):
         began_s = clock.monotonic_s()
@@ -177,7 +184,8 @@ async def _switch(
     def build(view: ReplicationView) -> PinChange:
         now = attempt.find_group(view)
         kept = promotion.describe_kept(view, now.key.project, node_id, report.kept_volumes)
-        pins = [volume.pin for volume in promotion.promote_volumes(view, now, takeover)]
+        promoted = promotion.promote_volumes(view, now, takeover)
+        pins = [term.first_leases.add_to(attempt.operation.operation_id, v) for v in promoted]
         return pins, [*describe(view, now), *kept]
 
     age_s, loss_max_s = takeover.snapshot.age_s, takeover.loss_max_s
@@ -308,11 +316,17 @@ class Failover:
         *,
         is_manual: bool,
     ) -> Takeover:
-        """Only a user may return to the data of the last move: nothing keeps its files in order."""
+        """Just after a move, the only replica may be the moved snapshot, on the drained node."""
         reports = await inspect_replicas(self._term, group, node_ids)
         proven_s = None if isinstance(stopped_s, str) else stopped_s
         takeover = promotion.choose_takeover(
-            self._term.view(), group, node_ids, reports, proven_s, with_origin=is_manual
+            self._term.view(),
+            group,
+            node_ids,
+            reports,
+            proven_s,
+            with_origin=True,
+            with_drained=not is_manual,
         )
         if isinstance(takeover, str):
             raise NotFound(f"no replica of {group.display_name} can be used: {takeover}")
