@@ -200,14 +200,16 @@ def _parse_timeout_s(text: str) -> float:
     return _BareSeconds(text) if text.isdecimal() else parse_duration_s(text)
 
 
-def add_timeout_flag(parser: argparse.ArgumentParser, text: str) -> None:
+def add_timeout_flag(
+    parser: argparse.ArgumentParser, text: str, default: str = DEFAULT_WAIT_TIMEOUT
+) -> None:
     """Add `--timeout`, with a help text to which the default is appended."""
     parser.add_argument(
         "--timeout",
         type=_parse_timeout_s,
-        default=parse_duration_s(DEFAULT_WAIT_TIMEOUT),
+        default=parse_duration_s(default),
         metavar="DURATION",
-        help=f"{text} (default: {DEFAULT_WAIT_TIMEOUT})",
+        help=f"{text} (default: {default})",
     )
 
 

@@ -83,8 +83,9 @@ class ProtectionView:
         """Yield the costs of replicas, also those that only later projects or nodes will bring."""
         if paused := sorted({service for data in changed for service in data.paused_services}):
             yield (
-                f"Pauses: {join_truncated(paused, _NAMES_SHOWN_MAX)}. Each stops once while its "
-                "volumes are copied on their node; one group of volumes is copied at a time."
+                f"Pauses: {join_truncated(paused, _NAMES_SHOWN_MAX)}. Each stops once. Volumes "
+                "that get replicas are copied beforehand, and only their last changes during the "
+                "pause. One project is converted at a time."
             )
         else:
             yield "Pauses: no container is stopped now."

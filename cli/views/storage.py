@@ -178,7 +178,10 @@ def _describe_size(volume: StoredVolume) -> str:
 
 def _describe_operation(placed: NodeVolume) -> str:
     """Return what is being done with a volume, also if its node does not respond."""
-    return placed.volume.operation or (placed.replication.activity if placed.replication else "")
+    activity = placed.replication.activity if placed.replication else ""
+    if placed.replication and placed.replication.is_plain:  # only this has a conversion's progress
+        return activity or placed.volume.operation
+    return placed.volume.operation or activity
 
 
 def _anonymous_mount(volume: StoredVolume) -> tuple[str, str] | None:

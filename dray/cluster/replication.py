@@ -15,6 +15,7 @@ from dray.names import NodeId
 __all__ = [
     "REVOCATION_SILENCE_S",
     "WRITE_LEASE_S",
+    "CopyProgress",
     "HeldLeases",
     "LeaseAssignment",
     "LeaseState",
@@ -60,6 +61,12 @@ class ReplicaAction(enum.Enum):
     """The node's handover is in progress; the volumes are those that it still has."""
     ALLOW_SHUTDOWN = 13
     """The node's handover has ended; the volumes are those that stay."""
+    COPY_INTO_POOL = 14
+    """Copies plain volumes into the pool while they are used, so that MOVE_INTO_POOL has only their
+    last changes to copy.
+
+    It responds with its progress, and goes on for as long as it is repeated. Since wire minor 19.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,6 +245,21 @@ class ReplicaCommand:
 
 
 @dataclass(frozen=True, slots=True)
+class CopyProgress:
+    """How far the copies of plain volumes in a node's pool are.
+
+    Attributes:
+        done_bytes: An estimate of how much of `total_bytes` is copied and verified.
+        total_bytes: The size of the volumes when the copies began.
+        is_caught_up: Only recent changes are left to copy.
+    """
+
+    done_bytes: int = 0
+    total_bytes: int = 0
+    is_caught_up: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class PoolSnapshot:
     """A complete, read-only snapshot in a node's pool.
 
@@ -285,6 +307,7 @@ class ReplicaReport:
             taken.
         sends_changes: INSPECT with a snapshot: the node itself sends changes to that snapshot's
             holder as they come.
+        copy_progress: COPY_INTO_POOL: how far it is.
     """
 
     volumes: tuple[PoolVolume, ...] = ()
@@ -294,6 +317,7 @@ class ReplicaReport:
     pool_warning: str = ""
     is_unchanged: bool = False
     sends_changes: bool = False
+    copy_progress: CopyProgress | None = None
 
 
 WRITE_LEASE_S: Final = 10.0  # from when the holder sent the renewal request

@@ -112,8 +112,8 @@ async def check_protection(
             cause = "the managers are too old for them" if is_old else error.message
             return [f"the replicas of project {project.name} are not confirmed: {cause}"]
         volumes = {key: next((v for v in listed if v.volume == key), None) for key in keys}
-        gaps = {key: gap for key, volume in volumes.items() if (gap := _describe_gap(volume))}
-        awaited = [volumes[key] for key in gaps if not _lacks_only_a_node(volumes[key])]
+        gaps = {key: gap for key, volume in volumes.items() if (gap := describe_gap(volume))}
+        awaited = [volumes[key] for key in gaps if not lacks_only_a_node(volumes[key])]
         is_final = waited_s >= STALE_PROBLEM_S and _have_problems(awaited)
         if not awaited or not wait or is_final:
             break
@@ -140,14 +140,14 @@ def _have_problems(volumes: Iterable[ReplicatedVolume | None]) -> bool:
     return all(volume is not None and volume.problem for volume in volumes)
 
 
-def _lacks_only_a_node(volume: ReplicatedVolume | None) -> bool:
+def lacks_only_a_node(volume: ReplicatedVolume | None) -> bool:
     """Return whether a volume is as protected as two nodes allow, so that waiting is useless."""
     if volume is None or volume.problem or not volume.needs_third_node:
         return False
     return any(replica.age_s is not None for replica in volume.replicas)
 
 
-def _describe_gap(volume: ReplicatedVolume | None) -> str:
+def describe_gap(volume: ReplicatedVolume | None) -> str:
     """Return what a volume lacks; empty: nothing."""
     if volume is None:
         return "it has no replica yet"

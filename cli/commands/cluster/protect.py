@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import add_format_flag, parse_duration_s
+from dray.cli.base.arguments import add_format_flag, add_timeout_flag, parse_duration_s
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.errors import DrayError, ErrorCode
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 EXAMPLES = {
     "dray cluster protect": "show the defaults, and the data that they leave out",
-    "dray cluster protect --copies 2 --volume-loss 1m": "survive the loss of a node",
+    "dray cluster protect --copies 2 --volume-loss 1m --wait": "survive the loss of a node",
     "dray cluster protect --backup-to offsite": "back up all data daily",
     "dray cluster protect -p ci --copies 1 --no-backup": "exempt one project",
 }
@@ -58,7 +58,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--reset", action="store_true", help="remove the defaults; data and backups stay"
     )
-    parser.add_argument("--dry-run", action="store_true", help="only show what would happen")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--dry-run", action="store_true", help="only show what would happen")
+    mode.add_argument(
+        "--wait",
+        action="store_true",
+        help="show the progress until each replicated volume is failover ready, or has an obstacle",
+    )
+    add_timeout_flag(parser, "how long --wait waits; the cluster continues afterwards", "1h")
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask")
     add_format_flag(parser)
 
@@ -99,14 +106,19 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     notes_stream = context.out if context.is_table else context.err
     for note in view.list_notes() if context.is_table or change else ():
         print(note, file=notes_stream)
-    if change is None or args.dry_run:
-        return ExitCode.CONVERGED
     context.out.flush()
-    require_confirmation(args, context, "Change the defaults?")
-    write = Write(if_revision=view.reply.revision)
-    context.call(lambda client: client.update_protection(change, write))
-    print("The defaults are stored. `dray volume ls` shows what is protected.", file=notes_stream)
-    return ExitCode.CONVERGED
+    if change is not None and not args.dry_run:
+        require_confirmation(args, context, "Change the defaults?")
+        write = Write(if_revision=view.reply.revision)
+        context.call(lambda client: client.update_protection(change, write))
+        hint = "" if args.wait else " `dray volume ls` shows what is protected."
+        print(f"The defaults are stored.{hint}", file=notes_stream, flush=True)
+    if not args.wait:
+        return ExitCode.CONVERGED
+    from dray.cli.workflows.storage.protection_wait import wait_until_protected
+
+    projects, timeout_s = args.project_name, args.timeout
+    return context.call(lambda client: wait_until_protected(client, context, projects, timeout_s))
 
 
 def _read_change(args: argparse.Namespace) -> ProtectionChange | None:

@@ -55,6 +55,11 @@ class _ReplicaActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Replica
     """The node's handover is in progress; the volumes are those that it still has."""
     REPLICA_ACTION_ALLOW_SHUTDOWN: _ReplicaAction.ValueType  # 13
     """The node's handover has ended; the volumes are those that stay."""
+    REPLICA_ACTION_COPY_INTO_POOL: _ReplicaAction.ValueType  # 14
+    """Copies plain volumes into the pool while they are used, so that MOVE_INTO_POOL has only their
+    last changes to copy. It responds with its progress, and goes on for as long as it is repeated.
+    Since wire minor 19.
+    """
 
 class ReplicaAction(_ReplicaAction, metaclass=_ReplicaActionEnumTypeWrapper):
     """python module: dray.cluster.replication
@@ -91,6 +96,11 @@ REPLICA_ACTION_DELAY_SHUTDOWN: ReplicaAction.ValueType  # 12
 """The node's handover is in progress; the volumes are those that it still has."""
 REPLICA_ACTION_ALLOW_SHUTDOWN: ReplicaAction.ValueType  # 13
 """The node's handover has ended; the volumes are those that stay."""
+REPLICA_ACTION_COPY_INTO_POOL: ReplicaAction.ValueType  # 14
+"""Copies plain volumes into the pool while they are used, so that MOVE_INTO_POOL has only their
+last changes to copy. It responds with its progress, and goes on for as long as it is repeated.
+Since wire minor 19.
+"""
 Global___ReplicaAction: _TypeAlias = ReplicaAction  # noqa: Y015
 
 @_typing.final
@@ -456,6 +466,36 @@ class StandingGrant(_message.Message):
 Global___StandingGrant: _TypeAlias = StandingGrant  # noqa: Y015
 
 @_typing.final
+class CopyProgress(_message.Message):
+    """How far the copies of plain volumes in a node's pool are."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DONE_BYTES_FIELD_NUMBER: _builtins.int
+    TOTAL_BYTES_FIELD_NUMBER: _builtins.int
+    IS_CAUGHT_UP_FIELD_NUMBER: _builtins.int
+    done_bytes: _builtins.int
+    """An estimate of how much of `total_bytes` is copied and verified."""
+    total_bytes: _builtins.int
+    """The size of the volumes when the copies began."""
+    is_caught_up: _builtins.bool
+    """Only recent changes are left to copy."""
+    def __init__(
+        self,
+        *,
+        done_bytes: _builtins.int = ...,
+        total_bytes: _builtins.int = ...,
+        is_caught_up: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done_bytes", b"done_bytes", "is_caught_up", b"is_caught_up", "total_bytes", b"total_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyProgress: _TypeAlias = CopyProgress  # noqa: Y015
+
+@_typing.final
 class PoolSnapshot(_message.Message):
     """A complete, read-only snapshot in a node's pool."""
 
@@ -538,6 +578,7 @@ class ReplicaReport(_message.Message):
     POOL_WARNING_FIELD_NUMBER: _builtins.int
     IS_UNCHANGED_FIELD_NUMBER: _builtins.int
     SENDS_CHANGES_FIELD_NUMBER: _builtins.int
+    COPY_PROGRESS_FIELD_NUMBER: _builtins.int
     paused_s: _builtins.float
     """SNAPSHOT: how long containers were paused."""
     pool_warning: _builtins.str
@@ -558,6 +599,10 @@ class ReplicaReport(_message.Message):
     def kept_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Keys of the volumes in which the command has kept replaced data."""
 
+    @_builtins.property
+    def copy_progress(self) -> Global___CopyProgress:
+        """COPY_INTO_POOL: how far it is."""
+
     def __init__(
         self,
         *,
@@ -568,10 +613,11 @@ class ReplicaReport(_message.Message):
         pool_warning: _builtins.str = ...,
         is_unchanged: _builtins.bool = ...,
         sends_changes: _builtins.bool = ...,
+        copy_progress: Global___CopyProgress | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["copy_progress", b"copy_progress"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_unchanged", b"is_unchanged", "kept_volumes", b"kept_volumes", "leases", b"leases", "paused_s", b"paused_s", "pool_warning", b"pool_warning", "sends_changes", b"sends_changes", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copy_progress", b"copy_progress", "is_unchanged", b"is_unchanged", "kept_volumes", b"kept_volumes", "leases", b"leases", "paused_s", b"paused_s", "pool_warning", b"pool_warning", "sends_changes", b"sends_changes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

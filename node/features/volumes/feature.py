@@ -69,6 +69,7 @@ def declare_volumes(node: Node) -> Feature:
             "pool": node.host.pool.run,
             "pool-snapshots": Reclaimer(node.host.pool, node.clock).run,
             "volume-changes": node.replicas.run,
+            "conversion-clean-up": node.replicas.clean_up_conversions,
             "standing-rounds": standing.run,
             "volume-keepers": partial(node.agent.volume_keeping.run, node.cluster_id),
             "unfinished-copies": partial(_remove_unfinished_copies, node),

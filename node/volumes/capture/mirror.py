@@ -29,7 +29,7 @@ from dray.node.volumes.tree import FileTree, is_portable_xattr, remove_tree, wra
 from dray.volume_archive.entries import FileEntry, FileKind
 
 # A container has removed or replaced the file, or one of its extended attributes.
-_CHANGED_ERRNOS: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENODATA, errno.ESTALE)
+CHANGED_ERRNOS: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENODATA, errno.ESTALE)
 _ENTRY_BYTES: Final = 16 * 1024  # charged for each new file, so that space is checked regularly
 _STAT_BLOCK_BYTES: Final = 512
 
@@ -63,10 +63,24 @@ class Mirror:
     Attributes:
         space: Watches the file system of the copy.
         has_reflinks: Whether the copy can share the directory's blocks.
+        flags_by_path: With `on_copied`: the flags of `chattr` that the last pass has left out.
     """
 
-    def __init__(self, directory: str, copy: str, on_progress: Callable[[int], None]) -> None:
-        """Create the empty copy; `on_progress` gets each number of bytes that is done."""
+    def __init__(
+        self,
+        directory: str,
+        copy: str,
+        on_progress: Callable[[int], None],
+        on_copied: Callable[[str], None] | None = None,
+    ) -> None:
+        """Create the empty copy.
+
+        Args:
+            on_progress: Gets each number of bytes that is done.
+            on_copied: Gets the path of each entry that was written, for a copy that must be exact.
+        """
+        self._on_copied = on_copied
+        self.flags_by_path: dict[str, tuple[str, ...]] = {}
         self._directory = directory
         self._copy = copy
         self._on_progress = on_progress
@@ -112,7 +126,7 @@ class Mirror:
             DrayError: A file cannot be copied.
         """
         # A pass that fails leaves the signatures of the directories that it has not reached.
-        signatures = self._signatures_by_directory
+        signatures, self.flags_by_path = self._signatures_by_directory, {}
         with self._open_source() as source, FileTree(self._copy) as copy:
             current = _Pass(start, source, copy)
             pending = [""]
@@ -122,6 +136,12 @@ class Mirror:
                 with self._handle_errors(path, is_final=start.is_final):
                     signatures[path] = self._sync_directory(current, path, known, pending)
         return current.size_bytes
+
+    def is_known(self, path: str, status: os.stat_result) -> bool:
+        """Return whether the next pass would take an entry with this status for unchanged."""
+        parent, name = (path, "") if stat.S_ISDIR(status.st_mode) else os.path.split(path)
+        signatures = self._signatures_by_directory.get(parent, array("q"))
+        return _contains(signatures, compute_signature(name, status))
 
     @contextlib.contextmanager
     def _open_source(self) -> Iterator[FileTree]:
@@ -146,7 +166,7 @@ class Mirror:
             try:
                 yield
             except OSError as error:
-                if error.errno not in _CHANGED_ERRNOS:
+                if error.errno not in CHANGED_ERRNOS:
                     raise
                 if is_final:
                     raise ConcurrentChangeError(os.path.join(self._directory, path)) from error
@@ -190,14 +210,26 @@ class Mirror:
                     is_touched = True
                     if not self._sync_entry(current, prefix + name, status, is_known=is_known):
                         continue
+                    if prefix + name in self.flags_by_path:  # so that every pass reads its flags
+                        continue
                 if is_known or start.is_settled(status, is_ctime_reliable=self._is_ctime_reliable):
                     signatures.append(signature)
             self._check_unchanged(current, path, descriptor)
+        self._note_flags(entry)
         if is_touched:
-            _set_metadata(current.copy.resolve_safe_path(path), entry)
+            self._finish_entry(current.copy, entry)
         if start.is_settled(own_status, is_ctime_reliable=self._is_ctime_reliable):
             signatures.append(own_signature)
         return array("q", sorted(signatures))
+
+    def _note_flags(self, entry: FileEntry) -> None:
+        if entry.flags and self._on_copied:
+            self.flags_by_path[entry.path] = entry.flags
+
+    def _finish_entry(self, copy: FileTree, entry: FileEntry) -> None:
+        _set_metadata(copy.resolve_safe_path(entry.path), entry)
+        if self._on_copied:
+            self._on_copied(entry.path)
 
     def _remove_other_entries(self, copy: FileTree, path: str, names: list[str]) -> None:
         others = set(os.listdir(copy.resolve_safe_path(path)))
@@ -236,8 +268,12 @@ class Mirror:
         with self._handle_errors(path, is_final=current.start.is_final):
             if (first := current.first_links.get(key)) is not None:
                 first_path, is_first_known = first
-                if not (is_known and is_first_known):
+                # Two names that live passes have met separately may have separate copies.
+                is_checked = current.start.is_final and self._on_copied is not None
+                if is_checked or not (is_known and is_first_known):
                     self._link(current.copy, first_path, path, status.st_ino)
+                if first_path in self.flags_by_path:
+                    self.flags_by_path[path] = self.flags_by_path[first_path]
             else:
                 if not is_known:
                     self._copy_entry(current, path, status)
@@ -277,7 +313,8 @@ class Mirror:
                 os.symlink(entry.link, location)
             else:
                 os.mknod(location, stat.S_IFMT(status.st_mode) | 0o600, status.st_rdev)
-            _set_metadata(location, entry)
+            self._note_flags(entry)
+            self._finish_entry(current.copy, entry)
             self._check_unchanged(current, path, descriptor)
 
     def _can_update(self, existing: os.stat_result, source: os.stat_result) -> bool:

@@ -94,14 +94,26 @@ class Copier:
         self._done_bytes = min(self._done_bytes + size_bytes, self._total_bytes)
         if time.monotonic() - self._reported_at_s >= _PROGRESS_INTERVAL_S:
             self._reported_at_s = time.monotonic()
-            _send("progress", (self._done_bytes, self._total_bytes))
+            send_message("progress", (self._done_bytes, self._total_bytes))
 
 
-def _send(kind: str, body: object) -> None:
+def send_message(kind: str, body: object) -> None:
+    """Write a line for the daemon."""
     print(json.dumps([kind, body]), flush=True)
 
 
-def _exit_when_input_closes() -> None:
+def send_error(error: DrayError) -> None:
+    """Report the failure that ends this process."""
+    message = error.message[:_MESSAGE_LENGTH_MAX]
+    send_message("error", {"code": error.code.value, "message": message, "hint": error.hint})
+
+
+def exit_when_input_closes() -> None:
+    """End this process with the daemon, also in the middle of a command."""
+    threading.Thread(target=_await_closed_input, daemon=True).start()
+
+
+def _await_closed_input() -> None:
     poller = select.poll()
     poller.register(0, select.POLLRDHUP)  # asyncio may use a socket; a pipe reports POLLHUP anyway
     poller.poll()
@@ -110,19 +122,18 @@ def _exit_when_input_closes() -> None:
 
 def main(*paths: str) -> int:
     """Execute commands until the input ends, and return the exit status."""
-    threading.Thread(target=_exit_when_input_closes, daemon=True).start()
+    exit_when_input_closes()
     try:
         with wrap_file_errors("copy", ", ".join(paths[::2]).lstrip("/")):
             copier = Copier(list(zip(paths[::2], paths[1::2], strict=True)))
             for command in sys.stdin:
                 if command == "final\n":
-                    _send("done", copier.run_final_pass())
+                    send_message("done", copier.run_final_pass())
                 else:
                     copier.run_live_passes()
-                    _send("done", {})
+                    send_message("done", {})
     except DrayError as error:
-        message = error.message[:_MESSAGE_LENGTH_MAX]
-        _send("error", {"code": error.code.value, "message": message, "hint": error.hint})
+        send_error(error)
         return 1
     return 0
 

@@ -7,13 +7,16 @@ the volume's lock.
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+import secrets
 import shutil
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from dray.errors import FailedPrecondition, ResourceExhausted
+from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
 from dray.machine.disk_space import free_bytes_min
 from dray.node.runtime.core.volumes import find_in_place_directory
 from dray.node.runtime.interface import Runtime, Volume
@@ -21,6 +24,7 @@ from dray.node.volumes.directories import new_staging_path, resolve_volume_direc
 from dray.node.volumes.pool import btrfs, records
 from dray.node.volumes.pool.blocking import call, measure_directory, run_to_end
 from dray.node.volumes.pool.engine_volumes import EngineVolumes
+from dray.node.volumes.pool.live_copies import Command, LiveCopies, LiveCopy, PoolCopy, open_copy
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import Change, ChangeKind
 from dray.node.volumes.pool.replacement import ORPHAN_SUFFIX, Replacements
@@ -29,12 +33,16 @@ from dray.node.volumes.transfers import copy_directory, remove_directory
 _TEMPORARY_SUFFIX: Final = ".dray-conversion"  # of the volume in which a plain copy is made
 _TEMPORARY_LABELS: Final = {"dray.conversion": "true"}
 _MOVED_SUFFIX: Final = ".dray-moved"  # of a plain volume's directory, so that nothing mounts it
+_REPLACED_DIRECTORY: Final = "dray-converted"  # in the engine's directory; its content is garbage
 
 
 class Conversions:
     """Moves volumes into and out of a pool."""
 
-    def __init__(self, pool: Pool, runtime: Runtime) -> None:
+    def __init__(self, pool: Pool, runtime: Runtime, live: LiveCopies | None = None) -> None:
+        """Store the dependencies. A caller with `live` copies also calls `remove_replaced_data`."""
+        self._live = live
+        self.has_replaced_data = True  # as an earlier daemon may have left
         self._pool = pool
         self._runtime = runtime
         self._engine = EngineVolumes(pool, runtime)
@@ -48,11 +56,51 @@ class Conversions:
             directory = await self._runtime.find_volume_directory(name)
         return await call(resolve_volume_directory, name, directory)
 
-    async def make_space_in_pool(self, volumes: list[Volume]) -> None:
-        """Create or grow the pool for plain volumes."""
-        size_bytes = await self._measure(volumes)
+    async def make_space_in_pool(self, volumes: list[Volume]) -> int:
+        """Create or grow the pool for the plain volumes without a live copy; return their size."""
+        size_bytes = await self._measure([v for v in volumes if not await self._find_live_copy(v)])
         await self._engine.create_pool(size_bytes)
         await self._pool.ensure_space(size_bytes)
+        return size_bytes
+
+    async def copy_ahead(self, volume: Volume) -> LiveCopy:
+        """Return the live copy of a plain volume, after starting a missing one."""
+        assert self._live is not None
+        if live := await self._find_live_copy(volume):
+            return live
+        size_bytes = await self.make_space_in_pool([volume])
+        return await self._live.start(volume.name, await self.locate(volume.name), size_bytes)
+
+    async def _find_live_copy(self, volume: Volume) -> LiveCopy | None:
+        return self._live.find(volume.name, await self.locate(volume.name)) if self._live else None
+
+    @contextlib.asynccontextmanager
+    async def _take_copy(self, volume: Volume, directory: str) -> AsyncIterator[PoolCopy]:
+        """Give a volume's live copy, or else an empty one. It is removed unless it is renamed."""
+        if (live := await self._find_live_copy(volume)) is None:
+            await self.make_space_in_pool([volume])
+            async with open_copy(self._pool, directory) as copy:
+                yield copy
+            return
+        assert self._live is not None
+        try:
+            yield await live.take()
+        finally:
+            await self._live.discard(volume.name)
+
+    async def remove_replaced_data(self) -> None:
+        """Delete the old files of converted volumes, which would have prolonged their pause."""
+        self.has_replaced_data = False
+        try:
+            replaced = await self._locate_replaced_data()
+            for name in await call(os.listdir, replaced) if await call(replaced.exists) else ():
+                await remove_directory(str(replaced / name))
+        except DrayError:
+            self.has_replaced_data = True
+            raise
+
+    async def _locate_replaced_data(self) -> Path:
+        return Path((await self._runtime.info()).data_root, _REPLACED_DIRECTORY)
 
     async def check_space_in_engine(self, volumes: list[Volume]) -> None:
         """Raise `ResourceExhausted` unless the engine's disk has space for pooled volumes."""
@@ -68,21 +116,19 @@ class Conversions:
             )
 
     async def move_in(self, volume: Volume) -> None:
-        """Convert a plain volume."""
+        """Convert a plain volume. With a live copy, only its last changes are left to copy."""
         name, directory = volume.name, await self.locate(volume.name)
         await self._check_unused(name, directory)
-        await self.make_space_in_pool([volume])
         replaced = "" if find_in_place_directory(volume) else directory  # a user's own one stays
         change = Change(ChangeKind.COPY_IN, name, dict(volume.labels), plain_directory=replaced)
         incoming = self._replacements.get_incoming(name)
-        await self._pool.discard(incoming)
-        async with self._pool.stage() as staging:
-            await call(btrfs.create_subvolume, staging / "new")
-            await copy_directory(directory, str(staging / "new/data"))
+        async with self._take_copy(volume, directory) as copy:
+            await self._pool.discard(incoming)
+            await copy.run(Command.FINISH if replaced else Command.FINISH_BESIDE_WRITERS)
             await self._check_unused(name, directory)
             change = await self._replacements.plan_keeping(change, change.labels, ORPHAN_SUFFIX, ())
             await call(records.write_change, self._pool, change)
-            await call(self._replacements.move, staging / "new", incoming)
+            await call(self._replacements.move, copy.subvolume, incoming)
         if replaced:
             await call(_rename, directory, directory + _MOVED_SUFFIX)
         await self._check_unused(name, directory + _MOVED_SUFFIX if replaced else directory)
@@ -131,7 +177,11 @@ class Conversions:
         if volume is not None and find_in_place_directory(volume):
             await self._engine.remove(change.name)
         elif change.plain_directory and not self._engine.is_pooled(volume):
-            await remove_directory(change.plain_directory + _MOVED_SUFFIX)
+            moved = change.plain_directory + _MOVED_SUFFIX
+            if self._live is not None:
+                await call(_set_aside, moved, await self._locate_replaced_data())
+                self.has_replaced_data = True
+            await remove_directory(moved)
             # One with files was created after an interruption; `finish` reports it.
             if volume is not None and not await call(_has_files, change.plain_directory):
                 await self._engine.remove(change.name)
@@ -192,6 +242,16 @@ class Conversions:
 def _rename(source: str, target: str) -> None:
     os.rename(source, target)
     btrfs.sync_directory(Path(target).parent)
+
+
+def _set_aside(directory: str, parent: Path) -> None:
+    """Move a directory into another one, unless that is on another file system or has no space."""
+    try:
+        parent.mkdir(0o700, exist_ok=True)
+        os.rename(directory, parent / secrets.token_hex(8))
+    except OSError as error:
+        if error.errno not in (errno.EXDEV, errno.ENOSPC, errno.ENOENT):
+            raise
 
 
 def _has_files(directory: str) -> bool:

@@ -11,6 +11,7 @@ from typing import Final, assert_never
 
 from dray.clock import Clock
 from dray.cluster.replication import (
+    CopyProgress,
     PoolSnapshot,
     PoolVolume,
     ReplicaAction,
@@ -40,6 +41,7 @@ from dray.node.volumes.pool.blocking import call
 from dray.node.volumes.pool.changes import lock_volumes
 from dray.node.volumes.pool.conversion import Conversions
 from dray.node.volumes.pool.engine_volumes import EngineVolumes
+from dray.node.volumes.pool.live_copies import LiveCopies
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.replacement import Replacements
 from dray.node.volumes.pool.runtime import get_host_paths
@@ -54,6 +56,8 @@ from dray.node.volumes.pool.snapshots import (
 from dray.node.volumes.transfers import VolumeTransfers
 
 RECOVERY_RETRY_INTERVAL_S: Final = 5.0
+CLEAN_UP_INTERVAL_S: Final = 10.0
+COPY_WAIT_S: Final = 1.0  # for a live copy, before its progress is reported
 UNCHANGED_AGE_MAX_S: Final = 600.0  # then a snapshot is sent anyway, in case a change went unseen
 DEFAULT_SUFFIX: Final = "kept"
 
@@ -69,6 +73,7 @@ class ReplicaStore:
 
     Attributes:
         last_snapshots: Must observe the commands that are executed.
+        live_copies: Those of the volumes that await their conversion.
     """
 
     def __init__(
@@ -94,7 +99,8 @@ class ReplicaStore:
         self._engine = EngineVolumes(pool, runtime)
         self._snapshots = Snapshots(pool)
         self._replacements = Replacements(pool, runtime)
-        self._conversions = Conversions(pool, runtime)
+        self.live_copies = LiveCopies(pool, clock)
+        self._conversions = Conversions(pool, runtime, self.live_copies)
         self._host_paths = get_host_paths(runtime, pool.directory, log)
         self.last_snapshots = LastSnapshots(clock)
 
@@ -113,6 +119,19 @@ class ReplicaStore:
             if pending.is_set():
                 await self._clock.sleep(RECOVERY_RETRY_INTERVAL_S)
             await pending.wait()
+
+    async def clean_up_conversions(self) -> None:
+        """Remove abandoned live copies and the old files of converted volumes, until cancelled."""
+        try:
+            while True:
+                is_due = self._conversions.has_replaced_data  # the services start first
+                await self._clock.sleep(CLEAN_UP_INTERVAL_S)
+                await self.live_copies.discard_abandoned()
+                with log_failure(self._log, "files of a converted volume not removed", DrayError):
+                    if is_due and await self._pool.exists():
+                        await self._conversions.remove_replaced_data()
+        finally:
+            await self.live_copies.close()
 
     async def execute(
         self,
@@ -137,12 +156,14 @@ class ReplicaStore:
         """
         check_command(command)
         has_pool = await self._pool.open()
-        kept_keys, paused_s, is_unchanged = list[str](), 0.0, False
+        kept_keys, paused_s, is_unchanged, progress = list[str](), 0.0, False, None
         match command.action:
             case ReplicaAction.INSPECT:
                 is_unchanged = has_pool and await self._check_snapshot(command, opened_boottime_s)
             case ReplicaAction.PREPARE:
                 await self._prepare(command.volumes, cluster_id)
+            case ReplicaAction.COPY_INTO_POOL:
+                progress = await self._copy_ahead(command.volumes)
             case ReplicaAction.MOVE_INTO_POOL | ReplicaAction.MOVE_OUT_OF_POOL:
                 await self._convert(command)
             case ReplicaAction.SNAPSHOT:
@@ -173,13 +194,13 @@ class ReplicaStore:
                 raise InvalidRequest("the command is not one for the storage pool")
             case _:
                 assert_never(command.action)
-        volumes = await self._inspect(command.volumes)
         return ReplicaReport(
-            volumes,
+            await self._inspect(command.volumes),
             kept_volumes=tuple(filter(None, kept_keys)),
             paused_s=paused_s,
             pool_warning=self._pool.space_warning,
             is_unchanged=is_unchanged,
+            copy_progress=progress,
         )
 
     async def has_changed(self, names: Sequence[str], snapshot_id: str, flushes: bool) -> bool:
@@ -352,6 +373,26 @@ class ReplicaStore:
             await self._conversions.check_space_in_engine(pooled)
         if plain := [volume for volume in existing if volume not in pooled]:
             await self._conversions.make_space_in_pool(plain)
+
+    async def _copy_ahead(self, volumes: Sequence[ReplicaVolume]) -> CopyProgress:
+        copies = {}
+        async with lock_volumes(self._pool, self._runtime, [v.spec.name for v in volumes]):
+            for volume in [await self._require_volume(volume) for volume in volumes]:
+                if not self._engine.is_pooled(volume):
+                    copies[volume.name] = await self._conversions.copy_ahead(volume)
+        for name, live in copies.items():  # without the locks, for which a task's start waits
+            try:
+                await live.refresh(COPY_WAIT_S / len(copies))
+            except DrayError:
+                async with self._pool.get_volume_lock(name):
+                    await self.live_copies.discard(name)
+                raise
+        shares = ((1.0 if x.is_caught_up else x.copy.share, x.size_bytes) for x in copies.values())
+        return CopyProgress(
+            done_bytes=sum(int(share * size_bytes) for share, size_bytes in shares),
+            total_bytes=sum(live.size_bytes for live in copies.values()),
+            is_caught_up=all(live.is_caught_up for live in copies.values()),
+        )
 
     async def _convert(self, command: ReplicaCommand) -> None:
         async with self._change(command.volumes):

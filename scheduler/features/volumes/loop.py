@@ -13,6 +13,7 @@ from dray.clock import sleep_in_step
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.names import NodeId
+from dray.scheduler.features.volumes.conversions import Conversions
 from dray.scheduler.features.volumes.core import leases, promotion
 from dray.scheduler.features.volumes.core.delays import choose_lease_extension_s
 from dray.scheduler.features.volumes.core.facts import key_of
@@ -29,7 +30,6 @@ from dray.scheduler.features.volumes.core.intents import (
     explain_failed_conversion,
     explain_premature_conversion,
     is_conversion_by_default,
-    may_convert,
 )
 from dray.scheduler.features.volumes.core.operations import (
     READING_KINDS,
@@ -81,10 +81,10 @@ class ReplicationLoop:
         self._began_s = term.clock.monotonic_s()
         self._lease_sync = lease_sync
         self._cleanup = NodeCleanup(term)
+        self._conversions = Conversions(runner)
         self._handovers = Handovers(runner)
         self._running: dict[tuple[str, Hashable], asyncio.Task[None]] = {}
         self._has_seen_groups = False
-        self._is_converting = False  # also in an operation of an earlier term
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -130,8 +130,6 @@ class ReplicationLoop:
         self._has_seen_groups |= bool(groups)
         self._term.forget_other_groups(groups)
         self._poll_nodes(view)
-        operations = (_find_operation(g) for g in groups if view.is_connected(g.node_id))
-        self._is_converting = any(item and item.kind == Kind.CONVERT for item in operations)
         load = Counter(node_id for group in groups for node_id in group.holders)
         for group in groups:
             changed, events = self._plan_state(view, group, load)
@@ -141,6 +139,7 @@ class ReplicationLoop:
             self._start_operation(view, group)
             self._start_image_checks(view, group)
             self._start_age_check(view, group)
+        self._start_conversions(view, groups)
         self._start_rounds(view, groups)
 
     def _poll_nodes(self, view: ReplicationView) -> None:
@@ -312,21 +311,15 @@ class ReplicationLoop:
                 health.operation, health.operation_due_at_s = activity, 0.0
                 if activity in (DRAIN, SHUTDOWN):
                     self._start("operation", (group.key.project, group.node_id), work)
-                elif not _needs_conversion(group) or not is_conversion_by_default(group):
+                else:
                     self._start("operation", group.key, work)
-                elif not self._is_converting:
-                    self._start("conversion by default", group.key, work)
 
     def _choose_operation(
         self, view: ReplicationView, group: VolumeGroup
     ) -> tuple[str, Callable[[], Awaitable[None]] | None]:
-        """Return the name and the work of the conversion or move that is due, if any."""
-        if _needs_conversion(group):
-            if not may_convert(view.snapshot, group) or explain_premature_conversion(view, group):
-                return "", None
-            # An apply that allows another attempt changes the name, and so ends the back-off.
-            name = "converting again" if explain_failed_conversion(group) else "converting"
-            return name, partial(self._convert, group)
+        """Return the name and the work of the move that is due, if any."""
+        if group.needs_conversion:
+            return "", None
         if is_handover_due(view, group):
             name = SHUTDOWN if view.is_shutting_down(group.node_id) else DRAIN
             return name, partial(self._handovers.hand_over, group.key.project, group.node_id, name)
@@ -334,34 +327,21 @@ class ReplicationLoop:
             return REBALANCING, partial(self._handovers.rebalance, group, target)
         return "", None
 
-    async def _operate(self, group: VolumeGroup, intent: VolumeOperation) -> VolumeOperation:
-        keys = [volume.key for volume in group.volumes]
-        operation_id = await self._runner.start(keys, replace(intent, is_automatic=True))
-        return await self._runner.follow(group.key, operation_id)
-
-    async def _convert(self, group: VolumeGroup) -> None:
-        health = self._term.health_of(group)
-        health.operation_due_at_s = self._clock.monotonic_s() + RETRY_INTERVAL_S
-        # One attempt is made beside a job or an update: a volume that its node has created in the
-        # pool only needs to be recorded.
-        last = group.volumes[0].pin.operation
-        has_failed = last is not None and last.kind == Kind.CONVERT and last.error is not None
-        if has_failed and promotion.explain_busy(self._term.view(), group):
-            return
-        await self._operate(group, VolumeOperation(kind=Kind.CONVERT))
-        if explain_failed_conversion(self._term.refresh(self._term.view(), group)):
-            health.operation = "converting again"
-            health.operation_due_at_s = self._clock.monotonic_s() + GRACE_S
+    def _start_conversions(self, view: ReplicationView, groups: Sequence[VolumeGroup]) -> None:
+        operations = (_find_operation(g) for g in groups if view.is_connected(g.node_id))
+        is_converting = any(item and item.kind == Kind.CONVERT for item in operations)
+        for due in self._conversions.list_due(view, groups):
+            project, work = due[0].key.project, partial(self._conversions.start, due)
+            if not all(map(is_conversion_by_default, due)):
+                self._start("operation", project, work)
+            elif not is_converting:
+                self._start("conversion by default", project, work)
 
 
 def _find_operation(group: VolumeGroup) -> VolumeOperation | None:
     """Return the operation that runs on a group's volumes; a backup only if there is no other."""
     running = filter(None, (volume.pin.running_operation for volume in group.volumes))
     return min(running, key=lambda operation: operation.kind in READING_KINDS, default=None)
-
-
-def _needs_conversion(group: VolumeGroup) -> bool:
-    return any(volume.needs_conversion for volume in group.volumes)
 
 
 def _ignore(_: object) -> None:

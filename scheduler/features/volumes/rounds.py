@@ -38,6 +38,7 @@ RETRY_BACKOFF: Final = Backoff(first_s=2.0, max_s=2_048.0)
 RETRY_INTERVAL_MAX_S: Final = 300.0
 CHECK_INTERVAL_MIN_S: Final = 4.0  # a replica that would be due sooner gets its snapshot at once
 FIRST_ROUND_DELAY_S: Final = 4.0  # after a move or a failover
+CONVERTED_ROUND_DELAY_S: Final = 8.0  # the project's services start one after the other
 SHUTDOWN_INTERVAL_S: Final = 1.0
 SHUTDOWN_FAILURES_MAX: Final = 3  # fewer than it takes to replace a holder
 FILES_POLL_INTERVAL_S: Final = 0.05
@@ -51,7 +52,7 @@ def find_due_time(view: ReplicationView, group: VolumeGroup, holder: HolderHealt
     next shows the node, by its parent, that they have arrived.
     """
     is_shutting_down = _is_shutting_down(view, group)
-    if holder.taken_at_s is None and not is_shutting_down and _was_just_promoted(view, group):
+    if holder.taken_at_s is None and not is_shutting_down and _are_services_starting(view, group):
         return math.inf  # a first copy would slow down the start that clients are waiting for
     if not is_shutting_down or holder.failures >= SHUTDOWN_FAILURES_MAX:
         return holder.due_at_s
@@ -60,10 +61,12 @@ def find_due_time(view: ReplicationView, group: VolumeGroup, holder: HolderHealt
     return min(holder.due_at_s, holder.taken_at_s + SHUTDOWN_INTERVAL_S)
 
 
-def _was_just_promoted(view: ReplicationView, group: VolumeGroup) -> bool:
+def _are_services_starting(view: ReplicationView, group: VolumeGroup) -> bool:
     volume = group.volumes[0]
     age_s = view.now_unix_s - volume.pin.since_unix_s
-    return bool(volume.state.promotions) and 0 <= age_s < FIRST_ROUND_DELAY_S
+    is_converted = 0 <= view.now_unix_s - volume.state.converted_unix_s < CONVERTED_ROUND_DELAY_S
+    was_paused = is_converted and volume.state.converted_unix_s > 0 and bool(group.running_services)
+    return was_paused or (bool(volume.state.promotions) and 0 <= age_s < FIRST_ROUND_DELAY_S)
 
 
 def _is_shutting_down(view: ReplicationView, group: VolumeGroup) -> bool:

@@ -64,7 +64,7 @@ class Term:
         round_locks: By group and holder; held while a snapshot is sent.
         first_leases: Those of the targets of moves.
         promotion_counts: The promotions that were attempted on each node.
-        caught_up_moves: The ids of the moves that are ready to stop their services.
+        caught_up_moves: The ids of the moves and conversions that are ready to stop their services.
     """
 
     def __init__(

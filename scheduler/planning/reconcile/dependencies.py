@@ -32,6 +32,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.views import RolloutState
 
+_START_AFTER_CONVERSION_S = 300.0  # a later start has another cause
 _STARTED_STATES = frozenset({AttemptState.RUNNING, AttemptState.COMPLETED})
 _FIRST_CHECK_PENDING = (1, AttemptState.RUNNING, Health.STARTING)
 _FAILED_ROLLOUT_STATES = frozenset(
@@ -145,9 +146,10 @@ def _first_unmet_dependency(
 def _may_skip_health_check(
     context: PlanningContext, record: ServiceRecord, other: ServiceKey
 ) -> bool:
-    """Return whether a dependency that listens again is enough, after a takeover or a failover.
+    """Return whether a dependency that listens again is enough, after its data has changed place.
 
-    Its first health check comes after a whole interval, 30 s by default, while the project is down.
+    That is a takeover, a move, a failover or a conversion. The dependency's first health check
+    comes after a whole interval, 30 s by default, while the project is down.
     A service that is restarted copes: Docker starts it without any order after a reboot.
     """
     if not record.spec.task.restart.always_restarts(is_success=False) or not any(
@@ -157,12 +159,12 @@ def _may_skip_health_check(
     ):
         return False
     takeover = context.snapshot.takeovers.get(record.project)
+    recent_unix_s = context.wall_unix_s - _START_AFTER_CONVERSION_S
     return (takeover is not None and takeover.is_running) or any(
-        pin.project == record.project
-        and pin.since_unix_s > record.created_unix_s
-        and pin.replication is not None
-        and pin.replication.promotions
+        (state.promotions and pin.since_unix_s > record.created_unix_s)
+        or state.converted_unix_s > max(record.created_unix_s, recent_unix_s)
         for pin in context.snapshot.volume_pins.values()
+        if pin.project == record.project and (state := pin.replication)
     )
 
 

@@ -145,6 +145,11 @@ class VolumeGroup:
         return (*converting, *self.other_data)
 
     @property
+    def needs_conversion(self) -> bool:
+        """Whether one of its volumes must move into its node's pool, or out of it."""
+        return any(volume.needs_conversion for volume in self.volumes)
+
+    @property
     def is_held(self) -> bool:
         """Whether an operation has the volumes to itself, so that no other round may start."""
         return any(volume.pin.is_held for volume in self.volumes)

@@ -88,7 +88,10 @@ class VolumeReplication:
         anonymous_paths: Where its services keep files in anonymous volumes, at most 16.
         has_host_outlived_daemon: Its node's host has responded long after its daemon, and the
             node has not connected since.
-        conversion_error: Why its conversion failed. Until the next apply, none stops its services.
+        conversion_error: Why its conversion failed or was postponed.
+        retries_conversion: That conversion is retried after a back-off. Otherwise none stops its
+            services until the next apply.
+        converted_unix_s: When a conversion last released its services; 0: none has.
         lost_writes: What failovers have lost and no user has dismissed, oldest first, at most 16.
     """
 
@@ -104,6 +107,8 @@ class VolumeReplication:
     anonymous_paths: tuple[AnonymousPath, ...] = ()
     has_host_outlived_daemon: bool = False
     lost_writes: tuple[LostWrites, ...] = ()
+    retries_conversion: bool = False
+    converted_unix_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -1034,6 +1034,8 @@ class VolumeReplication(_message.Message):
     ADDRESSES_FIELD_NUMBER: _builtins.int
     REVERTING_TO_FIELD_NUMBER: _builtins.int
     CONVERSION_ERROR_FIELD_NUMBER: _builtins.int
+    RETRIES_CONVERSION_FIELD_NUMBER: _builtins.int
+    CONVERTED_UNIX_S_FIELD_NUMBER: _builtins.int
     ANONYMOUS_PATHS_FIELD_NUMBER: _builtins.int
     HAS_HOST_OUTLIVED_DAEMON_FIELD_NUMBER: _builtins.int
     is_pooled: _builtins.bool
@@ -1045,7 +1047,13 @@ class VolumeReplication(_message.Message):
     reverting_to: _builtins.str
     """The snapshot that must replace its data before any task uses it; empty: none."""
     conversion_error: _builtins.str
-    """Why its conversion failed. Until the next apply, none stops its services."""
+    """Why its conversion failed or was postponed."""
+    retries_conversion: _builtins.bool
+    """That conversion is retried after a back-off. Otherwise none stops its services until the next
+    apply.
+    """
+    converted_unix_s: _builtins.float
+    """When a conversion last released its services; 0: none has."""
     has_host_outlived_daemon: _builtins.bool
     """Its node's host has responded while the node was down, or 15 s after its daemon had exited, and
     the node has not connected since. The host may be unfenced, so a failover waits until it has
@@ -1088,12 +1096,14 @@ class VolumeReplication(_message.Message):
         addresses: _abc.Iterable[_replication_pb2.WitnessAddress] | None = ...,
         reverting_to: _builtins.str = ...,
         conversion_error: _builtins.str = ...,
+        retries_conversion: _builtins.bool = ...,
+        converted_unix_s: _builtins.float = ...,
         anonymous_paths: _abc.Iterable[Global___AnonymousPath] | None = ...,
         has_host_outlived_daemon: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "conversion_error", b"conversion_error", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "lost_writes", b"lost_writes", "problem", b"problem", "promotions", b"promotions", "reverting_to", b"reverting_to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "conversion_error", b"conversion_error", "converted_unix_s", b"converted_unix_s", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "lost_writes", b"lost_writes", "problem", b"problem", "promotions", b"promotions", "retries_conversion", b"retries_conversion", "reverting_to", b"reverting_to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

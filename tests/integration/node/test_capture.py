@@ -9,7 +9,6 @@ import mmap
 import os
 import random
 import secrets
-import shutil
 import signal
 import subprocess
 import sys
@@ -34,7 +33,7 @@ from dray.node.volumes.capture import (
 from dray.node.volumes.capture.mirror import ConcurrentChangeError, Mirror
 from dray.node.volumes.capture.mounts import read_mounts
 from tests.contract.runtime.rig import FakeRig, running
-from tests.integration.node.volume_files import describe, fill, fill_deep
+from tests.integration.node.volume_files import change_randomly, describe, fill, fill_deep
 
 
 @pytest.fixture
@@ -82,30 +81,6 @@ def test_every_kind_of_file_is_copied_with_its_metadata(data: Path) -> None:
     assert result.paused_s == 0
     assert 160_000 < result.size_bytes < 400_000
     assert describe(data.with_name("copy")) == describe(data)
-
-
-def change_randomly(data: Path, rng: random.Random) -> None:
-    """Make one change among a few names, so that changes collide."""
-
-    def choose() -> Path:
-        return data.joinpath(*rng.choices("abc", k=rng.randint(1, 3)))
-
-    path, action = choose(), rng.randrange(10)
-    with contextlib.suppress(OSError):
-        if action < 3:
-            with open(os.open(path, os.O_RDWR | os.O_CREAT), "r+b") as file:
-                file.seek(rng.randrange(100_000))
-                file.write(rng.randbytes(rng.randrange(50_000)))
-            return
-        (
-            path.mkdir,
-            lambda: shutil.rmtree(path) if path.is_dir() else path.unlink(),
-            lambda: path.rename(choose()),
-            lambda: os.link(path, choose(), follow_symlinks=False),
-            lambda: path.symlink_to("missing/target"),
-            lambda: [os.truncate(path, size) for size in rng.choices(range(150_000), k=2)],
-            lambda: os.setxattr(path, "user.note", rng.randbytes(4)),
-        )[action - 3]()
 
 
 @pytest.mark.parametrize("seed", range(4))

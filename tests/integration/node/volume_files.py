@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import random
+import shutil
 import stat
 import struct
 from pathlib import Path
@@ -79,6 +82,31 @@ def describe(root: Path) -> dict[str, object]:
             }
             described[f"{directory.removeprefix(str(root))}/{name}"] = (
                 *(status.st_mode, status.st_uid, status.st_gid, status.st_mtime_ns),
-                *(status.st_nlink, status.st_rdev, xattrs, content),
+                stat.S_ISDIR(status.st_mode) or status.st_nlink,  # btrfs counts no subdirectories
+                *(status.st_rdev, xattrs, content),
             )
     return described
+
+
+def change_randomly(data: Path, rng: random.Random) -> None:
+    """Make one change among a few names, so that changes collide."""
+
+    def choose() -> Path:
+        return data.joinpath(*rng.choices("abc", k=rng.randint(1, 3)))
+
+    path, action = choose(), rng.randrange(10)
+    with contextlib.suppress(OSError):
+        if action < 3:
+            with open(os.open(path, os.O_RDWR | os.O_CREAT), "r+b") as file:
+                file.seek(rng.randrange(100_000))
+                file.write(rng.randbytes(rng.randrange(50_000)))
+            return
+        (
+            path.mkdir,
+            lambda: shutil.rmtree(path) if path.is_dir() else path.unlink(),
+            lambda: path.rename(choose()),
+            lambda: os.link(path, choose(), follow_symlinks=False),
+            lambda: path.symlink_to("missing/target"),
+            lambda: [os.truncate(path, size) for size in rng.choices(range(150_000), k=2)],
+            lambda: os.setxattr(path, "user.note", rng.randbytes(4)),
+        )[action - 3]()

@@ -163,7 +163,9 @@ async def open_node(
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(pool.close)
         if rig is None:
-            yield Node(pool, FakeRig().connect())
+            node = Node(pool, FakeRig().connect())
+            stack.push_async_callback(node.store.live_copies.close)
+            yield node
             return
         await pool.create()
         device = await asyncio.to_thread(find_device, pool)
@@ -174,7 +176,9 @@ async def open_node(
         stack.push_async_callback(asyncio.to_thread, rig.clean)
         runtime = OutsideRuntime(rig.host, pool)
         stack.push_async_callback(runtime.close)
-        yield Node(pool, runtime, rig)
+        node = Node(pool, runtime, rig)
+        stack.push_async_callback(node.store.live_copies.close)
+        yield node
 
 
 def find_device(pool: Pool) -> str:

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import os
-import struct
 import subprocess
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+from tests.integration.runtime.pool_faults import cut_power
 from tests.integration.runtime.pool_node import MIB, Node, open_node
-from tests.vms.shared_kernel_machine import EXT4_GOING_FLAGS_NOLOGFLUSH, EXT4_IOC_SHUTDOWN
 
 PAGE_BYTES = 8192
 
@@ -32,15 +30,6 @@ async def boot(disk: Path, mount_point: Path) -> AsyncIterator[Node]:
             yield node
     finally:
         await run("umount", mount_point)
-
-
-def cut_power(mount_point: Path) -> None:
-    """Drop the journal's open transaction and the page cache, and fail all further writes."""
-    descriptor = os.open(mount_point, os.O_RDONLY)
-    try:
-        fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
-    finally:
-        os.close(descriptor)
 
 
 def overwrite(wal: Path, content: bytes) -> None:

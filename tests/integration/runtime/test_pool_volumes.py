@@ -17,11 +17,12 @@ from dray.node.commands.cleanup import release_pool
 from dray.node.features.volumes.backups.context import JobContext, ScratchDirectories
 from dray.node.features.volumes.backups.save import back_up_volumes
 from dray.node.runtime.interface import Refused
-from dray.node.volumes.pool import conversion, records, replacement
-from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
+from dray.node.volumes.pool import conversion
+from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.views import TransferProgress, VolumeTarget
 from tests.contract.runtime.rig import DockerRig, Program, running
 from tests.integration.runtime.cgroups import find_cgroup_from_outside
+from tests.integration.runtime.pool_faults import Crashes
 from tests.integration.runtime.pool_node import (
     CLUSTER_ID,
     DB,
@@ -137,53 +138,6 @@ async def back_up(node: Node, *names: str) -> list[tuple[int, float]]:
     )
     await back_up_volumes(context, VolumeBackupJob("shop", tuple(map(BackupSource, names)), 10.0))
     return list(zip(sizes, reports, strict=True))
-
-
-class Crash(BaseException):
-    """Ends a command like SIGKILL: no handler of the pool catches it."""
-
-
-class Crashes:
-    """Interrupts a command after its n-th durable step."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.steps_left = -1
-        for owner, name in (
-            (records, "write_change"),
-            (conversion, "_rename"),
-            (replacement.Replacements, "move"),
-            (EngineVolumes, "ensure"),
-            (EngineVolumes, "remove"),
-        ):
-            monkeypatch.setattr(owner, name, self._wrap(getattr(owner, name)))
-
-    def _wrap(self, step):
-        def count() -> None:
-            self.steps_left -= 1
-            if not self.steps_left:
-                raise Crash
-
-        def run_blocking(*arguments):
-            step(*arguments)
-            count()
-
-        async def run(*arguments, **options):
-            await step(*arguments, **options)
-            count()
-
-        return run if asyncio.iscoroutinefunction(step) else run_blocking
-
-    async def interrupt(self, node: Node, step: int, command) -> bool:
-        """Return whether a command was interrupted; then start a task, as a new daemon would."""
-        self.steps_left = step
-        try:
-            await command
-        except Crash:
-            await node.store.prepare_for_task([], [], ["shop_db"])
-            return True
-        finally:
-            self.steps_left = -1
-        return False
 
 
 async def copy_quickly(source: str, target: str) -> None:

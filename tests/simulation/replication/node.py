@@ -95,6 +95,7 @@ class SimNode:
     def kill_daemon(self) -> None:
         """End the daemon, its stream and its relays."""
         self.has_daemon, self.leader, self.handover = False, None, None
+        self.pool.copies_began_s.clear()
         if self.peer is not None:
             self.peer.stop()
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 
 from dray.cluster.replication import (
+    CopyProgress,
     PoolSnapshot,
     PoolVolume,
     ReplicaAction,
@@ -58,6 +59,8 @@ class Pool:
         self.snapshots: defaultdict[str, dict[str, StoredSnapshot]] = defaultdict(dict)
         self.replacements: Counter[str] = Counter()  # as `VolumeTransfers` counts them
         self.is_full = False
+        self.copy_s: dict[str, float] = {}  # how long the live copy of each volume takes
+        self.copies_began_s: dict[str, float] = {}
         self._now_s = now_s
         self._list_mounted = list_mounted
 
@@ -86,6 +89,8 @@ class Pool:
         if command.action in _EXCLUSIVE:
             self.replacements.update(names)
         match command.action:
+            case ReplicaAction.COPY_INTO_POOL:
+                return replace(self.report(command), copy_progress=self._copy_ahead(names))
             case ReplicaAction.MOVE_INTO_POOL | ReplicaAction.MOVE_OUT_OF_POOL:
                 self._convert(names, is_pooled=command.action is ReplicaAction.MOVE_INTO_POOL)
             case ReplicaAction.SNAPSHOT:
@@ -137,6 +142,15 @@ class Pool:
         snapshots.sort(key=lambda snapshot: -snapshot.age_s)
         key = name.removeprefix(f"{PROJECT}_")
         return PoolVolume(name, PROJECT, key, self._is_writable(name), tuple(snapshots))
+
+    def _copy_ahead(self, names: list[str]) -> CopyProgress:
+        self._require_space()
+        now_s = self._now_s()
+        left_s = max(
+            self.copies_began_s.setdefault(name, now_s) + self.copy_s.get(name, 0.0) - now_s
+            for name in names
+        )
+        return CopyProgress(max(0, 1000 - int(left_s)), 1000, is_caught_up=left_s <= 0)
 
     def _convert(self, names: list[str], *, is_pooled: bool) -> None:
         self._require_unused(names)

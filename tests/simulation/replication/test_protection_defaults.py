@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from dataclasses import replace
 
 import pytest
 
+from dray.cluster.replication import ReplicaAction
+from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord, Mount, MountKind, ProjectSpec, VolumeSpec
-from dray.scheduler.features.volumes.core.operations import Kind
+from dray.scheduler.features.volumes.core.operations import Step
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.volume_records import ProtectionRecord
 from dray.views import ProtectionDefaults
 from tests.simulation.replication import faults
+from tests.simulation.replication.pool import Pool
 from tests.simulation.replication.world import World, run_story
 from tests.support.builders import CLUSTER_ID, PROJECT, a_container, a_key, a_record, a_service
 
@@ -45,22 +49,62 @@ def test_random_faults_with_default_volume_protection_violate_no_invariant(numbe
     assert run_story(number, story, WorldWithDefaults).checker.violations == []
 
 
-def test_enabling_replication_converts_one_volume_at_a_time():
-    """One command must not pause the whole cluster."""
-    moments = set()
+async def start_plain(world, volume_keys=("data",)):
+    """Start the service on plain volumes; only the first is mounted, so each is a group."""
+    world.node_count, world.copies, world.loss_max_s = 3, 1, 0.0
+    world.volume_keys, world.is_mounted = volume_keys, False
+    await world.start()
+    home, world.copies = world.checker.home, 2
+    home.pool._list_mounted = lambda: ["shop_data"] if home.list_users("shop_data") else []
+    return home.pool
+
+
+def list_steps(world):
+    """Return the step of each volume's running operation."""
+    operations = (pin.running_operation for pin in world.checker.pins.values())
+    return [operation.step if operation else "" for operation in operations]
+
+
+@pytest.mark.parametrize("changes_leader", [False, True])
+def test_a_project_runs_until_all_of_its_volumes_are_copied(changes_leader):
+    """The database must not stop for its own volume, and then wait for the uploads."""
 
     async def story(world):
-        world.node_count, world.copies, world.loss_max_s = 3, 1, 0.0
-        world.volume_keys, world.is_mounted = ("data", "idle", "spare"), False
-        await world.start()
-
-        def note_conversions():
-            running = {name: pin.running_operation for name, pin in world.checker.pins.items()}
-            moments.add(tuple(n for n, op in running.items() if op and op.kind == Kind.CONVERT))
-
-        world.on_command, world.copies = note_conversions, 2
+        pool = await start_plain(world, ("data", "uploads"))
+        pool.copy_s["shop_uploads"], world.checker.may_writer_stop = 200.0, False
         world.deploy()
-        await asyncio.sleep(20.0)
+        await asyncio.sleep(100.0)
+        if changes_leader:
+            await faults.change_leader(world, world.checker.home, 1.0)
+        await asyncio.sleep(70.0)
+        assert list_steps(world) == [Step.PREPARE, Step.PREPARE]
+        world.checker.may_writer_stop = True
+        await asyncio.sleep(60.0)
+        assert all(volume.is_pooled for volume in pool.volumes.values())
+        assert world.format_history().count("stops its writer") == 1
 
-    run_story(0, story, WorldWithDefaults)
-    assert moments - {()} == {("shop_data",), ("shop_idle",), ("shop_spare",)}
+    assert run_story(0, story, WorldWithDefaults).checker.violations == []
+
+
+def test_a_conversion_that_fails_after_its_stop_is_retried_ever_more_rarely():
+    """Each attempt pauses the service, and no user has to ask for the next."""
+
+    async def story(world):
+        pool, attempts_s = await start_plain(world), []
+
+        def execute(command):
+            if command.action is ReplicaAction.MOVE_INTO_POOL and len(attempts_s) < 3:
+                attempts_s.append(world.loop.time())
+                raise FailedPrecondition("a process changed a file")
+            return Pool.execute(pool, command)
+
+        pool.execute = execute
+        world.deploy()
+        await asyncio.sleep(400.0)
+        gaps_s = [later - earlier for earlier, later in itertools.pairwise(attempts_s)]
+        assert gaps_s == [pytest.approx(62.0, abs=3.0), pytest.approx(122.0, abs=3.0)]
+        assert "dray tries again later" in world.checker.pins["shop_data"].replication.problem
+        await asyncio.sleep(60.0)
+        assert pool.volumes["shop_data"].is_pooled
+
+    assert run_story(0, story, WorldWithDefaults).checker.violations == []

@@ -222,7 +222,7 @@ async def convert_before_container_is_removed(world: World) -> None:
 
 
 async def fail_conversion(world: World) -> None:
-    """A conversion that could succeed now does not stop the service until a user asks again."""
+    """A conversion that fails before its stop pauses nothing, and a later leader retries it."""
     await start(world)
     pool, name = world.checker.home.pool, world.volume_names[0]
 
@@ -234,11 +234,13 @@ async def fail_conversion(world: World) -> None:
     pool.execute, world.copies, world.checker.may_writer_stop = execute, 1, False
     world.deploy()
     await asyncio.sleep(3.0)
-    del pool.execute
     await faults.change_leader(world, world.checker.home, 1.0)
     await asyncio.sleep(120.0)
     assert world.checker.pins[name].replication.problem.endswith("btrfs is not installed")
+    del pool.execute
     world.checker.may_writer_stop = True
+    await asyncio.sleep(180.0)
+    assert not pool.volumes[name].is_pooled
     await world.settle()
 
 

@@ -51,7 +51,10 @@ def record_failure(
         ended = replace(ended, error=replace(ended.error, hint=hint))
     changed = [with_operation(_without_revert(pin), ended) for pin in pins]
     if _defers_conversion(operation, error):
-        changed = [_with_conversion_error(pin, str(error)) for pin in changed]
+        changed = [
+            _with_conversion_error(pin, str(error), retries=not operation.is_cancelled)
+            for pin in changed
+        ]
     # Backups have their own events, and what the leader merely tried becomes a problem.
     if operation.kind in READING_KINDS or (operation.is_automatic and not operation.has_held):
         return changed, []
@@ -87,12 +90,13 @@ def _without_revert(pin: VolumePin) -> VolumePin:
 
 
 def _defers_conversion(operation: VolumeOperation, error: DrayError) -> bool:
-    """Return whether a retry would stop the services at a time that no user has chosen."""
+    """Return whether a conversion must not be repeated at once."""
     if operation.kind != Kind.CONVERT or operation.step in CLEANUP_STEPS:
         return False
     return operation.has_held or not (error.retryable or isinstance(error, Postponed))
 
 
-def _with_conversion_error(pin: VolumePin, text: str) -> VolumePin:
+def _with_conversion_error(pin: VolumePin, text: str, *, retries: bool) -> VolumePin:
     assert pin.replication is not None
-    return replace(pin, replication=replace(pin.replication, conversion_error=text[:1_000]))
+    state = replace(pin.replication, conversion_error=text[:1_000], retries_conversion=retries)
+    return replace(pin, replication=state)

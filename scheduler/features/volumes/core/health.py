@@ -110,7 +110,7 @@ class GroupHealth:
         holders: The rounds, by holder.
         image_checks: By holder.
         age_check_due_at_s: When the holders may next be asked, while its node is lost.
-        operation: The conversion or move that was last tried; empty: none is due.
+        operation: The move that was last tried; empty: none is due.
         operation_problem: Why it did not happen.
         operation_due_at_s: When the next one may be tried.
         delay_after_stop_s: The last back-off of one that failed after stopping the services.

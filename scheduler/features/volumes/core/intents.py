@@ -1,12 +1,12 @@
 """Decides whether volumes may move, be converted or be recovered now.
 
-A conversion stops the volume's services. So a failed one is repeated only when a user asks for it,
-by applying the project, or while nothing uses the volume.
+A conversion stops the volume's services. So one that a user has cancelled, or has not asked for,
+waits until the project is applied, or until nothing uses the volume.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from dray.errors import FailedPrecondition, NotFound
@@ -126,7 +126,28 @@ def explain_failed_conversion(group: VolumeGroup) -> str:
     """Return a group's problem after a failed conversion; empty: none has failed."""
     errors = (v.state.conversion_error for v in group.volumes if v.needs_conversion)
     error = next(filter(None, errors), "")
-    return error and f"it was not converted, and the next `dray up` tries again: {error}"
+    retry = "the next `dray up` tries again" if _awaits_apply(group) else "dray tries again later"
+    return error and f"it was not converted, and {retry}: {error}"
+
+
+def _awaits_apply(group: VolumeGroup) -> bool:
+    states = (volume.state for volume in group.volumes if volume.needs_conversion)
+    return any(state.conversion_error and not state.retries_conversion for state in states)
+
+
+def is_conversion_due(view: ReplicationView, group: VolumeGroup) -> bool:
+    """Return whether a group should be converted, now or after a back-off."""
+    return (
+        group.needs_conversion
+        and view.is_connected(group.node_id)
+        and may_convert(view.snapshot, group)
+        and not explain_premature_conversion(view, group)
+    )
+
+
+def explain_busy_conversion(view: ReplicationView, groups: Iterable[VolumeGroup]) -> str:
+    """Return the work that the pause of these groups would make fail; empty: there is none."""
+    return next(filter(None, (promotion.explain_busy(view, group) for group in groups)), "")
 
 
 def may_convert(snapshot: Snapshot, group: VolumeGroup) -> bool:
@@ -134,7 +155,7 @@ def may_convert(snapshot: Snapshot, group: VolumeGroup) -> bool:
     takeover = snapshot.takeovers.get(group.key.project)
     if takeover and takeover.keeps_containers and takeover.node_id == group.node_id:
         return False
-    return not explain_failed_conversion(group) or not list_group_tasks(snapshot, group)
+    return not _awaits_apply(group) or not list_group_tasks(snapshot, group)
 
 
 def is_conversion_by_default(group: VolumeGroup) -> bool:

@@ -21,6 +21,8 @@ from dray.scheduler.store.core.volume_records import (
     VolumeOperation,
     VolumeReplication,
 )
+from dray.units import format_size
+from dray.views import TransferProgress
 
 
 class Kind(enum.StrEnum):
@@ -45,7 +47,7 @@ class Step(enum.StrEnum):
     PULL_IMAGES = "pulling its images"
     CATCH_UP = "sending snapshots"
     CHECK_TARGET = "checking the node"
-    PREPARE = "checking the storage pool"
+    PREPARE = "checking the storage pool"  # and copying into it; earlier leaders know no such step
     STOP = "stopping its services"
     SEND_LAST = "copying the last changes"
     PROMOTE = "switching to the new copy"
@@ -125,9 +127,12 @@ class Postponed(FailedPrecondition):
 # ---- the record
 
 
-def describe(operation: VolumeOperation) -> str:
+def describe(operation: VolumeOperation, progress: TransferProgress | None = None) -> str:
     """Return an operation for users: "move: copying the last changes"."""
-    text = f"{name_kind(operation)}: {operation.step}"
+    text = f"{name_kind(operation)}: {progress.step if progress else operation.step}"
+    if progress and progress.total_bytes:
+        percent = 100 * progress.done_bytes // progress.total_bytes
+        text += f", {percent}% of {format_size(progress.total_bytes)}"
     return f"{text} ({operation.problem})" if operation.problem else text
 
 

@@ -204,10 +204,13 @@ class ReplicationHandlers(VolumeHandlers):
                 for node_id, holder in holders.items()
                 if holder.taken_at_s is not None
             }
-            running = filter(None, (volume.pin.running_operation for volume in group.volumes))
-            activity = next(
-                (describe(item) for item in running if item.kind not in READING_KINDS), ""
+            activities = (
+                describe(operation, leader.runner.find_progress(volume.pin) if leader else None)
+                for volume in group.volumes
+                if (operation := volume.pin.running_operation)
+                if operation.kind not in READING_KINDS
             )
+            activity = next(activities, "")
             checks = leader.term.health_of(group).image_checks if leader else {}
             volumes += [
                 volume

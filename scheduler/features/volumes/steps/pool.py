@@ -6,23 +6,39 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport, ReplicaVolume
+from dray.cluster.replication import (
+    CopyProgress,
+    ReplicaAction,
+    ReplicaCommand,
+    ReplicaReport,
+    ReplicaVolume,
+)
 from dray.errors import FailedPrecondition
 from dray.model import EventKind, EventLevel
 from dray.scheduler.features.volumes.attempt import Attempt
 from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.forks import build_fork_pin, find_fork_source
-from dray.scheduler.features.volumes.core.intents import refuse_if_busy
+from dray.scheduler.features.volumes.core.intents import (
+    explain_premature_conversion,
+    is_conversion_due,
+    refuse_if_busy,
+)
+from dray.scheduler.features.volumes.core.operations import Postponed
 from dray.scheduler.features.volumes.core.releases import FORK_PREFIX
 from dray.scheduler.features.volumes.core.restore_plan import describe_destination
 from dray.scheduler.features.volumes.core.snapshots import find_in_report
 from dray.scheduler.features.volumes.layer_checks import require_no_layer_database
-from dray.scheduler.features.volumes.term import PinChange
-from dray.scheduler.planning.replication.groups import GroupVolume
+from dray.scheduler.features.volumes.term import PinChange, Term
+from dray.scheduler.planning.reconcile.data.handovers import list_preparing_conversions
+from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.events import EventDraft
+from dray.views import TransferProgress
 
+_LIVE_COPY_WIRE_MINOR: Final = 19  # older nodes copy everything while the services are stopped
+_COPY_POLL_INTERVAL_S: Final = 0.5
+_RECHECK_AFTER_S: Final = 10.0  # of copying, after which the checks before it are repeated
 _REVERT_SUFFIX: Final = "before-revert"
 _FORK_SUFFIX: Final = "before-fork"
 
@@ -31,26 +47,72 @@ _FORK_SUFFIX: Final = "before-fork"
 
 
 async def prepare_conversion(attempt: Attempt) -> None:
-    """Record where the volumes are, and check that those in the wrong place can be converted."""
+    """Record where the volumes are, and copy plain ones into the pool while their services run.
+
+    A project's conversions wait for each other here, so that the project pauses once.
+    """
     term, report = attempt.term, await _inspect(attempt)
     view = term.view()
     group = attempt.find_group(view)
-    misplaced = [
-        volume for volume in _with_places(group.volumes, report) if volume.needs_conversion
-    ]
-    if misplaced:
-        refuse_if_busy(view, group)
-        command = ReplicaCommand(ReplicaAction.PREPARE, tuple(v.for_node for v in misplaced))
-        await term.execute(group.node_id, command, None)
-        await require_no_layer_database(attempt)
+
+    def list_misplaced(view: ReplicationView) -> list[GroupVolume]:
+        volumes = _with_places(attempt.find_group(view).volumes, report)
+        return [volume for volume in volumes if volume.needs_conversion]
 
     def build(view: ReplicationView) -> PinChange:
         now = attempt.find_group(view)
         if misplaced:
-            refuse_if_busy(view, now)
+            _refuse_pause(term, view, now)
+            if [v.key for v in list_misplaced(view)] != [v.key for v in misplaced]:
+                raise FailedPrecondition("its project was changed meanwhile", retryable=True)
         return [volume.pin for volume in _with_places(now.volumes, report)], ()
 
-    await attempt.finish(build, is_last=not misplaced)
+    if not (misplaced := list_misplaced(view)):
+        await attempt.finish(build, is_last=True)
+        return
+    refuse_if_busy(view, group)
+    command = ReplicaCommand(ReplicaAction.PREPARE, tuple(v.for_node for v in misplaced))
+    await term.execute(group.node_id, command, None)
+    await require_no_layer_database(attempt)
+    try:
+        if await _copy_ahead(attempt, [v for v in misplaced if v.spec.copies > 1]):
+            await term.execute(group.node_id, command, None)  # much may have changed meanwhile
+            await require_no_layer_database(attempt)
+        await attempt.finish(build)
+    finally:
+        term.caught_up_moves.discard(attempt.operation.operation_id)
+
+
+async def _copy_ahead(attempt: Attempt, volumes: Sequence[GroupVolume]) -> bool:
+    """Wait until all copies of the project have caught up; return whether that took long."""
+    term, node_id, project = attempt.term, attempt.pins[0].node_id, attempt.pins[0].project
+    node, began_s = term.view().observed.nodes.get(node_id), term.clock.monotonic_s()
+    is_able = node and node.info and node.info.wire_minor >= _LIVE_COPY_WIRE_MINOR
+    command = ReplicaCommand(ReplicaAction.COPY_INTO_POOL, tuple(v.for_node for v in volumes))
+    while True:
+        progress = CopyProgress(is_caught_up=True)
+        if volumes and is_able:
+            progress = (await term.execute(node_id, command, None)).copy_progress or progress
+        if progress.is_caught_up:
+            term.caught_up_moves.add(attempt.operation.operation_id)
+            if list_preparing_conversions(term.view().snapshot, project) <= term.caught_up_moves:
+                return term.clock.monotonic_s() - began_s > _RECHECK_AFTER_S
+            attempt.show(TransferProgress("waiting for the project's other volumes"))
+        else:
+            term.caught_up_moves.discard(attempt.operation.operation_id)
+            step = "copying while its services run"
+            attempt.show(TransferProgress(step, progress.done_bytes, progress.total_bytes))
+        await term.clock.sleep(_COPY_POLL_INTERVAL_S)
+
+
+def _refuse_pause(term: Term, view: ReplicationView, group: VolumeGroup) -> None:
+    """Raise `Postponed` if this group, or another that would pause with it, must not stop now."""
+    refuse_if_busy(view, group)
+    if reason := explain_premature_conversion(view, group):
+        raise Postponed(reason)
+    for other in term.list_groups(view.snapshot):
+        if other.key.project == group.key.project and is_conversion_due(view, other):
+            refuse_if_busy(view, other)
 
 
 async def convert(attempt: Attempt) -> None:
@@ -70,12 +132,13 @@ async def convert(attempt: Attempt) -> None:
 async def record_places(attempt: Attempt, events: Sequence[EventDraft] = ()) -> None:
     """Store which volumes their node reports to be in its pool."""
     report = await _inspect(attempt)
-    await attempt.finish(
-        lambda view: (
-            [volume.pin for volume in _with_places(attempt.find_group(view).volumes, report)],
-            events,
-        )
-    )
+
+    def build(view: ReplicationView) -> PinChange:
+        volumes = _with_places(attempt.find_group(view).volumes, report)
+        states = ((v, replace(v.state, converted_unix_s=view.now_unix_s)) for v in volumes)
+        return [volume.with_state(state).pin for volume, state in states], events
+
+    await attempt.finish(build)
 
 
 async def _inspect(attempt: Attempt) -> ReplicaReport:
@@ -93,7 +156,8 @@ def _with_places(volumes: Sequence[GroupVolume], report: ReplicaReport) -> list[
         elif volume.spec.copies == 1:
             state = replace(state, is_pooled=False, holders=(), leases=(), problem="")
         if state.is_pooled == (volume.spec.copies > 1):
-            state = replace(state, conversion_error="")
+            problem = "" if volume.needs_conversion else state.problem  # why it had to wait
+            state = replace(state, conversion_error="", retries_conversion=False, problem=problem)
         placed.append(volume.with_state(state))
     return placed
 

@@ -54,11 +54,24 @@ def list_preparing_moves(snapshot: Snapshot, pin: VolumePin) -> set[str]:
     }
 
 
+def list_preparing_conversions(snapshot: Snapshot, project: str) -> set[str]:
+    """Return the ids of a project's conversions that have yet to stop their services."""
+    pins = (pin for pin in snapshot.volume_pins.values() if pin.project == project)
+    return {
+        operation.operation_id
+        for operation in filter(None, (pin.running_operation for pin in pins))
+        if operation.kind == "conversion" and not operation.has_held
+    }
+
+
 def awaits_other_moves(snapshot: Snapshot, pin: VolumePin) -> bool:
     """Return whether a held volume's tasks run on until the project's other moves hold theirs.
 
-    The node then gets all the stops at once, and can stop clients before their servers.
+    The node then gets all the stops at once, and can stop clients before their servers. The same
+    applies to conversions.
     """
     operation = pin.running_operation
+    if operation is not None and operation.kind == "conversion":
+        return bool(list_preparing_conversions(snapshot, pin.project))
     is_handover = operation is not None and operation.kind == "move" and operation.is_automatic
     return is_handover and bool(list_preparing_moves(snapshot, pin))

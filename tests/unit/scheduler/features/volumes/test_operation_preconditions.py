@@ -274,12 +274,20 @@ def test_a_failure_is_recorded_for_each_volume():
         (at(Kind.MOVE, Step.STOP), FULL, False),
     ],
 )
-def test_a_conversion_is_retried_automatically_only_after_a_transient_error(
+def test_a_conversion_is_retried_at_once_only_after_a_transient_error(
     operation, error, is_deferred
 ):
     """And only if it has stopped nothing."""
     state = fail(operation, error)[0].replication
-    assert state == VolumeReplication(True, conversion_error=str(error) if is_deferred else "")
+    text = str(error) if is_deferred else ""
+    assert state == VolumeReplication(True, conversion_error=text, retries_conversion=is_deferred)
+
+
+def test_a_cancelled_conversion_is_not_retried():
+    """It would stop the services against the user's will."""
+    pin, _ = fail(at(Kind.CONVERT, is_cancelled=True), DrayError("cancelled"))
+    assert pin.replication.conversion_error
+    assert not pin.replication.retries_conversion
 
 
 def test_a_conversion_error_is_truncated_to_1000_characters():
@@ -302,7 +310,7 @@ UNCONVERTED = with_state(protected(), is_pooled=False, conversion_error="no btrf
         (with_state(UNCONVERTED, is_pooled=True), False, True),
     ],
 )
-def test_a_failed_conversion_is_retried_only_while_the_volume_is_unused(
+def test_a_postponed_conversion_starts_only_while_the_volume_is_unused(
     view, is_explained, may_convert
 ):
     """It is repeated while nothing uses the volume."""
