@@ -32,6 +32,7 @@ EXAMPLES = {
     "dray volume verify shop/pgdata": "check that the newest backup starts",
     "dray volume move shop/pgdata n2": "move it, with its services, to n2",
     "dray volume fork shop/pgdata staging": "give staging a copy of the data",
+    "dray volume failover shop": "use the replicas of all its lost volumes",
     "dray volume failover shop/pgdata": "use a replica, or start empty if there is none",
     "dray volume failover shop/pgdata --from n2": "use the stale copy on n2 for a lost volume",
     "dray volume dismiss shop/pgdata": "stop reporting the writes that its failover lost",
@@ -74,7 +75,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     recover = actions.add_parser(
         "failover", help="replace a volume's lost copy by a replica, a stale copy or an empty one"
     )
-    recover.add_argument("volume", metavar=_VOLUME_METAVAR)
+    recover.add_argument(
+        "volume", metavar="PROJECT[/VOLUME]", help="a project: all its lost volumes with replicas"
+    )
     replacement = recover.add_mutually_exclusive_group()
     replacement.add_argument(
         "--from",

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import DEFAULT_WAIT_TIMEOUT
@@ -24,6 +25,8 @@ from dray.units import parse_duration
 
 if TYPE_CHECKING:
     from dray.views import PromoteReplicaResponse, ReplicatedVolume, StoredVolume
+
+    _Plan = tuple[ReplicatedVolume, PromoteReplicaResponse]  # a volume, and its group's failover
 
 
 async def find_replicated_volume(client: Client, name: str) -> ReplicatedVolume | None:
@@ -48,7 +51,7 @@ async def move_replicated_volume(
     result = await _promote(client, context, volume, node, Write(), is_recovery=False)
     for name in result.volumes:
         print(f"{name} is on {result.node} now", file=context.out)
-    return await _wait_for_services(client, context, volume.project, result)
+    return await _wait_for_services(client, context, volume.project, result.services)
 
 
 async def recover_from_replica(
@@ -66,28 +69,97 @@ async def recover_from_replica(
             name = f"{volume.project}/{volume.volume}"
             error.hint = f"restore a backup, or start empty: `dray volume failover {name} --empty`"
         raise
-    if plan.loss_max_s is None:
+    return await _recover(client, context, [(volume, plan)], confirm)
+
+
+async def recover_project(
+    client: Client, context: Context, project: str, node: str, confirm: Callable[[str], None]
+) -> ExitCode:
+    """Promote the replicas of all lost volumes of a project, after one question."""
+    volumes, _ = await fetch_replicated_volumes(client, project)
+    plans: list[_Plan] = []
+    errors = []
+    for volume in volumes:
+        if any(f"{project}/{volume.volume}" in plan.volumes for _, plan in plans):
+            continue
+        try:
+            plans.append((volume, await _preview(client, context, volume, node, plans)))
+        except DrayError as error:
+            if not _is_not_lost(error):
+                errors.append(error)
+                context.warn(
+                    f"warning: {project}/{volume.volume} cannot fail over: {error.message}"
+                )
+    if not plans:
+        state = "that can fail over" if errors else "that is lost"
+        raise FailedPrecondition(
+            f"project {project} has no replicated volume {state}", hint="see `dray volume ls`"
+        )
+    status = await _recover(client, context, plans, confirm)
+    return ExitCode.REFUSED if errors else status
+
+
+async def _preview(
+    client: Client, context: Context, volume: ReplicatedVolume, node: str, plans: Sequence[_Plan]
+) -> PromoteReplicaResponse:
+    """Return the failover of a volume; without `node`, it follows the others of its lost node."""
+    promote = partial(
+        _promote, client, context, volume, write=Write(dry_run=True), is_recovery=True
+    )
+    shared = next((plan.node for _, plan in plans if plan.previous_node == volume.node), "")
+    if shared and not node:
+        with contextlib.suppress(DrayError):  # another node may have a usable replica
+            return await promote(shared)
+    return await promote(node)
+
+
+def _is_not_lost(error: DrayError) -> bool:
+    return "current_node" in error.context
+
+
+async def _recover(
+    client: Client, context: Context, plans: Sequence[_Plan], confirm: Callable[[str], None]
+) -> ExitCode:
+    """Ask, promote the replicas, and wait for their services. One failure stops no other."""
+    for node in sorted({plan.previous_node for _, plan in plans if plan.loss_max_s is None}):
         context.warn(
-            f"warning: no lease has stopped {plan.previous_node}: unless it is switched off or has "
+            f"warning: no lease has stopped {node}: unless it is switched off or has "
             "lost the volume, its services may still be writing"
         )
-    names = ", ".join(plan.volumes)
-    confirm(f"Use the replica of {names} on {plan.node}, and lose {format_loss(plan)}?")
-    result = await _promote(client, context, volume, plan.node, Write(), is_recovery=True)
-    for name in result.volumes:
-        print(f"{name} is on {result.node} now, without {format_loss(result)}", file=context.out)
+    parts = (
+        f"the replica of {', '.join(plan.volumes)} on {plan.node}, and lose {format_loss(plan)}"
+        for _, plan in plans
+    )
+    confirm(f"Use {'; and '.join(parts)}?")
+    services: list[str] = []
+    has_failed = False
+    for volume, plan in plans:
+        services += plan.services
+        try:
+            result = await _promote(client, context, volume, plan.node, Write(), is_recovery=True)
+        except DrayError as error:
+            if len(plans) == 1:
+                raise
+            has_failed |= not _is_not_lost(error)  # it may have failed over by itself meanwhile
+            context.warn(f"warning: {', '.join(plan.volumes)}: {error.message}")
+            continue
+        for name in result.volumes:
+            loss = format_loss(result)
+            print(f"{name} is on {result.node} now, without {loss}", file=context.out)
     print("no copy was deleted", file=context.out)
-    return await _wait_for_services(client, context, volume.project, result)
+    if has_failed:
+        return ExitCode.REFUSED
+    return await _wait_for_services(client, context, plans[0][0].project, services)
 
 
 async def _wait_for_services(
-    client: Client, context: Context, project: str, result: PromoteReplicaResponse
+    client: Client, context: Context, project: str, services: Sequence[str]
 ) -> ExitCode:
     """Wait until the services are healthy on the volume's new node."""
-    if not result.services:
+    if not services:
         return ExitCode.CONVERGED
     context.out.flush()
-    progress = RolloutTracker(dict.fromkeys(result.services, 0), is_scaling=True)
+    progress = RolloutTracker(dict.fromkeys(services, 0), is_scaling=True)
     timeout_s = parse_duration(DEFAULT_WAIT_TIMEOUT)
     return await wait_and_report_outcome(client, context, project, progress, timeout_s)
 
@@ -126,9 +198,12 @@ async def recover_volume(
     """
     name, source = args.volume, args.source
     project, _, volume = name.partition("/")
-    if not project or not volume:
+    is_project = bool(project) and project == name and not args.empty
+    if not is_project and not (project and volume):
         raise UsageError(f"{name} is not PROJECT/VOLUME", hint="see `dray volume ls`")
     async with open_client(context) as client:
+        if is_project:
+            return await recover_project(client, context, project, source, confirm)
         replicated = None if args.empty else await find_replicated_volume(client, name)
         holders = [replica.node for replica in replicated.replicas] if replicated else []
         if replicated and holders and source in ("", *holders):

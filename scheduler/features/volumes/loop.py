@@ -25,7 +25,11 @@ from dray.scheduler.features.volumes.core.health import (
     explain_lost_quorum,
     find_problem,
 )
-from dray.scheduler.features.volumes.core.holders import choose_holders
+from dray.scheduler.features.volumes.core.holders import (
+    choose_holders,
+    list_failing_holders,
+    list_siblings,
+)
 from dray.scheduler.features.volumes.core.intents import (
     explain_failed_conversion,
     explain_premature_conversion,
@@ -54,7 +58,6 @@ POLL_INTERVAL_S: Final = 0.5
 IDLE_POLL_INTERVAL_S: Final = 2.0  # while the cluster has no replicated volume
 RECONNECT_GRACE_S: Final = 5.0  # of a term: until then, a silent witness or holder is not replaced
 RETRY_INTERVAL_S: Final = 5.0
-REFUSALS_UNTIL_REPLACED: Final = 4
 # Of each kind at once; they bound the leader's relays, and those of one node.
 _RUNNING_MAX: Final = {
     "round": 24,
@@ -167,20 +170,7 @@ class ReplicationLoop:
         is_settled = view.is_connected(group.node_id) and now_s - self._began_s >= RECONNECT_GRACE_S
         holders = group.holders
         if is_settled and group.replicated and not is_claimed:
-            failing = [
-                node_id
-                for node_id, holder in health.holders.items()
-                if holder.holder_failures >= REFUSALS_UNTIL_REPLACED
-            ]
-            obstructed = [n for n, check in health.image_checks.items() if check.is_obstructed]
-            holders = choose_holders(
-                view,
-                group,
-                synced=health.synced,
-                failing=failing,
-                load_by_node=load,
-                obstructed=obstructed,
-            )
+            holders = self._choose_holders(view, group, load)
         witnesses = None
         is_revoked = any(lease.is_revoked for v in group.volumes for lease in v.state.leases)
         if is_settled or (is_revoked and view.is_connected(group.node_id)):
@@ -216,6 +206,21 @@ class ReplicationLoop:
                 events.append(event)
             volumes.append(volume.with_state(state))
         return volumes, events
+
+    def _choose_holders(
+        self, view: ReplicationView, group: VolumeGroup, load: Counter[NodeId]
+    ) -> tuple[NodeId, ...]:
+        health_of = self._term.health_of
+        siblings = list_siblings(view, group, self._term.list_groups(view.snapshot))
+        return choose_holders(
+            view,
+            group,
+            synced=health_of(group).synced,
+            failing=list_failing_holders(map(health_of, (group, *siblings))),
+            load_by_node=load,
+            obstructed=health_of(group).obstructed,
+            siblings=[(other, health_of(other).obstructed) for other in siblings],
+        )
 
     def _explain_delay(
         self, view: ReplicationView, group: VolumeGroup, running: VolumeOperation | None

@@ -302,6 +302,7 @@ def _list_recovery_actions(loss: reasons.VolumeLost) -> Iterator[NextAction]:
     if loss.has_rejoined:
         yield suggest(f"{failover} --from {node}", f"continue from the copy on {node}")
     elif loss.holders:
+        failover = f"dray volume failover {name.partition('/')[0]}"  # its other volumes too
         yield suggest(failover, f"{condition}use a replica, and lose the last writes")
     elif loss.has_backup:
         restore = f"dray volume restore {name} --at latest"

@@ -133,6 +133,11 @@ class GroupHealth:
         """Return the holders whose last round succeeded."""
         return [node_id for node_id, holder in self.holders.items() if holder.is_synced]
 
+    @property
+    def obstructed(self) -> list[NodeId]:
+        """Return the nodes that have reported why the services could not start there."""
+        return [node_id for node_id, check in self.image_checks.items() if check.is_obstructed]
+
 
 def find_problem(
     view: ReplicationView, group: VolumeGroup, health: GroupHealth, now_s: float

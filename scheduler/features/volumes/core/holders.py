@@ -4,16 +4,18 @@ A holder that is no longer suitable stays until enough others have a replica: an
 copy is better than none.
 
 The volumes of a project that share a node also share their holders, so that a drain or a failover
-keeps the project together. Where they differ, the first volume by name decides.
+keeps the project together. They leave a holder together when it fails one of them, and prefer one
+that suits them all. Where they still differ, the first volume by name decides.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from dray.model import NodeCondition, ServiceKey
 from dray.names import NodeId
+from dray.scheduler.features.volumes.core.health import GroupHealth
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
 from dray.scheduler.planning.reconcile.data.member_sets import (
@@ -27,6 +29,27 @@ from dray.scheduler.planning.replication.nodes import ReplicationView, is_essent
 from dray.scheduler.store.core.records import VolumePin
 
 REBUILD_DELAY_S: Final = 300.0  # a reboot takes less, and a rebuild sends everything
+REFUSALS_UNTIL_REPLACED: Final = 4
+
+
+def list_siblings(
+    view: ReplicationView, group: VolumeGroup, groups: Iterable[VolumeGroup]
+) -> list[VolumeGroup]:
+    """Return the other groups with which a group shares its holders."""
+    place = (group.key.project, group.node_id)
+    others = [g for g in groups if (g.key.project, g.node_id) == place and g.key != group.key]
+    names = {pin.volume for pin in _list_sibling_pins(view, group)} if others else set()
+    return [other for other in others if other.key.volume in names]
+
+
+def list_failing_holders(healths: Iterable[GroupHealth]) -> set[NodeId]:
+    """Return the nodes that have repeatedly refused a snapshot of any of some groups."""
+    return {
+        node_id
+        for health in healths
+        for node_id, holder in health.holders.items()
+        if holder.holder_failures >= REFUSALS_UNTIL_REPLACED
+    }
 
 
 def choose_holders(
@@ -37,24 +60,25 @@ def choose_holders(
     failing: Collection[NodeId],
     load_by_node: Mapping[NodeId, int],
     obstructed: Collection[NodeId] = (),
+    siblings: Collection[tuple[VolumeGroup, Collection[NodeId]]] = (),
 ) -> tuple[NodeId, ...]:
     """Return the holders that a group should have next.
 
     Args:
         synced: The holders whose last round succeeded.
-        failing: The nodes that repeatedly could not store a snapshot.
+        failing: The nodes that repeatedly could not store a snapshot, also of a sibling.
         load_by_node: The number of replicas on each node.
         obstructed: The nodes that have reported why the services could not start there.
+        siblings: Those of `list_siblings`, each with its own `obstructed`.
     """
     wanted_count = group.copies - 1
     holders = [node for node in group.holders if node in view.snapshot.nodes]
     usable = [node for node in holders if node not in failing and _may_stay(view, group, node)]
 
     def rank_fit(node: NodeId) -> int:
-        """Return 0 if all services could run there, 1 if all but sidecars, and otherwise 2."""
-        if node in obstructed or view.explain_misfit(group, node, with_sidecars=False):
-            return 2
-        return int(bool(view.explain_misfit(group, node)))
+        """Return 0 if the project could run there. The group's own services count most."""
+        others = (_rank_fit(view, other, node, nodes) for other, nodes in siblings)
+        return 3 * _rank_fit(view, group, node, obstructed) + max(others, default=0)
 
     shared = _find_project_holders(view, group)
     usable.sort(key=lambda node: (rank_fit(node), node not in shared, node not in synced))
@@ -78,6 +102,15 @@ def choose_holders(
         node in synced and node in group.holders for node in chosen
     )
     return tuple(node for node in holders if node in chosen or not is_complete)
+
+
+def _rank_fit(
+    view: ReplicationView, group: VolumeGroup, node_id: NodeId, obstructed: Collection[NodeId]
+) -> int:
+    """Return 0 if all services could run on a node, 1 if all but sidecars, and otherwise 2."""
+    if node_id in obstructed or view.explain_misfit(group, node_id, with_sidecars=False):
+        return 2
+    return int(bool(view.explain_misfit(group, node_id)))
 
 
 def _find_project_holders(view: ReplicationView, group: VolumeGroup) -> set[NodeId]:

@@ -90,6 +90,7 @@ def check_lost(view: ReplicationView, group: VolumeGroup) -> None:
             f"volume {group.display_name} is not lost: it is on "
             f"{view.name_of(group.node_id)}, which is not down",
             hint=f"to move it: `dray volume move {group.volumes[0].display_name} NODE`",
+            context={"current_node": view.name_of(group.node_id)},
         )
 
 

@@ -442,7 +442,7 @@ def test_a_published_port_that_may_work_is_no_problem(given):
     [
         ({}, ""),
         ({"has_backup": True}, "dray volume restore shop/data --at latest"),
-        ({"holders": ("n3",)}, "dray volume failover shop/data"),
+        ({"holders": ("n3",)}, "dray volume failover shop"),
     ],
 )
 def test_a_lost_volume_suggests_its_node_first_and_names_what_the_other_way_loses(facts, command):

@@ -115,7 +115,7 @@ def test_a_dead_host_is_one_problem_with_all_the_advice(depends_on):
     effects = [line for line in lines if line.startswith("  Effect:")]
     assert "shop/db waits for its data" in effects[0]
     cause, *others = diagnosis_to_json(diagnosis)["problems"]
-    assert [item["command"] for item in cause["actions"]] == ["", "dray volume failover shop/data"]
+    assert [item["command"] for item in cause["actions"]] == ["", "dray volume failover shop"]
     assert [item["kind"] for item in others] == ["replicas", "replicas", "quorum", "replication"]
     for item in others:
         assert (item["caused_by"], item["actions"], item["next_step"]) == ("node-down n2", [], "")
@@ -148,7 +148,7 @@ def test_a_project_that_sees_no_nodes_gets_the_advice_with_its_database():
     """A tenant's diagnosis is like that."""
     diagnosis = run_diagnosis(build_shop(CRASHED, condition=DOWN), is_wanted=lambda p: p.service)
     assert list_causes(diagnosis) == ["shop/db"]
-    assert diagnosis.problems[0].actions[1].command == "dray volume failover shop/data"
+    assert diagnosis.problems[0].actions[1].command == "dray volume failover shop"
 
 
 def test_alerts_group_late_consequences_and_ends_below_their_cause():

@@ -28,7 +28,12 @@ from dray.scheduler.features.risks.core.losses import Baseline
 from dray.scheduler.features.risks.core.prediction import list_failure_domains, list_project_nodes
 from dray.scheduler.features.risks.core.rehearsal import run_steps
 from dray.scheduler.features.usage.core.explanation import explain_nodes
-from dray.scheduler.features.volumes.core.holders import choose_holders
+from dray.scheduler.features.volumes.core.health import GroupHealth, HolderHealth
+from dray.scheduler.features.volumes.core.holders import (
+    choose_holders,
+    list_failing_holders,
+    list_siblings,
+)
 from dray.scheduler.planning.rebalance import plan_allowed_moves
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
@@ -221,6 +226,30 @@ def test_the_volumes_of_a_project_get_the_same_holder(before, after):
         for group in list_groups(cluster.snapshot)
     ]
     assert holders == [(node_id(3),), tuple(map(node_id, after))]
+
+
+@pytest.mark.parametrize(
+    ("refusals", "is_obstructed", "after"),
+    [(3, False, (3,)), (4, False, (3, 2)), (0, True, (3, 2))],
+)
+def test_a_holder_that_fails_one_volume_loses_the_project(refusals, is_obstructed, after):
+    """The database's small snapshots still fit there, and its service could start."""
+    cluster = _deploy_site(web=_service("web", "db", volume="files"))
+    _replicate(cluster, 1, 3)
+    _replicate(cluster, 1, 3, volume="files")
+    view = ReplicationView(cluster.snapshot, cluster.observed, 0)
+    data, files = groups = list_groups(cluster.snapshot)
+    assert list_siblings(view, data, groups) == [files]
+    health = GroupHealth({node_id(3): HolderHealth(holder_failures=refusals)})
+    holders = choose_holders(
+        view,
+        data,
+        synced=data.holders,
+        failing=list_failing_holders([GroupHealth(), health]),
+        load_by_node={},
+        siblings=[(files, [node_id(3)] * is_obstructed)],
+    )
+    assert holders == tuple(map(node_id, after))
 
 
 @pytest.mark.parametrize(("mode", "cache_node"), [(None, 1), (RebalanceMode.OFF, 2)])
