@@ -1148,10 +1148,13 @@ class DatabasePin(_message.Message):
     SLOT_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
     """The node."""
     path: _builtins.str
     """The volume's path in the container."""
+    task_id: _builtins.str
+    """The task in whose container it is; empty: it is in an anonymous volume."""
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
         """The slot."""
@@ -1162,10 +1165,11 @@ class DatabasePin(_message.Message):
         slot: _state_pb2.SlotKey | None = ...,
         node_id: _builtins.bytes = ...,
         path: _builtins.str = ...,
+        task_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["slot", b"slot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "path", b"path", "slot", b"slot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "path", b"path", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
