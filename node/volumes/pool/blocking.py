@@ -19,7 +19,7 @@ from dray.node.transfer.channel import PIECE_BYTES_MAX
 from dray.utils.priority import wrap_as_helper
 from dray.utils.processes import Worker
 
-FULL_HINT: Final = "free disk space on the node, raise its --pool-size, or remove volumes"
+FULL_HINT: Final = "delete files in its volumes, free space on its disk, or raise its --pool-size"
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 

@@ -74,6 +74,13 @@ def _is_shutting_down(view: ReplicationView, group: VolumeGroup) -> bool:
     return node is not None and node.info is not None and node.info.awaits_last_snapshots
 
 
+def choose_retry_delay_s(state: HolderHealth, interval_s: float) -> float:
+    """Return the delay after a failed round; only refusals, which cost a transfer, make it long."""
+    if state.holder_failures:
+        return min(RETRY_BACKOFF.step_s(state.holder_failures), RETRY_INTERVAL_MAX_S)
+    return min(RETRY_BACKOFF.step_s(state.failures), interval_s)
+
+
 async def run_round(
     term: Term,
     group: VolumeGroup,
@@ -105,9 +112,7 @@ async def run_round(
         state.is_synced, state.error = False, str(error)
         state.failures += 1
         state.holder_failures += pair is not None and pair.holder.has_refused
-        delay_s = RETRY_BACKOFF.step_s(state.failures)
-        limit_s = RETRY_INTERVAL_MAX_S if state.holder_failures else group.interval_s
-        state.due_at_s = term.clock.monotonic_s() + min(delay_s, limit_s)
+        state.due_at_s = term.clock.monotonic_s() + choose_retry_delay_s(state, group.interval_s)
         raise
     taken_at_s = began_s - current.accepted_age_s
     health.holders[holder_id] = HolderHealth(

@@ -12,7 +12,7 @@ from dray.errors import FailedPrecondition, NotFound
 from dray.model import VolumeSpec
 from dray.scheduler.features.volumes.connection import NodePair
 from dray.scheduler.features.volumes.core.health import GroupHealth, HolderHealth
-from dray.scheduler.features.volumes.rounds import find_due_time, run_round
+from dray.scheduler.features.volumes.rounds import choose_retry_delay_s, find_due_time, run_round
 from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.volume_records import VolumeReplication
@@ -64,3 +64,10 @@ def test_sync_rounds_are_due_early_when_the_source_node_is_shutting_down(
     view = SimpleNamespace(observed=SimpleNamespace(nodes={node_id(1): node}))
     holder = HolderHealth(taken_at_s, failures=failures, due_at_s=70)
     assert find_due_time(view, GROUP, holder) == due_at_s
+
+
+def test_failures_of_the_source_do_not_delay_the_retries_after_a_refusal():
+    """A pool that was full has failed many rounds before its holder gets the first large one."""
+    assert choose_retry_delay_s(HolderHealth(failures=9), 15.0) == 15.0
+    assert choose_retry_delay_s(HolderHealth(failures=10, holder_failures=1), 15.0) == 2.0
+    assert choose_retry_delay_s(HolderHealth(failures=30, holder_failures=20), 15.0) == 300.0
