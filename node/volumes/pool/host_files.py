@@ -128,8 +128,12 @@ def name_old_files(record: HostPathRecord) -> str:
 
 
 def _find_checkout(record: HostPathRecord) -> str:
-    """Return the outermost repository or project directory around a path; else the path itself."""
-    candidates = [path for path in Path(record.real_path).parents if os.path.lexists(path / ".git")]
+    """Return the outermost repository, build context or project around a path; else the path."""
+    candidates = [
+        path
+        for path in Path(record.real_path).parents
+        if any(os.path.lexists(path / name) for name in (".git", ".dockerignore"))
+    ]
     parts, parents = Path(record.key).parts, Path(record.path).parents
     if ".." not in parts and 0 < len(parts) <= len(parents):
         candidates.append(parents[len(parts) - 1].resolve())

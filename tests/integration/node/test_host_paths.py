@@ -200,6 +200,16 @@ def test_the_old_files_are_out_of_reach_of_commits(server, key, repository, is_m
     assert b"passport" not in added
 
 
+def test_the_old_files_leave_a_build_context_around_the_project(server):
+    """The project is built with `context: ..`, and is in no repository."""
+    server.path = server.root / "srv/shop/data"
+    server.path.mkdir(parents=True)
+    (server.root / "srv/.dockerignore").write_text("shop/data\n")
+    server.engine.volume_directories[NAME] = str(server.path)
+    server.convert("./data")
+    assert [path.parent for path in server.root.rglob("*.dray-old-*")] == [server.root]
+
+
 def test_a_disk_below_a_mounted_volume_is_neither_hidden_nor_unmounted(server):
     """At boot, the disk is mounted before the volume."""
     mount("-t", "tmpfs", "disk", server.path / "a/media")
