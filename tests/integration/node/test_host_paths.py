@@ -204,6 +204,7 @@ def test_the_old_files_leave_a_build_context_around_the_project(server):
     """The project is built with `context: ..`, and is in no repository."""
     server.path = server.root / "srv/shop/data"
     server.path.mkdir(parents=True)
+    (server.path / "passport").write_text("private")
     (server.root / "srv/.dockerignore").write_text("shop/data\n")
     server.engine.volume_directories[NAME] = str(server.path)
     server.convert("./data")
