@@ -409,6 +409,8 @@ class Deployment:
         project = omit_files_of_others(self.loaded.project, others)
         if self._options.no_recreate:
             project = await _keep_containers(client, project)
+        elif self._directories is not None:
+            rerun = {*rerun, *self._directories.list_outdated_services()}
         if not self._recreates_all:
             project = force_replacement(project, self._deployed, {*self._recreated, *rerun})
         self.loaded = dataclasses.replace(self.loaded, project=project)

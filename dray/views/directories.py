@@ -167,6 +167,8 @@ class DirectoryReport:
             checkout's owner.
         host_path: The path on `node` that is the volume's data; empty: none. The scheduler fills it
             in.
+        is_outdated: With `is_in_place`: the path is a file that was replaced or edited, and running
+            containers still have the earlier one. Since wire minor 19.
     """
 
     node: str = ""
@@ -188,6 +190,7 @@ class DirectoryReport:
     recovery_path: str = ""
     ownerless_digest: str = ""
     host_path: str = ""
+    is_outdated: bool = False
 
 
 @dataclass(frozen=True, slots=True)

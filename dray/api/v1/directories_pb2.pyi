@@ -284,6 +284,7 @@ class DirectoryReport(_message.Message):
     RECOVERY_PATH_FIELD_NUMBER: _builtins.int
     OWNERLESS_DIGEST_FIELD_NUMBER: _builtins.int
     HOST_PATH_FIELD_NUMBER: _builtins.int
+    IS_OUTDATED_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """Name of the node; the scheduler fills it in."""
     lacks_manifest: _builtins.bool
@@ -304,6 +305,10 @@ class DirectoryReport(_message.Message):
     """Of `LIST_MISSING`: a digest of the version that does not depend on its checkout's owner."""
     host_path: _builtins.str
     """The path on `node` that is the volume's data; empty: none. The scheduler fills it in."""
+    is_outdated: _builtins.bool
+    """With `is_in_place`: the path is a file that was replaced or edited, and running containers
+    still have the earlier one. Since wire minor 19.
+    """
     @_builtins.property
     def conflicts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Paths that were edited locally, and that dray may not replace; at most 100. Nothing was changed."""
@@ -362,10 +367,11 @@ class DirectoryReport(_message.Message):
         recovery_path: _builtins.str = ...,
         ownerless_digest: _builtins.str = ...,
         host_path: _builtins.str = ...,
+        is_outdated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "differing", b"differing", "mirror", b"mirror", "removed", b"removed", "replaced", b"replaced"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "changed_count", b"changed_count", "conflicts", b"conflicts", "differing", b"differing", "host_path", b"host_path", "is_in_place", b"is_in_place", "kept", b"kept", "lacks_manifest", b"lacks_manifest", "left_unix_s", b"left_unix_s", "mirror", b"mirror", "missing", b"missing", "node", b"node", "ownerless_digest", b"ownerless_digest", "problem", b"problem", "recovery_path", b"recovery_path", "removed", b"removed", "replaced", b"replaced", "unknown_digests", b"unknown_digests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "changed_count", b"changed_count", "conflicts", b"conflicts", "differing", b"differing", "host_path", b"host_path", "is_in_place", b"is_in_place", "is_outdated", b"is_outdated", "kept", b"kept", "lacks_manifest", b"lacks_manifest", "left_unix_s", b"left_unix_s", "mirror", b"mirror", "missing", b"missing", "node", b"node", "ownerless_digest", b"ownerless_digest", "problem", b"problem", "recovery_path", b"recovery_path", "removed", b"removed", "replaced", b"replaced", "unknown_digests", b"unknown_digests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

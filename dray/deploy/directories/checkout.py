@@ -160,6 +160,15 @@ class CheckoutDirectories:
         """Where the volumes are that `locate` has found, by key."""
         return self._locations
 
+    def list_outdated_services(self) -> set[str]:
+        """Return the services whose containers have a file that its server has replaced."""
+        return {
+            name
+            for path in self._selected or ()
+            if self._locations.get(path.key, DirectoryReport()).is_outdated
+            for name in path.services
+        }
+
     def _list_overwritten(self) -> list[str]:
         """Return the paths of `--overwrite`, without those that only ask for a read-only copy."""
         volumes = tuple(f"{path.path}/" for path in self._plan.paths if path.key)
@@ -187,19 +196,13 @@ class CheckoutDirectories:
             there = posixpath.normpath(posixpath.join(existing.path, relative))
             plain = replace(volume, name=volume.name.partition("{{")[0])
             return DirectoryClaim(plain, there, (existing.node,), is_required=True)
-        is_new_here = cluster.local_node_identifiers and volume.name not in cluster.stored_volumes
-        if is_new_here and looks_like_config_file(self._files, path.path):
-            return None  # editors replace a file, which a link to it would not follow
         pinned = sorted({name for service in services for name in get_pinned_nodes(service)})
         here = [name.lower() for name in cluster.local_node_identifiers]
         has_content = self._files.read_source(path.path).has_content
         prefers_here = any(runs_on_this_host(cluster, service) for service in services)
         if here and has_content and not (pinned or prefers_here):
             prefers_here = volume.name not in cluster.stored_volumes and self._has_data(path)
-        file = (self._files.read_source(path.path).files or {}).get("")
-        is_empty_file = file is not None and not file.content  # as after `touch app.db`
-        may_get_data = is_empty_file or not path.is_file
-        may_use_here = bool(here) and may_get_data and all(map(_runs_anywhere, services))
+        may_use_here = bool(here) and all(map(_runs_anywhere, services))
         return DirectoryClaim(
             volume,
             path.path,
@@ -231,7 +234,9 @@ class CheckoutDirectories:
         is_here = location.node in self._cluster.local_node_identifiers[:1]
         if path.key and self._files.read_source(path.path).kind is MountSourceKind.MISSING:
             return None
-        if path.key and self._cluster.is_takeover:
+        is_adopted = location.is_in_place and not self._is_known(self._volumes[path.key])
+        is_new_config = is_adopted and looks_like_config_file(self._files, path.path)
+        if path.key and (self._cluster.is_takeover or is_new_config):
             try:  # what the server has stays; this tells a later edit from a conflict
                 baseline = replace(options, is_baseline=True, sends_data=False)
                 return None if is_here and not path.is_file else self._scan(path, baseline)
@@ -244,7 +249,7 @@ class CheckoutDirectories:
     def _is_retired(self, path: ShippedPath) -> bool:
         """Return whether a directory of this host was its volume, until the data left it."""
         location = self._locations.get(path.key, DirectoryReport())
-        # A file also leaves its volume when an editor replaces it, and that edit must be sent.
+        # A file is still sent, so that an edit reaches its volume or is reported as a conflict.
         return bool(location.left_unix_s) and not path.is_file
 
     def _scan(self, path: ShippedPath, options: ScanOptions) -> LocalVersion:

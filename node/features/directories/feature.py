@@ -95,7 +95,7 @@ async def _work_on_volume(node: Node, command: DirectoryCommand) -> DirectoryRep
     host_paths = directories.host_paths
     if command.action is DirectoryAction.LOCATE:
         try:
-            return await host_paths.locate(project, volume, command.path)
+            return await directories.locate(project, volume, command.path)
         finally:  # it may have recorded a path of an earlier release
             node.agent.volumes_changed.notify()
     changes = {

@@ -32,10 +32,12 @@ def link_or_copy(source: str, target: str, record: Path, written_paths: Collecti
                 f"a running container writes to {source}, so a copy would lack its latest data",
                 hint="`dray import compose` takes a running project over; or stop that container",
             ) from None
-        version = _read_version(source)  # first, or a write during the copy is missed
+        version = read_file_version(source)  # first, or a write during the copy is missed
         _copy(source, target)
         record.parent.mkdir(0o700, parents=True, exist_ok=True)
-        write_file(record, json.dumps([source, version, target, _read_version(target)]).encode())
+        write_file(
+            record, json.dumps([source, version, target, read_file_version(target)]).encode()
+        )
 
 
 def refresh_unused_copy(record: Path) -> None:
@@ -43,13 +45,27 @@ def refresh_unused_copy(record: Path) -> None:
     if not record.exists():
         return
     source, source_version, target, target_version = json.loads(record.read_bytes())
-    has_source_changed = _read_version(source) not in ([], source_version)
-    if has_source_changed and _read_version(target) == target_version:
+    has_source_changed = read_file_version(source) not in ([], source_version)
+    if has_source_changed and read_file_version(target) == target_version:
         _copy(source, target)
     record.unlink()
 
 
-def _read_version(path: str) -> list[int]:
+def put_file(source: str, target: str, *, may_copy: bool) -> None:
+    """Replace a volume's file by a link to the server's; where that is impossible, by a copy."""
+    link = Path(target).with_name(".dray-copy")
+    link.unlink(missing_ok=True)
+    try:
+        os.link(os.path.realpath(source), link)
+    except OSError:  # another file system
+        if may_copy:
+            _copy(source, target)
+    else:
+        link.rename(target)
+        flush_files([link.parent])
+
+
+def read_file_version(path: str) -> list[int]:
     """Return what changes when a file is written or replaced; empty: there is no such file."""
     status = os.stat(path) if os.path.isfile(path) else None
     return [status.st_ino, status.st_size, status.st_mtime_ns] if status else []

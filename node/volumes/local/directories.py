@@ -37,6 +37,7 @@ from dray.node.volumes.directories import parse_userns_offset, resolve_volume_di
 from dray.node.volumes.local.adopted_files import link_or_copy, refresh_unused_copy
 from dray.node.volumes.local.files import ensure_tree
 from dray.node.volumes.local.merge import VolumeDirectory
+from dray.node.volumes.local.server_files import FileState, ServerFile
 from dray.node.volumes.local.store import Upload, VersionStore
 from dray.node.volumes.local.users import find_container_user
 from dray.node.volumes.pool.blocking import run_to_end
@@ -122,6 +123,9 @@ class LocalDirectories:
         if volume.local.is_file:
             record = self._locate_copy_record(project, volume)
             await self._call(project, refresh_unused_copy, record)
+            file = await self._open_server_file(project, volume)
+            if file and (warning := await self._call(project, file.follow)):
+                self._update_failures[volume.name] = warning
         if not (digest := volume.local.digest):
             return
         if content := mount.files_digest:
@@ -227,13 +231,25 @@ class LocalDirectories:
         while piece := await self._call(project, next, pieces, b""):
             yield piece
 
+    async def locate(self, project: str, volume: VolumeSpec, path: str) -> DirectoryReport:
+        """Report whether a path is, or was, the data of a volume."""
+        report = await self.host_paths.locate(project, volume, path)
+        if (file := await self._open_server_file(project, volume)) is None:
+            return report
+        if report.is_in_place:  # an earlier release has linked it without a record
+            await self._call(project, file.record_origin, path)
+        state = await self._call(project, file.read_state, path)
+        if state in (FileState.CURRENT, FileState.OUTDATED):
+            return DirectoryReport(is_in_place=True, is_outdated=state is FileState.OUTDATED)
+        return report
+
     async def adopt(
         self, project: str, volume: VolumeSpec, path: str, cluster_id: ClusterId
     ) -> DirectoryReport:
         """Create a volume whose data is a directory of this node, or a link to a file of it."""
         assert volume.local is not None
         if await self._runtime.volume_exists(volume.name):
-            report = await self.host_paths.locate(project, volume, path)
+            report = await self.locate(project, volume, path)
             if not report.is_in_place:
                 raise FailedPrecondition(
                     f"{path} cannot become {project}/{volume.key}: the node has that volume",
@@ -257,6 +273,8 @@ class LocalDirectories:
                 running = await self._runtime.list_mounts()
                 written = {source for item in running for source in item.writable_paths}
                 await self._call(project, link_or_copy, path, target, record, written)
+                file = ServerFile(VersionStore(self._root, project), volume.name, target)
+                await self._call(project, file.record_origin, path)
             await self.host_paths.add(project, volume, path)
         except BaseException:  # an empty volume would pass for the data
             await run_to_end(self._runtime.remove_volume(volume.name))
@@ -274,6 +292,18 @@ class LocalDirectories:
             containers = await self._runtime.list_mounts() if has_trees else ()
             mounted = {path for container in containers for path in container.read_only_paths}
             await self._call(project, store.sweep, now_unix_s, mounted)
+
+    async def _open_server_file(self, project: str, volume: VolumeSpec) -> ServerFile | None:
+        """Return None for a directory, a missing volume, or a file that its data has left."""
+        if not (volume.local and volume.local.is_file):
+            return None
+        records = await self.host_paths.list_records()
+        has_left = any(record.volume == volume.name and record.left_unix_s for record in records)
+        if has_left or not await self._runtime.volume_exists(volume.name):
+            return None
+        directory = await self._runtime.find_volume_directory(volume.name)
+        target = posixpath.join(directory, posixpath.basename(volume.key))
+        return ServerFile(VersionStore(self._root, project), volume.name, target)
 
     def _locate_copy_record(self, project: str, volume: VolumeSpec) -> Path:
         return self._root / project / "unused-copies" / volume.name

@@ -420,3 +420,83 @@ async def test_a_file_is_not_copied_while_a_container_writes_to_it(tmp_path, up,
         assert "a copy would lack" in await up(rig, "server/site", "./app.db:/a.db", status=1)
         assert not node.engine.volumes
         assert not rig.made.first.mirror.snapshot.volume_pins
+
+
+def replace_file(path, text):
+    """Put a new file at a path, as `sed -i` and git do."""
+    path.with_name("new").write_text(text)
+    path.with_name("new").rename(path)
+
+
+async def deploy_server_file(rig, client, up):
+    """Deploy `./app.ini` on its server; return functions that deploy it again and start a task."""
+    node = rig.nodes[node_id(1)]
+    node.runtime.find_volume_directory = AsyncMock(return_value=str(rig.root / "volume"))
+    await rig.write({"server/site/app.ini": "first", "volume/other": ""})
+
+    async def deploy(**expected):
+        await up(rig, "server/site", "./app.ini:/app.ini", **expected)
+        return (await client.get_project("site")).spec.services[0].task
+
+    async def start():
+        parts = ProjectParts("site", volumes=(await client.get_project("site")).spec.volumes)
+        container = (await client.get_project("site")).spec.services[0].task.container
+        mounts = plan_volumes(container.mounts, parts, "cluster").mounts
+        await node.directories.prepare_mounts(mounts, parts, is_tenant=False)
+        warning = await node.directories.prepare_container("c", container, parts)
+        return (await rig.read())["app.ini"], warning
+
+    await deploy()
+    assert await start() == ("first", "")
+    return deploy, start
+
+
+@pytest.mark.parametrize("can_link", [True, False])
+async def test_containers_get_a_file_that_was_replaced_on_its_server(
+    tmp_path, up, monkeypatch, can_link
+):
+    """A restart suffices, and `dray up` replaces them only while they have the earlier file."""
+    if not can_link:
+        monkeypatch.setattr(os, "link", Mock(side_effect=OSError("another file system")))
+    async with two_nodes(tmp_path) as (rig, client):
+        deploy, start = await deploy_server_file(rig, client, up)
+        path, first = tmp_path / "server/site/app.ini", await deploy()
+        await asyncio.to_thread(replace_file, path, "second")
+        assert await start() == ("second", "")
+        assert await deploy() == first
+        await asyncio.to_thread(replace_file, path, "first")
+        second = await deploy()
+        assert second != first
+        assert await start() == ("first", "")
+        await rig.write({"volume/app.ini": "written by a container"})
+        assert await deploy() == second
+        assert await start() == ("written by a container", "")
+        saved = await asyncio.to_thread(list, tmp_path.glob("n1/site/replaced/*/*/app.ini"))
+        assert {await asyncio.to_thread(file.read_text) for file in saved} == {"first", "second"}
+
+
+@pytest.mark.parametrize(
+    ("written", "edited"), [("SQLite format 3\0", "text"), ("text", "SQLite format 3\0"), ("1", "")]
+)
+async def test_a_servers_file_replaces_no_database_and_empties_no_file(
+    tmp_path, up, written, edited
+):
+    """`git checkout` may bring back the stand-in that the repository has."""
+    async with two_nodes(tmp_path) as (rig, client):
+        _, start = await deploy_server_file(rig, client, up)
+        await rig.write({"volume/app.ini": written})
+        await asyncio.to_thread(replace_file, tmp_path / "server/site/app.ini", edited)
+        assert (await start())[0] == written
+
+
+async def test_a_servers_edit_does_not_replace_a_copy_that_a_container_has_written(
+    tmp_path, up, monkeypatch
+):
+    """The editor has not seen those writes."""
+    monkeypatch.setattr(os, "link", Mock(side_effect=OSError("another file system")))
+    async with two_nodes(tmp_path) as (rig, client):
+        deploy, start = await deploy_server_file(rig, client, up)
+        await rig.write({"volume/app.ini": "written", "server/site/app.ini": "edited"})
+        await deploy(status=1)
+        content, warning = await start()
+        assert (content, "without the edits" in warning) == ("written", True)
