@@ -100,6 +100,13 @@ async def _restart_services(
             revision = started.revision
         specs = [service.record.spec for service in restarted]
         warn_about_unselected(context, "restart", () if names else list_unselected(local, specs))
+        if local is not None and any(spec.task.container.configs for spec in specs):
+            from dray.cli.workflows.compose.edited_copies import list_edited_copies
+
+            for name in await list_edited_copies(client, local.project, specs):
+                context.warn(
+                    f"warning: containers keep their copy of {name}; `dray up` sends yours"
+                )
         note_discarded_files(context, specs, is_replacement=not args.in_place)
         view = ChangesView(project, revision, tuple(changes.values()))
         status = await report_changes_and_wait(client, context, args, project, view)

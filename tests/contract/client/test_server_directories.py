@@ -500,3 +500,15 @@ async def test_a_servers_edit_does_not_replace_a_copy_that_a_container_has_writt
         await deploy(status=1)
         content, warning = await start()
         assert (content, "without the edits" in warning) == ("written", True)
+
+
+async def test_a_restart_names_an_edited_file_of_which_containers_have_a_copy(tmp_path, up):
+    """Under Compose, the restart would show the edit."""
+    async with two_nodes(tmp_path) as (rig, _):
+        await rig.write({"server/site/app.ini": "first"})
+        await up(rig, "server/site", "./app.ini:/app.ini:ro")
+        for text in ("first", "second"):
+            await rig.write({"server/site/app.ini": text})
+            file = str(tmp_path / "server/site/compose.yaml")
+            _, _, messages = await run_command(rig.made, "restart", "-d", "-f", file)
+            assert ("keep their copy of app.ini" in messages) == (text == "second"), messages
