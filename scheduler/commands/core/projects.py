@@ -5,6 +5,7 @@ A draft that conflicts with another write is made again from a newer snapshot.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -12,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
 from dray.compose.changes.diff import CONTENT_PATH_PATTERN, RESTART_PATH
-from dray.errors import FailedPrecondition, InvalidRequest, Unimplemented
+from dray.errors import AlreadyExists, DrayError, FailedPrecondition, InvalidRequest, Unimplemented
 from dray.model import (
     JOB_KINDS,
     ConfigSpec,
@@ -143,7 +144,7 @@ def apply_project(
         if wanted.remove_absent_services
         else absent & _removed_in_section(wanted, "services")
     )
-    prepared = _prepare_services(snapshot, spec, before, removed)
+    prepared = _prepare_beside_orphans(snapshot, spec, before, removed, wanted.orphans & absent)
     effects = _diff_services(record, before, spec, prepared, wanted.contents)
     edits = _edit_applied_services(snapshot, wanted, call, prepared, effects)
     for name in absent:
@@ -296,6 +297,23 @@ def _entries_used_by_services(services: Iterable[ServiceSpec]) -> dict[str, dict
         certificates = (route.certificate for route in service.dray.ingress if route.certificate)
         used["secrets"] |= dict.fromkeys(certificates, service.name)
     return used
+
+
+def _prepare_beside_orphans(
+    snapshot: Snapshot,
+    spec: ProjectSpec,
+    before: Mapping[str, ServiceRecord],
+    removed: set[str],
+    orphans: frozenset[str],
+) -> dict[str, ServiceSpec]:
+    """Like `_prepare_services`, but a refusal says if only orphans have the port or the route."""
+    try:
+        return _prepare_services(snapshot, spec, before, removed)
+    except AlreadyExists as error:
+        with contextlib.suppress(DrayError):  # then their removal would not help
+            _prepare_services(snapshot, spec, before, removed | orphans)
+            error.hint = f"after a rename, deploy with --remove-orphans; otherwise {error.hint}"
+        raise
 
 
 def _prepare_services(

@@ -40,6 +40,7 @@ from dray.scheduler.commands.core.rules.places import (
     list_tenant_directory_warnings,
     list_unshared_warnings,
 )
+from dray.scheduler.commands.core.rules.renames import list_rename_warnings
 from dray.scheduler.commands.core.rules.secret_history import choose_secret_values
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
@@ -130,14 +131,14 @@ class ProjectWriteHandlers(Handlers):
                 continue  # compare with what is there now
             snapshot = result.state.snapshot
             deployed = project_spec(before, spec.name) if spec.name in before.projects else None
+            user = parse_user_name(request.header.caller)
             notes = (
                 *list_empty_volume_warnings(before, snapshot, spec.name, set(request.orphans)),
                 *list_unused_directory_warnings(
                     snapshot, spec.name, services_of(snapshot, spec.name).values()
                 ),
-                *list_unshared_warnings(
-                    before, snapshot, spec.name, parse_user_name(request.header.caller)
-                ),
+                *list_unshared_warnings(before, snapshot, spec.name, user),
+                *list_rename_warnings(before, snapshot, spec.name, user),
                 *list_replaced_directory_warnings(before, snapshot, spec.name),
                 *list_tenant_directory_warnings(before, snapshot, spec.name),
                 *list_missing_target_warnings(snapshot, spec),

@@ -18,7 +18,11 @@ from dray.scheduler.features.volumes.core.inventory.unused_copies import list_un
 from dray.scheduler.features.volumes.handlers import inventory
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.core.volume_owners import may_adopt
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import volume_key
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.interface import Put
 from dray.views import (
     DataEntry,
     DataInventory,
@@ -561,3 +565,40 @@ async def test_a_service_without_mounts_is_warned_of_composes_anonymous_volume()
         rig.store(2, DataEntry("f" * 64, has_content=True, writers=(writer,)))
         warnings = await rig.apply("services: {db: {image: postgres}, web: {image: web}}")
         assert "web starts empty at /uploads" in warnings
+
+
+async def leave_behind(rig, name, **fields):
+    """Store a volume with files, of the removed project `old`."""
+    pin = VolumePin("old", name, node_id(2), is_made=True, **fields)
+    await rig.made.write(Put(volume_key("old", name), encode(pin)))
+    rig.store(2, DataEntry(name, True, project="old"))
+
+
+@pytest.mark.parametrize(
+    ("mount", "name", "key"),
+    [("media:/m", "old_media", ""), ("/m", "f" * 64, "web.1.abcdef@/m")],
+)
+async def test_a_renamed_project_is_told_how_to_keep_files_that_are_no_database(mount, name, key):
+    """With that name, it is placed on their node, and not warned again."""
+    text = "services: {web: {image: web, volumes: ['MOUNT']}}\nvolumes: {media: {NAME}}"
+    async with three_nodes() as rig:
+        await leave_behind(rig, name, anonymous_key=key)
+        warnings = await rig.apply(text.replace("MOUNT", mount).replace("NAME", ""), dry_run=True)
+        assert f"`name: {name}`" in warnings
+        named = text.replace("MOUNT", "media:/m").replace("NAME", f"name: {name}")
+        assert not await rig.apply(named)
+        assert rig.snapshot.volume_pins[VolumeKey("shop", name)].node_name == "n2"
+
+
+async def test_a_renamed_project_is_reminded_of_the_protection_under_its_old_name():
+    """Its data is found, and would have no replica."""
+    async with three_nodes() as rig:
+        await rig.apply("services: {web: {image: web}}", name="old")
+        status, *output = await run_command(
+            rig.made, "cluster", "protect", "-p", "old", "--copies", "2", "--yes"
+        )
+        assert status == 0, output
+        await rig.client.remove_project("old")
+        await leave_behind(rig, "/srv/files")
+        warnings = await rig.apply("services: {web: {image: web, volumes: ['/srv/files:/f']}}")
+        assert "dray cluster protect -p shop" in warnings

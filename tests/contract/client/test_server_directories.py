@@ -512,3 +512,33 @@ async def test_a_restart_names_an_edited_file_of_which_containers_have_a_copy(tm
             file = str(tmp_path / "server/site/compose.yaml")
             _, _, messages = await run_command(rig.made, "restart", "-d", "-f", file)
             assert ("keep their copy of app.ini" in messages) == (text == "second"), messages
+
+
+async def test_a_renamed_project_is_told_how_to_release_its_servers_directory(tmp_path, up):
+    """The old project's volume would keep it from being moved or replicated."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await up(rig, "server/site", "./data:/data")
+        await client.remove_project("site")
+        command = f"dray volume rm site/{make_directory_volume_name('site', './data')}"
+        assert command in await up(rig, "server/site", "./data:/data", "-p", "shop")
+        with pytest.raises(FailedPrecondition, match=command):
+            await client.move_volume("shop", make_directory_volume_name("shop", "./data"), "n2")
+
+
+@pytest.mark.parametrize(
+    "setting", [{"ports": ["8080:80"]}, {"x-dray": {"ingress": [{"host": "a.test", "port": 80}]}}]
+)
+async def test_a_renamed_service_with_its_port_or_route_is_told_about_orphans(tmp_path, setting):
+    """The flag does not help against another project."""
+    async with two_nodes(tmp_path) as (rig, _):
+
+        async def deploy(name, *flags):
+            text = json.dumps({"services": {name: {"image": "web", **setting}}})
+            await rig.write({"laptop/compose.yaml": text})
+            status, messages = await rig.up(*flags)
+            return status, "--remove-orphans" in messages
+
+        assert await deploy("old") == (0, False)
+        assert await deploy("new") == (1, True)
+        assert await deploy("new", "-p", "other") == (1, False)
+        assert await deploy("new", "--remove-orphans") == (0, False)

@@ -12,8 +12,10 @@ from dray.names import NodeId
 from dray.scheduler.access.core.permissions import may_change
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
 from dray.scheduler.planning.reconcile.data.places import (
+    describe_release,
     explain_shared_place,
     is_inside,
+    is_left_behind,
     is_pooled,
     list_host_path_uses,
     list_volumes_in_place,
@@ -36,7 +38,9 @@ def check_may_leave_place(snapshot: Snapshot, key: VolumeKey, action: str) -> No
     """Refuse an action, such as "move", on a volume whose directory others use too."""
     if reason := explain_shared_place(snapshot, key):
         name = volume_display_name(snapshot, snapshot.volume_pins[key])
-        raise FailedPrecondition(f"cannot {action} {name}: {reason}", hint=_SHARING_HINT)
+        others = list_volumes_in_place(snapshot, snapshot.volume_pins[key].host_path)
+        hint = "" if reason in map(describe_release, others) else _SHARING_HINT
+        raise FailedPrecondition(f"cannot {action} {name}: {reason}", hint=hint)
 
 
 def check_may_join_place(snapshot: Snapshot, project: str, node_id: NodeId, path: str) -> None:
@@ -77,6 +81,7 @@ def list_unshared_warnings(
         others = [
             f"{name}/{other.key}"
             for name in sorted(after.projects.keys() - {project})
+            if not after.projects[name].is_removing
             for other in _list_directories(after, name)
             if _may_be_one_directory(project, volume.key, name, other.key) and is_visible(name)
             if not (_is_in_place(after, project, volume) and _is_in_place(after, name, other))
@@ -172,10 +177,16 @@ def _build_departure_error(
         state = f"has moved to {pinned_node_name(snapshot, pin)}"
     else:
         state = "is replicated, and may move" if is_pooled(pin) else "is being moved or replaced"
-    return FailedPrecondition(
-        f"{path} cannot be shared with volume {name}, which {state}",
-        hint=f"mount that volume instead, with `external: true` and `name: {pin.volume}`",
-    )
+    hint = f"mount that volume instead, with `external: true` and `name: {pin.volume}`"
+    if is_left_behind(snapshot, pin) and pin.node_id == node_id:
+        hint = describe_release(pin)
+    elif is_left_behind(snapshot, pin):
+        hint = (
+            f"deploy the removed project {pin.project} again, move the volume back to "
+            f"{snapshot.nodes[node_id].name} with `dray volume move`, and run `dray down`"
+        )
+    message = f"{path} cannot be shared with volume {name}, which {state}"
+    return FailedPrecondition(message, hint=hint)
 
 
 def _list_directories(snapshot: Snapshot, project: str) -> list[VolumeSpec]:

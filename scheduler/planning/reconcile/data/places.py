@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
+from dray.cluster.directories import make_directory_volume_name
 from dray.data.kinds import DataKind, classify_mount
 from dray.model import GLOBAL_KINDS, ServiceRecord
 from dray.names import NodeId
@@ -82,10 +83,31 @@ def explain_shared_place(snapshot: Snapshot, key: VolumeKey) -> str:
     parts = (snapshot.volume_pins, snapshot.services, snapshot.projects, snapshot.nodes)
     if not (users := _index_other_users(IndexKey(snapshot, parts)).get(key)):
         return ""
+    for other in list_volumes_in_place(snapshot, pin.host_path) if len(users) == 1 else ():
+        is_user = other.node_id == pin.node_id and other.project != pin.project
+        if is_user and is_left_behind(snapshot, other):
+            return describe_release(other)
     return (
         f"{pin.host_path} on {pinned_node_name(snapshot, pin)} is shared with "
         f"{join_truncated(sorted(users), _USERS_SHOWN_MAX)}, which would no longer see its files"
     )
+
+
+def is_left_behind(snapshot: Snapshot, pin: VolumePin) -> bool:
+    """Return whether a pin's project was removed."""
+    owner = snapshot.projects.get(pin.project)
+    return owner is None or owner.is_removing
+
+
+def describe_release(pin: VolumePin) -> str:
+    """Return how to take a server's directory from the volume of a removed project."""
+    name, parts = f"{pin.project}/{pin.volume}", pin.host_path.split("/")
+    text = f"{pin.host_path} is still a volume of the removed project {pin.project}: "
+    keys = (f"{up}/{'/'.join(parts[i:])}" for up in (".", "..") for i in range(len(parts)))
+    if any(make_directory_volume_name(pin.project, key) == pin.volume for key in keys):
+        return f"{text}`dray volume rm {name}` releases it, and leaves its files there"
+    # The volume of a single file may have a copy of it, with later writes.
+    return f"{text}check its data with `dray volume cp {name}:/. DIR`, then `dray volume rm {name}`"
 
 
 def is_shared_place(snapshot: Snapshot, pin: VolumePin) -> bool:

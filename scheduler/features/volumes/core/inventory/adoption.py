@@ -8,6 +8,7 @@ those outweigh files that are only read.
 from __future__ import annotations
 
 import posixpath
+import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -51,7 +52,7 @@ from dray.scheduler.planning.reconcile.data.places import is_inside, list_volume
 from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts, list_tasks
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.templates.swarm import could_expand_to
+from dray.templates.swarm import REPLICA_VOLUME_SUFFIX, could_expand_to, has_placeholders
 from dray.units import format_size
 from dray.views import DataEntry, DataInventory
 from dray.views.text import join_truncated
@@ -221,14 +222,31 @@ class _Decision:
             (-max(e.modified_unix_s for e in copies.values()), name, self._describe(copies))
             for name in names
             if (copies := self._list_copies(name))
-            and (is_database_mount(use.mount) or any(e.database for e in copies.values()))
         )
         if places := [f"{_label(name)} on {where}" for _, name, where in newest_first]:
             yield (
-                f"{use.mount.service.service} starts empty. If its project was renamed, its data "
-                "may be in what a removed project has left: "
-                f"{join_truncated(places, _ORPHANS_SHOWN_MAX)}"
+                f"{use.mount.service.service} starts with new data at {use.mount.mount.target}. "
+                "If its project was renamed, the earlier data may be in "
+                f"{join_truncated(places, _ORPHANS_SHOWN_MAX)}. To keep it, "
+                f"{self._explain_reuse(use, newest_first[0][1])}"
             )
+
+    def _explain_reuse(self, use: DataUse, name: str) -> str:
+        """Return how a service gets the data that a removed project has left under a name."""
+        source, pins = use.mount.mount.source, self._pins_of_others.get(name)
+        if name.startswith("/") or use.mount.volume is None:
+            return f"mount {name} instead"
+        if is_directory_key(source) and pins:  # it has no `name:` in a file
+            new = shlex.quote(f"{use.key.project}/{use.name if use.slot else source}")
+            return (
+                f"stop {use.mount.service.service}, and run as root `dray volume cp -a "
+                f"{pins[0].project}/{name}:/. DIR` and `dray volume cp -a DIR/. {new}:/`"
+            )
+        if use.slot and pins:
+            name = pins[0].project + use.mount.name.removeprefix(use.key.project)
+            name = name.removesuffix(REPLICA_VOLUME_SUFFIX)
+        value = f"'{name}'" if has_placeholders(name) else name
+        return f"deploy with `name: {value}` under volumes.{source}"
 
     def _omit_taken_over(self, entry: DataEntry) -> DataEntry:
         """Return an entry without the containers that a takeover stops, or has stopped for good."""

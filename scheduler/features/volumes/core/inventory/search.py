@@ -22,6 +22,7 @@ from dray.model import (
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.database_servers import is_active
+from dray.scheduler.planning.reconcile.data.places import is_left_behind
 from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts
 from dray.scheduler.planning.reconcile.data.volumes import (
     is_external_pin_valid,
@@ -198,8 +199,7 @@ class _PinIndex:
             if pin.is_external:
                 continue
             self._owned.setdefault(pin.volume, {})[pin.node_id] = pin
-            owner = snapshot.projects.get(pin.project)
-            if pin.project != project and (owner is None or owner.is_removing):
+            if pin.project != project and is_left_behind(snapshot, pin):
                 self._left.setdefault(_shorten(pin.project, pin.volume), []).append(pin.volume)
 
     def find(self, mount: DataMount, key: VolumeKey) -> VolumePin | None:
