@@ -125,6 +125,11 @@ class NoticeKind(enum.Enum):
 
     # What containers get under `docker compose`, and lack here.
     CLIENT_PROXY = _Style(Importance.ADVICE)  # noqa: PIE796 - styles are compared by identity
+    DOCKER_RANGE = _Style(
+        Importance.DANGER,
+        "containers have addresses in {cause}, not in Docker's 172.16.0.0/12; to trust them, add "
+        "{cause} to the ranges of {names}",
+    )
     EMPTY_COMMAND = _Style(
         Importance.ADVICE,
         "the empty command of {names} clears that of the image, which `docker compose` would run; "

@@ -29,6 +29,7 @@ from dray.compose.mounts.mount_plan import ClusterFacts, iter_bind_mounts, plan_
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.deploy.directories.owners import settle_copy_owners
 from dray.deploy.mount_notes import list_mount_notes
+from dray.deploy.trusted_ranges import check_trusted_ranges
 from dray.errors import DrayError, ErrorCode, Unimplemented
 from dray.files import DiskFiles
 from dray.machine.local_addresses import parse_local_addresses
@@ -192,6 +193,7 @@ async def resolve_local_mounts(
     """
     project = written = loaded.project
     files = LocalMountSources(directory, read_mount_source, loaded.local_sources, os.path.islink)
+    notices.add(await check_trusted_ranges(client, written, files))
     mounts = (mount for service in project.services for mount in service.task.container.mounts)
     if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
         if options.all_notices:

@@ -37,6 +37,7 @@ from dray.deploy.directories.scan import Status
 from dray.deploy.directories.server_directories import describe_server_directory
 from dray.deploy.local_files import fetch_cluster_facts
 from dray.deploy.options import DeployOptions, ExistingDirectory
+from dray.deploy.trusted_ranges import check_trusted_ranges, read_local_files
 from dray.model import ProjectSpec
 from dray.views import DirectoryClaim
 
@@ -82,7 +83,8 @@ async def resolve_local_paths(
     directories = CheckoutDirectories(plan, mapping.files, cluster, options, output, source)
     project = await directories.prepare(client, project, running.services)
     live = map(describe_server_directory, plan.server_directories.values())
-    for line in format_notices((*directories.notices, *live)):
+    ranges = await check_trusted_ranges(client, loaded.project, mapping.files, mapping.read_files)
+    for line in format_notices((*directories.notices, *live, *ranges)):
         output.warn(line)
     volumes = {volume.key: volume for volume in project.volumes}
     claims = (
@@ -107,6 +109,12 @@ class _NodePaths:
     def locate(self, path: str) -> str:
         """Return the path on the node that a local one stands for."""
         return posixpath.normpath(posixpath.join(self.there, posixpath.relpath(path, self._here)))
+
+    def read_files(self, path: str) -> Iterator[tuple[str, bytes]]:
+        """Yield the node's files at a path if they are few; otherwise some that this host has."""
+        if (files := self.files.read_source(path).files) is None:
+            return read_local_files(path)
+        return ((posixpath.join(path, name), file.content) for name, file in files.items())
 
     def plan(
         self, cluster: ClusterFacts, output: DeployOutput

@@ -1,0 +1,122 @@
+"""Finds settings that trust Docker's addresses, which containers do not have in a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator
+from ipaddress import IPv4Network
+from typing import TYPE_CHECKING, Final
+
+from dray.cluster.directories import make_directory_key
+from dray.cluster.notices import Notice, NoticeKind
+from dray.compose.mounts.local_mounts import LocalMountSources
+from dray.compose.mounts.mount_plan import iter_bind_mounts
+from dray.model import ProjectSpec, ServiceSpec
+
+if TYPE_CHECKING:
+    from dray.client import Client
+
+FileReader = Callable[[str], Iterable[tuple[str, bytes]]]
+"""Returns the files at or below a path, each with its own path."""
+
+_DOCKER_RANGE: Final = IPv4Network("172.16.0.0/12")
+# Also 172.16/12, and a netmask after a slash or, as in pg_hba.conf, after spaces.
+_RANGE_PATTERN: Final = re.compile(
+    rb"(?<![\d.])(\d{1,3}(?:\.\d{1,3}){0,3})(?:/(\d{1,2})|[/ \t]+(255(?:\.\d{1,3}){3}))(?![\d.]?\d)"
+)
+_COMMENT_PATTERN: Final = re.compile(rb"(?m)^[ \t]*(?:#|;|//).*")
+# docker-mailserver turns this value into Postfix's `mynetworks`.
+_IMPLIED_RANGES: Final = {("PERMIT_DOCKER", "network"): str(_DOCKER_RANGE)}
+# A mounted directory may be full of data, so only the entries nearest to its top are read.
+_ENTRIES_MAX: Final = 300
+_FILE_BYTES_MAX: Final = 200_000
+
+
+def read_local_files(path: str) -> Iterator[tuple[str, bytes]]:
+    """Yield the small files at or below a path of this host; blocks."""
+    pending = [path]
+    for item in pending:
+        with contextlib.suppress(OSError):  # an unreadable file only gets no warning
+            if item != path and os.path.islink(item):
+                continue
+            if os.path.isdir(item):
+                with os.scandir(item) as entries:
+                    paths = (entry.path for entry in entries if entry.name != ".git")
+                    pending += sorted(itertools.islice(paths, _ENTRIES_MAX - len(pending)))
+            elif os.path.isfile(item) and os.path.getsize(item) <= _FILE_BYTES_MAX:
+                with open(item, "rb") as file:
+                    yield item, file.read(_FILE_BYTES_MAX)
+
+
+async def check_trusted_ranges(
+    client: Client,
+    project: ProjectSpec,
+    files: LocalMountSources,
+    read: FileReader = read_local_files,
+) -> list[Notice]:
+    """Return a notice for each setting that lists a range of Docker's, and not the cluster's.
+
+    Args:
+        project: As its file has it, with its local paths as bind mounts.
+    """
+    settings = await asyncio.to_thread(_find_docker_ranges, project, files, read)
+    if not settings or (cluster := (await client.get_cluster_info()).cluster) is None:
+        return []
+    own = IPv4Network(cluster.range_cidr)
+    return [
+        Notice(NoticeKind.DOCKER_RANGE, subject, cause=cluster.range_cidr)
+        for subject, ranges in settings.items()
+        if not any(own.subnet_of(listed) for listed in ranges)
+    ]
+
+
+def _find_docker_ranges(
+    project: ProjectSpec, files: LocalMountSources, read: FileReader
+) -> dict[str, list[IPv4Network]]:
+    """Return all ranges of each setting that has one of Docker's."""
+    found = {}
+    for subject, content in _list_settings(project, files, read):
+        if b"172." in content and b"\0" not in content:
+            ranges = list(_parse_ranges(_COMMENT_PATTERN.sub(b"", content)))
+            if any(r.subnet_of(_DOCKER_RANGE) and r.num_addresses > 1 for r in ranges):
+                found[subject] = ranges
+    return found
+
+
+def _list_settings(
+    project: ProjectSpec, files: LocalMountSources, read: FileReader
+) -> Iterator[tuple[str, bytes]]:
+    for service in project.services:
+        for subject, text in _list_service_settings(service):
+            yield f"{subject} of {service.name}", text.encode(errors="replace")
+    yield from ((f"configs.{config.key}", config.content) for config in project.configs)
+    yield from ((f"secrets.{secret.key}", secret.content) for secret in project.secrets)
+    binds = (bind for bind in iter_bind_mounts(project) if files.is_local_bind_mount(bind.mount))
+    for source in sorted({bind.path for bind in binds}):
+        for path, content in read(source):
+            key = make_directory_key(path, files.project_directory)
+            if key.isprintable() and not key.endswith((".log", ".md")):
+                yield key, content
+
+
+def _list_service_settings(service: ServiceSpec) -> Iterator[tuple[str, str]]:
+    container = service.task.container
+    for variable in container.environment:
+        value = variable.value or ""
+        yield variable.name, _IMPLIED_RANGES.get((variable.name, value), value)
+    yield from ((f"label {key}", value) for key, value in container.labels)
+    for word in (*(container.entrypoint or ()), *(container.command or ())):
+        option = re.match(r"--[\w.-]+(?==)", word)
+        yield option[0] if option else "the command", word
+
+
+def _parse_ranges(content: bytes) -> Iterator[IPv4Network]:
+    for address, length, mask in _RANGE_PATTERN.findall(content):
+        if b"." in address or (address, length) == (b"10", b"8"):
+            padded = address + b".0" * (3 - address.count(b"."))
+            with contextlib.suppress(ValueError):  # it only looks like a range
+                yield IPv4Network(f"{padded.decode()}/{(length or mask).decode()}", strict=False)
