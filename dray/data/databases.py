@@ -141,17 +141,25 @@ def identify_program(container: ContainerSpec) -> str:
     return " ".join(subcommands if program == image else (program, *subcommands))
 
 
-def is_known_server(container: ContainerSpec) -> bool:
-    """Return whether a container runs a well-known database or broker."""
-    return identify_program(container) in {_IMAGE_SERVER, *STORE_BY_PROGRAM}
+def is_store(container: ContainerSpec, listening: Iterable[int] = ()) -> bool:
+    """Return whether a container is a known database, cache or broker.
 
-
-def is_store_or_broker(container: ContainerSpec, listening: Iterable[int]) -> bool:
-    """Return whether its program, its image or a port that it listens on is in the catalogue."""
+    Its program, its image, a data directory that it writes to, or a port that it listens on tells.
+    """
     image = get_image_name(container)
     is_named_after_store = any(store.name.lower() == image for store in STORES if not store.images)
     has_store_port = not STORE_PORTS.isdisjoint(listening)
-    return has_store_port or is_named_after_store or is_known_server(container)
+    is_server = has_store_port or is_named_after_store or _runs_known_server(container)
+    return is_server or has_database_files(container)
+
+
+def serves_database_files(container: ContainerSpec) -> bool:
+    """Return whether a container runs a known server on files: no client, and no cache."""
+    return _runs_known_server(container) and has_database_files(container)
+
+
+def _runs_known_server(container: ContainerSpec) -> bool:
+    return identify_program(container) in {_IMAGE_SERVER, *STORE_BY_PROGRAM}
 
 
 def _split_commands(container: ContainerSpec) -> Iterator[tuple[str, list[str]]]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dray.cluster.notices import Notice, NoticeKind
-from dray.data.databases import is_known_server
+from dray.data.databases import is_store
 from dray.model import ProjectSpec, PublishedPort, PublishMode, ServiceSpec
 
 # PostgreSQL, MySQL, SQL Server, Oracle, MongoDB, Redis, Memcached, Elasticsearch, Cassandra,
@@ -43,5 +43,5 @@ def list_open_databases(deployed: ProjectSpec | None, project: ProjectSpec) -> l
 
 def _find_open_ports(service: ServiceSpec) -> Iterator[PublishedPort]:
     ports = [port for port in service.ports if port.host_ip in _ALL_ADDRESSES]
-    is_server = bool(ports) and is_known_server(service.task.container)
+    is_server = bool(ports) and is_store(service.task.container)
     return (port for port in ports if is_server or port.target in _DATABASE_PORTS)

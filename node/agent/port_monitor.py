@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.daemon.log import Logger
-from dray.data.databases import is_store_or_broker
+from dray.data.databases import is_store
 from dray.errors import DrayError
 from dray.model import AttemptState, Health, TaskSpecEntry
 from dray.names import TaskId
@@ -255,7 +255,7 @@ async def _find_unaccepted_ports(
     before = watch.table
     if new_ports := [port for port in ports if not is_same_listener(port, before, table)]:
         # A database would log or count the connection as a failed login.
-        if not is_store_or_broker(entry.template.container, listening):
+        if not is_store(entry.template.container, listening):
             for port in new_ports:
                 await probe.offer_connection(pid, port)
         before, table = table, await probe.read_sockets(pid) or table

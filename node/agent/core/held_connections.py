@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.data.databases import has_database_files, is_store_or_broker
+from dray.data.databases import is_store
 from dray.model import (
     DependencyCondition,
     Endpoint,
@@ -55,13 +55,8 @@ def is_client_of(client: TaskSpecEntry, server: TaskSpecEntry) -> bool:
         return True
     # A guess about a server that needs other servers could make them all wait for each other.
     needs_only_jobs = all(d.condition is DependencyCondition.COMPLETED for d in server.depends_on)
-    return needs_only_jobs and is_store(server) and not is_store(client)
-
-
-def is_store(entry: TaskSpecEntry) -> bool:
-    """Return whether a service is a known database, cache or broker."""
-    container = entry.template.container
-    return has_database_files(container) or is_store_or_broker(container, ())
+    is_to_store = is_store(server.template.container) and not is_store(client.template.container)
+    return needs_only_jobs and is_to_store
 
 
 def make_stand_in(state: TaskState, view: FactView, now_s: float) -> StandIn | None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from dray.clock import Clock
+from dray.data.databases import is_store
 from dray.errors import DrayError
 from dray.model import (
     MemoryKill,
@@ -38,7 +39,6 @@ from dray.node.agent.core.container_request import (
     list_namespace_providers,
     resolve_non_cluster_network,
 )
-from dray.node.agent.core.held_connections import is_store
 from dray.node.agent.core.reuse import (
     REMOVED_REASON,
     describe_replacement,
@@ -777,7 +777,8 @@ class TaskStepExecutor:
             return ContainerStopped()
         await self._track_journals(work, container_id)
         # A blocked BLPOP looks like a running request. Waiting for it would prolong the pause.
-        are_clients_down = is_store(work.spec_entry) and self._context.has_stopping_clients(work)
+        spec = work.spec_entry.template.container
+        are_clients_down = is_store(spec) and self._context.has_stopping_clients(work)
         has_others = False
         if state.started_unix_s:
             has_others = await self._context.wait_for_endpoint_withdrawal(state)

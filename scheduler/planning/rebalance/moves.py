@@ -17,6 +17,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dray.cluster.stop_first import stop_first_reason
+from dray.data.databases import is_store
 from dray.model import AffinityTarget, Assignment, RebalanceMode, ServiceKey, ServiceSpec, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement import (
@@ -37,7 +38,7 @@ from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_pe
 from dray.scheduler.planning.reconcile.data.project_groups import find_project_group
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.reconcile.update_order import is_store
+from dray.scheduler.planning.reconcile.update_order import get_listening_ports
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
 from dray.scheduler.planning.replication.nodes import is_essential_manager
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES
@@ -179,7 +180,9 @@ def unmovable_services(
         rollout = snapshot.rollouts.get(key)
         is_updated = rollout is not None and rollout.state in ACTIVE_ROLLOUT_STATES
         has_budget = spec.dray.unavailable_max != 0
-        stops_first = stop_first_reason(spec) or is_store(snapshot, key, spec)
+        stops_first = stop_first_reason(spec) or is_store(
+            spec.task.container, get_listening_ports(snapshot, key)
+        )
         if (
             is_updated
             or not has_budget

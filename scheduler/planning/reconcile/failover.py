@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from dray.data.databases import is_store_or_broker
+from dray.data.databases import is_store
 from dray.model import (
     JOB_KINDS,
     AttemptState,
@@ -96,7 +96,7 @@ def find_project_wait_end(
     if node is None or not context.is_down(node_id) or node.is_leaving:
         return None
     awaited = list_awaited_members(snapshot, key, node_id)
-    if not awaited and _is_sole_store_without_data(context, key):
+    if not awaited and _keeps_state_in_one_container(context, key):
         awaited = [key]  # its successor would start empty
     if not awaited or snapshot.services[key].spec.dray.failover_delay_s is not None:
         return None
@@ -124,14 +124,14 @@ def _has_project_failed_over(
     )
 
 
-def _is_sole_store_without_data(context: PlanningContext, key: ServiceKey) -> bool:
+def _keeps_state_in_one_container(context: PlanningContext, key: ServiceKey) -> bool:
     """Return whether a service is a store or broker whose only state is in its one container."""
     record = context.snapshot.services.get(key)
     if record is None:
         return False
     mode, container = record.spec.mode, record.spec.task.container
     is_single = mode.kind is ServiceModeKind.REPLICATED and mode.replicas == 1
-    if not is_single or has_data(container) or not is_store_or_broker(container, ()):
+    if not is_single or has_data(container) or not is_store(container):
         return False
     return not list_service_pins(context.snapshot, key)
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.data.databases import is_store
 from dray.model import (
     JOB_KINDS,
     AttemptReport,
@@ -17,7 +18,7 @@ from dray.model import (
 from dray.scheduler.planning.reconcile.inputs.observed import is_attempt_ready
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.members import has_elapsed
-from dray.scheduler.planning.reconcile.update_order import is_store
+from dray.scheduler.planning.reconcile.update_order import get_listening_ports
 from dray.scheduler.planning.rollout import RolloutStep, SlotRolloutStatus
 from dray.scheduler.planning.rollout.canary import POLL_INTERVAL_S, split_request_counts
 from dray.scheduler.planning.rollout.error_rates import (
@@ -233,7 +234,9 @@ def _has_dependency_failed(context: PlanningContext, key: ServiceKey, since_unix
     for other, record in context.snapshot.services.items():
         if other.project != key.project or other == key or record.spec.mode.kind in JOB_KINDS:
             continue
-        if other.service not in named and not is_store(context.snapshot, other, record.spec):
+        if other.service not in named and not is_store(
+            record.spec.task.container, get_listening_ports(context.snapshot, other)
+        ):
             continue
         if record.spec.is_stopped:
             return True

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
+from dray.data.databases import is_store
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -92,7 +93,7 @@ from dray.scheduler.planning.reconcile.task_limits import (
     surplus_tasks_to_keep,
     task_capacity_bound,
 )
-from dray.scheduler.planning.reconcile.update_order import is_store, with_update_order
+from dray.scheduler.planning.reconcile.update_order import get_listening_ports, with_update_order
 from dray.scheduler.planning.reconcile.updates import (
     UNFINISHED_ROLLOUT_STATES,
     confirm_reports,
@@ -181,7 +182,7 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         may_create_task=not waits and not pinning.is_unsatisfiable,
         has_shared_data=any(data.has_network_data for data in pinnings),
         is_store=key in context.assigned_tasks
-        and is_store(context.snapshot, key, target_record.spec),
+        and is_store(target_record.spec.task.container, get_listening_ports(context.snapshot, key)),
     )
     if record.spec.mode.kind in JOB_KINDS:
         # A rollout from before it became a job would never end.

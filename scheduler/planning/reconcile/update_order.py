@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from dray.cluster.stop_first import stop_first_reason
-from dray.data.databases import is_store_or_broker
+from dray.data.databases import is_store
 from dray.model import (
     GLOBAL_KINDS,
     MountKind,
@@ -90,10 +90,10 @@ def choose_update_order(
     return UpdateOrder.START_FIRST, ""
 
 
-def is_store(snapshot: Snapshot, key: ServiceKey, spec: ServiceSpec) -> bool:
-    """Return whether a service is a store or broker, whose state two copies would split."""
+def get_listening_ports(snapshot: Snapshot, key: ServiceKey) -> Iterable[int]:
+    """Return the ports that a service's containers are known to listen on."""
     verdict = snapshot.port_verdicts.get(key)
-    return is_store_or_broker(spec.task.container, verdict.expected.listening if verdict else ())
+    return verdict.expected.listening if verdict else ()
 
 
 def _is_overlap_safe(context: PlanningContext, key: ServiceKey, target: ServiceSpec) -> bool:
@@ -128,7 +128,9 @@ def _must_run_alone(snapshot: Snapshot, key: ServiceKey, spec: ServiceSpec) -> b
     volumes = (m for m in container.mounts if m.kind in (MountKind.VOLUME, MountKind.CLUSTER))
     obstacles = {
         "it is a singleton": options.singleton,
-        "it is a store or broker": is_store(snapshot, key, spec),
+        "it is a store or broker": is_store(
+            spec.task.container, get_listening_ports(snapshot, key)
+        ),
         "nothing shows when it serves": options.skips_port_check,
         "a second task would displace another service": options.preempt,
         "it shares a namespace": spec.task.lenders,

@@ -84,7 +84,7 @@ async def watch_order(holder, duration_s):
 
 @pytest.fixture(autouse=True)
 def _know_the_database(monkeypatch):
-    monkeypatch.setattr(file_order, "is_known_server", lambda _: True)
+    monkeypatch.setattr(file_order, "is_store", lambda _: True)
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.memory import MIB, format_memory
+from dray.data.databases import is_store
 from dray.model import (
     GLOBAL_KINDS,
     Availability,
@@ -25,7 +26,7 @@ from dray.scheduler.planning.reconcile.data.project_groups import (
     get_project_group,
     list_service_pins,
 )
-from dray.scheduler.planning.reconcile.update_order import is_store
+from dray.scheduler.planning.reconcile.update_order import get_listening_ports
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.usage_records import UsageRecord
 from dray.views import Task
@@ -80,7 +81,7 @@ def _explain_apart(
         reason = "its constraints or that node's taints exclude it"
     elif list_service_pins(snapshot, key):
         reason = "it stays with its own data; see `dray volume move`"
-    elif is_store(snapshot, key, spec):
+    elif is_store(spec.task.container, get_listening_ports(snapshot, key)):
         reason = "a move would empty this store, so rebalancing leaves it where it is"
     elif choice is NodeChoice.RELIEF:
         reason = "it was moved to free memory; see `dray cluster rebalance`"

@@ -10,7 +10,7 @@ import enum
 import math
 from collections.abc import Iterable, Sequence
 
-from dray.data.databases import has_database_files, is_known_server
+from dray.data.databases import is_store
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.operations import Kind, Step
 from dray.scheduler.features.volumes.core.promotion import is_copy_lost
@@ -86,7 +86,7 @@ def _refers_to(database: VolumeGroup, files: VolumeGroup, groups: Sequence[Volum
 
 def _rank(group: VolumeGroup, groups: Sequence[VolumeGroup]) -> _Rank:
     containers = (spec.task.container for spec in group.services.values())
-    if any(has_database_files(item) or is_known_server(item) for item in containers):
+    if any(map(is_store, containers)):
         return _Rank.DATABASE
     dependencies = {
         dependency.service

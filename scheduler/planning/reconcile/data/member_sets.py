@@ -16,7 +16,7 @@ from itertools import product
 from typing import Final
 
 from dray.data.catalogue import STORES, is_log_directory
-from dray.data.databases import get_image_name, identify_program, is_known_server
+from dray.data.databases import get_image_name, identify_program, is_store
 from dray.images import is_sent
 from dray.model import (
     MountKind,
@@ -188,7 +188,7 @@ def _may_be_member(spec: ServiceSpec) -> bool:
         return not options.is_denied
     # Clustered programs neither run twice on one member's data, nor come and go with the load.
     return not (spec.dray.canary or spec.dray.autoscale) and (
-        spec.update.order is UpdateOrder.STOP_FIRST or is_known_server(container)
+        spec.update.order is UpdateOrder.STOP_FIRST or is_store(container)
     )
 
 

@@ -19,10 +19,9 @@ from dray.cluster.notices import Notice, NoticeKind, format_notices
 from dray.cluster.upgrade_rules import format_names
 from dray.data.databases import (
     guess_engine,
-    has_database_files,
     identify_server,
-    is_known_server,
     locate_database,
+    serves_database_files,
 )
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import JOB_KINDS, Availability, ServiceKey, ServiceRecord, ServiceSpec
@@ -540,7 +539,7 @@ class _Decision:
         """Yield a warning if a new database starts beside one whose container was removed."""
         service, container = record.spec.name, record.spec.task.container
         uses = [use for use in self._search.uses if use.mount.service.service == service]
-        if not (is_known_server(container) and has_database_files(container)) or any(
+        if not serves_database_files(container) or any(
             (use.pin and is_database_mount(use.mount))
             or any(entry.database for entry in self._list_copies(use.name).values())
             for use in uses

@@ -11,10 +11,9 @@ from dray.data.databases import (
     find_chosen_directory,
     find_database_mounts,
     get_image_name,
-    has_database_files,
     identify_server,
-    is_known_server,
     locate_database,
+    serves_database_files,
 )
 from dray.model import JOB_KINDS, ContainerSpec, Mount, ServiceSpec
 from dray.scheduler.state.core.lookup import services_of
@@ -34,8 +33,7 @@ def has_anonymous_database(spec: ServiceSpec) -> bool:
     container = spec.task.container
     return (
         spec.mode.kind not in JOB_KINDS
-        and is_known_server(container)
-        and has_database_files(container)
+        and serves_database_files(container)
         and not find_database_mounts(container)
     )
 
