@@ -47,6 +47,13 @@ EXAMPLES = {
 }
 
 
+def _parse_place(text: str) -> tuple[str, str]:
+    path, _, place = text.rpartition("=")
+    if not path or place not in ("copy", "server"):
+        raise argparse.ArgumentTypeError(f"{text!r} is neither PATH=copy nor PATH=server")
+    return path, place
+
+
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     parser.add_argument(
@@ -98,8 +105,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="PATH",
-        help="let a local file or directory replace files in the cluster that dray did not write; "
-        "a server's read-only directory becomes a copy",
+        help="let a local file or directory replace files in the cluster that dray did not write",
+    )
+    parser.add_argument(
+        "--place",
+        action="append",
+        default=[],
+        type=_parse_place,
+        dest="places",
+        metavar="PATH=PLACE",
+        help="change where a read-only directory is: `copy`, or `server` for this node's own",
     )
     parser.add_argument(
         "-w",
@@ -209,6 +224,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         force_recreate=args.force_recreate,
         send_data=args.send_data,
         overwrite=[os.path.abspath(path) for path in args.overwrite],
+        places={os.path.abspath(path): place for path, place in args.places},
         timeout_s=args.timeout,
         stop_grace_s=read_stop_grace_s(args, context.warn),
         recreate_deps=args.always_recreate_deps,

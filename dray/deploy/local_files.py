@@ -11,9 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
-from dray.cluster.directories import PLACEHOLDER_FILE_NAMES, make_directory_key
+from dray.cluster.directories import PLACEHOLDER_FILE_NAMES
 from dray.cluster.notices import Notice, NoticeKind
-from dray.compose.mounts.directory_plan import list_server_directories, plan_directories
+from dray.compose.mounts.directory_plan import (
+    list_server_directories,
+    plan_directories,
+)
 from dray.compose.mounts.generated_files import mount_generated_files
 from dray.compose.mounts.imported_files import find_imported_mounts, replace_bind_mounts
 from dray.compose.mounts.local_mounts import (
@@ -26,11 +29,12 @@ from dray.compose.mounts.local_mounts import (
     replace_mounts_with_copies,
 )
 from dray.compose.mounts.mount_plan import ClusterFacts, iter_bind_mounts, plan_mounts
+from dray.compose.mounts.places import LocalPlace, read_place
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.deploy.directories.owners import settle_copy_owners
 from dray.deploy.mount_notes import list_mount_notes
 from dray.deploy.trusted_ranges import check_trusted_ranges
-from dray.errors import DrayError, ErrorCode, Unimplemented
+from dray.errors import DrayError, ErrorCode, Unimplemented, UsageError
 from dray.files import DiskFiles
 from dray.machine.local_addresses import parse_local_addresses
 from dray.views.text import join_truncated
@@ -196,20 +200,16 @@ async def resolve_local_mounts(
     notices.add(await check_trusted_ranges(client, written, files))
     mounts = (mount for service in project.services for mount in service.task.container.mounts)
     if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
+        _check_requested_places(written, written, files, options)
         if options.all_notices:
             notices.add(list_mount_notes(written, written, files, {}, services))
         return loaded, None
-    if imported := await asyncio.to_thread(find_imported_mounts, project, files, deployed):
-        paths = {mount.source for (name, _), mount in imported.items() if name in services}
-        for path in sorted(paths):
-            text = f"{path} stays mounted from its node; with `:ro`, it is copied"
-            notices.add([Notice(NoticeKind.IMPORTED_PATH, path, text)])
-        loaded = dataclasses.replace(loaded, project=replace_bind_mounts(project, imported))
+    loaded = await asyncio.to_thread(
+        _keep_imported_mounts, notices, loaded, files, deployed, services
+    )
     cluster = await fetch_cluster_facts(client, deployed)
     cluster = await _add_directory_facts(client, project.name, cluster, options, output)
-    cluster = await asyncio.to_thread(
-        _add_requested_switches, cluster, written, files, options, is_recreated=is_recreated
-    )
+    cluster = _add_requested_places(cluster, written, files, options)
     from dray.deploy.directories.checkout import CheckoutDirectories
     from dray.deploy.directories.server_directories import check_server_directories
 
@@ -237,35 +237,64 @@ async def resolve_local_mounts(
     if options.all_notices and not loaded.refusals:
         places = list_mount_notes(written, loaded.project, files, directories.locations, services)
         notices.add(await asyncio.to_thread(lambda: list(places)))
-    if loaded.refusals or not plan.paths:
+    if loaded.refusals:
         return loaded, None
-    project = await directories.prepare(client, loaded.project, services)
-    notices.add(directories.notices)
-    return dataclasses.replace(loaded, project=project), directories
+    if plan.paths:
+        project = await directories.prepare(client, loaded.project, services)
+        loaded = dataclasses.replace(loaded, project=project)
+        notices.add(directories.notices)
+    _check_requested_places(written, loaded.project, files, options)
+    return loaded, directories if plan.paths else None
 
 
-def _add_requested_switches(
-    cluster: ClusterFacts,
-    project: ProjectSpec,
+def _keep_imported_mounts(
+    notices: NoticeLog,
+    loaded: Loaded,
     files: LocalMountSources,
-    options: DeployOptions,
-    *,
-    is_recreated: bool,
+    deployed: ProjectSpec | None,
+    services: frozenset[str],
+) -> Loaded:
+    if not (imported := find_imported_mounts(loaded.project, files, deployed)):
+        return loaded
+    for path in sorted({mount.source for (name, _), mount in imported.items() if name in services}):
+        text = f"{path} stays mounted from its node; with `:ro`, it is copied"
+        notices.add([Notice(NoticeKind.IMPORTED_PATH, path, text)])
+    return dataclasses.replace(loaded, project=replace_bind_mounts(loaded.project, imported))
+
+
+def _add_requested_places(
+    cluster: ClusterFacts, project: ProjectSpec, files: LocalMountSources, options: DeployOptions
 ) -> ClusterFacts:
-    """Add the read-only directories that the flags turn into copies, or into this server's own."""
-    paths = {
-        make_directory_key(bind.path, files.project_directory): bind.path
-        for bind in iter_bind_mounts(project)
-        if bind.mount.read_only
-    }
-    live = {directory.key for directory in list_server_directories(cluster.deployed_project)}
-    moved = paths.keys() - live if is_recreated and cluster.server_node else ()
-    named = (os.path.join(files.project_directory, path) for path in options.overwrite)
-    return dataclasses.replace(
-        cluster,
-        copied_paths=frozenset(map(os.path.normpath, named)).intersection(paths.values()),
-        moved_paths=frozenset(paths[key] for key in moved),
-    )
+    """Add the read-only paths that a user turns into copies, or into this server's own."""
+    read_only = {bind.path for bind in iter_bind_mounts(project) if bind.mount.read_only}
+    # `--overwrite` was the earlier way to ask for a copy.
+    requested = dict.fromkeys(options.overwrite, LocalPlace.COPY.value) | dict(options.places)
+    places = {_resolve(files, path): place for path, place in requested.items()}
+
+    def select(place: LocalPlace) -> frozenset[str]:
+        return frozenset(path for path in read_only if places.get(path) == place)
+
+    copied, moved = select(LocalPlace.COPY), select(LocalPlace.SERVER)
+    return dataclasses.replace(cluster, copied_paths=copied, moved_paths=moved)
+
+
+def _check_requested_places(
+    written: ProjectSpec, planned: ProjectSpec, files: LocalMountSources, options: DeployOptions
+) -> None:
+    """Refuse a `--place` that has had no effect."""
+    services = {service.name: service for service in planned.services}
+    for path, place in options.places.items():
+        binds = (b for b in iter_bind_mounts(written) if b.path == _resolve(files, path))
+        if {read_place(services[b.service.name], b.mount.target) for b in binds} != {place}:
+            raise UsageError(
+                f"--place: {path} cannot be switched to `{place}`",
+                hint="it must be mounted only with `:ro`, and be no volume or bind mount; `server` "
+                "needs a directory on a node. `dray up --dry-run --notes` shows where it is",
+            )
+
+
+def _resolve(files: LocalMountSources, path: str) -> str:
+    return os.path.normpath(os.path.join(files.project_directory, path))
 
 
 async def _add_directory_facts(

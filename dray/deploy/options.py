@@ -41,6 +41,7 @@ class DeployOptions:
     all_notices: bool = False
     existing_directory: ExistingDirectory | None = None
     overwrite: Sequence[str] = ()
+    places: Mapping[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """Refuse options that contradict each other."""

@@ -125,7 +125,7 @@ async def _start(
     )
     preview = partial(start, Write(dry_run=True))
     plan = await retry_after_removal(client, context, name, args.timeout, preview)
-    context.print_result(TakeoverPlanView(running, plan))
+    context.print_result(TakeoverPlanView(running, plan, paths.mounts))
     context.out.flush()
     for warning in (*plan.header.warnings, *plan.differences):
         context.warn(warning if warning.startswith("note: ") else f"warning: {warning}")

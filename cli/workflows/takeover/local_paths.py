@@ -11,10 +11,11 @@ import asyncio
 import errno
 import posixpath
 import stat
-from collections.abc import Iterator, Set
+from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from dray.cluster.directories import make_directory_key
 from dray.cluster.notices import NoticeKind, format_notices
 from dray.compose.mounts.directory_plan import DirectoryPlan, plan_directories
 from dray.compose.mounts.imported_files import mark_as_imported, replace_bind_mounts
@@ -31,10 +32,14 @@ from dray.compose.mounts.mount_plan import (
     list_parent_directories,
     plan_mounts,
 )
+from dray.compose.mounts.places import read_place
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.deploy.directories.checkout import CheckoutDirectories
 from dray.deploy.directories.scan import Status
-from dray.deploy.directories.server_directories import describe_server_directory
+from dray.deploy.directories.server_directories import (
+    describe_server_directory,
+    inspect_server_directories,
+)
 from dray.deploy.local_files import fetch_cluster_facts
 from dray.deploy.options import DeployOptions, ExistingDirectory
 from dray.deploy.trusted_ranges import check_trusted_ranges, read_local_files
@@ -56,11 +61,13 @@ class LocalPaths:
     Attributes:
         claims: The paths on the node that its new volumes stand for.
         directories: Sends what tells later edits from what containers have written.
+        mounts: For each service, its local paths with their places.
     """
 
     project: ProjectSpec
     claims: tuple[DirectoryClaim, ...]
     directories: CheckoutDirectories
+    mounts: Mapping[str, Mapping[str, str]]
 
 
 async def resolve_local_paths(
@@ -78,6 +85,7 @@ async def resolve_local_paths(
     if (await client.locate_directories(loaded.project.name)).has_mirrors:
         cluster = replace(cluster, server_node=running.node, server_path=mapping.there)
     plan, project = await asyncio.to_thread(mapping.plan, cluster, output)
+    await inspect_server_directories(client, project.name, list(plan.server_directories.values()))
     options = DeployOptions(existing_directory=ExistingDirectory(running.node, mapping.there))
     source = None if checkout else _SingleFiles(node_files)
     directories = CheckoutDirectories(plan, mapping.files, cluster, options, output, source)
@@ -92,7 +100,8 @@ async def resolve_local_paths(
         for path in plan.paths
         if not path.services.keys().isdisjoint(running.services)
     )
-    return LocalPaths(project, await asyncio.to_thread(lambda: tuple(claims)), directories)
+    mounts = await asyncio.to_thread(mapping.list_places, project)
+    return LocalPaths(project, await asyncio.to_thread(lambda: tuple(claims)), directories, mounts)
 
 
 class _NodePaths:
@@ -109,6 +118,17 @@ class _NodePaths:
     def locate(self, path: str) -> str:
         """Return the path on the node that a local one stands for."""
         return posixpath.normpath(posixpath.join(self.there, posixpath.relpath(path, self._here)))
+
+    def list_places(self, planned: ProjectSpec) -> dict[str, dict[str, str]]:
+        """Return each service's local paths, with what they have become."""
+        services = {service.name: service for service in planned.services}
+        places: dict[str, dict[str, str]] = {}
+        for service, mount in iter_bind_mounts(self._loaded.project):
+            place = read_place(services.get(service.name), mount.target)
+            if place is not None and self.files.is_local_bind_mount(mount):
+                key = make_directory_key(mount.source, self._here)
+                places.setdefault(service.name, {})[key] = place.value
+        return places
 
     def read_files(self, path: str) -> Iterator[tuple[str, bytes]]:
         """Yield the node's files at a path if they are few; otherwise some that this host has."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import posixpath
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 
 from dray.cli.views.tables import Table
 from dray.images import abbreviate_digests
@@ -15,6 +17,7 @@ class TakeoverPlanView:
 
     project: ComposeProject
     plan: StartTakeoverResponse
+    local_paths: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # places by service
 
     def table(self) -> Table:
         """Return a row for each service."""
@@ -23,12 +26,19 @@ class TakeoverPlanView:
                 f"{self.project.name}/{service.service}",
                 service.outcome,
                 abbreviate_digests(service.image),
-                ", ".join(service.data),
+                ", ".join(self._list_data(service.service, service.data)),
                 ", ".join(service.ports),
             )
             for service in self.plan.services
         )
         return Table(("SERVICE", "STATE", "IMAGE", "DATA", "PORTS"), rows)
+
+    def _list_data(self, service: str, data: Sequence[str]) -> list[str]:
+        """Return a service's data, with its local paths as the file has them."""
+        places = self.local_paths.get(service, {})
+        paths = {posixpath.normpath(posixpath.join(self.project.directory, key)) for key in places}
+        others = [name for name in data if name not in paths]
+        return [*others, *(f"{key} ({place})" for key, place in places.items())]
 
     def to_json(self) -> object:
         """Return the plan."""
@@ -43,6 +53,7 @@ class TakeoverPlanView:
                     "containers": list(service.containers),
                     "image": service.image,
                     "data": list(service.data),
+                    "local_paths": dict(self.local_paths.get(service.service, {})),
                     "ports": list(service.ports),
                 }
                 for service in self.plan.services

@@ -1,9 +1,10 @@
 """Turns bind mounts of local paths into volumes of the project, or into read-only trees.
 
-A path that a container may write to becomes a volume, and the mounts inside it become parts of that
-volume. A read-only directory of a server stays the live one, and other nodes mirror it. Any other
-read-only path that is too large for configs becomes a tree, which any node can have. Volumes inside
-a volume or a tree are mounted over it. All other mounts are left to `mount_plan`.
+A deployed mount keeps its place (`places`). For a new one, two questions decide. A writable path
+becomes a volume, and the mounts inside it become parts of that volume. A read-only directory on a
+node stays the live one, and other nodes mirror it. Any other read-only path is copied: as a tree if
+it is too large for configs, else by `mount_plan`. Volumes inside a volume or a tree are mounted
+over it.
 
 Pure, except for the reads of `LocalMountSources`.
 """
@@ -24,12 +25,12 @@ from dray.compose.mounts.mount_plan import (
     find_deployed_source_path,
     get_config_and_secret_targets,
     has_config_file_name,
-    is_mounted_directly,
     iter_bind_mounts,
     list_parent_directories,
     looks_like_config_file,
     runs_on_this_host,
 )
+from dray.compose.mounts.places import LocalPlace, read_place
 from dray.compose.project.rewrites.placeholders import (
     flag_templated_services,
     with_per_replica_volumes,
@@ -50,6 +51,7 @@ from dray.model import (
     VolumeSpec,
 )
 
+_UNLISTED_KINDS: Final = (MountSourceKind.FILE, MountSourceKind.OTHER)
 _EMPTY_DIRECTORY: Final = TmpfsOptions(mode=0o755)
 
 
@@ -112,6 +114,7 @@ class _DirectoryPlanner:
             for service in deployed.services
             for mount in service.task.container.mounts
         }
+        self._deployed_services = {service.name: service for service in deployed.services}
         self._deployed_copies = get_config_and_secret_targets(deployed)
         self._known_names = {*cluster.stored_volumes}
         self._known_names |= {volume.name.partition("{{")[0] for volume in deployed.volumes}
@@ -144,7 +147,9 @@ class _DirectoryPlanner:
     def plan(self) -> DirectoryPlan:
         self._find_known_roots()
         copied = {bind.path for bind in self._binds if self._prefers_copy(bind)}
-        wanted = {b.path for b in self._binds if b.path not in copied and self._needs_volume(b)}
+        binds = [bind for bind in self._binds if bind.path not in copied]
+        wanted = {bind.path for bind in binds if self._is_written(bind)}
+        wanted |= {bind.path for bind in binds if self._is_read_in_place(bind, wanted)}
         for path in sorted(wanted):  # parents first
             if self._find_root(path) is None and not self._on_nodes.overlaps(path):
                 is_file = self._files.read_source(path).kind is MountSourceKind.FILE
@@ -200,20 +205,28 @@ class _DirectoryPlanner:
         is_copy = (service.name, bind.mount.target) in self._deployed_copies
         return is_mobile or is_copy or self._cluster.is_tenant
 
-    def _needs_volume(self, bind: ServiceBindMount) -> bool:
-        source = self._files.read_source(bind.path)
-        if source.kind is MountSourceKind.OTHER or self._is_missing_file(bind):
+    def _is_written(self, bind: ServiceBindMount) -> bool:
+        is_special = self._files.read_source(bind.path).kind is MountSourceKind.OTHER
+        return not (bind.mount.read_only or is_special or self._is_missing_file(bind))
+
+    def _is_read_in_place(self, bind: ServiceBindMount, written: Collection[str]) -> bool:
+        """Return whether a node's read-only directory needs a volume, since no mirror would do."""
+        cluster, kind = self._cluster, self._files.read_source(bind.path).kind
+        is_placed = self._was_shipped(bind) or self._find_deployed_directory(bind)
+        is_on_node = cluster.is_takeover or cluster.server_node
+        if not (bind.mount.read_only and is_on_node) or is_placed or _is_global(bind):
             return False
-        if not bind.mount.read_only:
-            return True
-        if self._find_deployed_directory(bind) or bind.path in self._cluster.copied_paths:
+        if bind.path in cluster.copied_paths or kind in _UNLISTED_KINDS:
             return False
-        if source.has_outside_links and self._choose_server_directory(bind):
-            return False
-        # On its server, such a directory is filled by others: use it where it is.
-        is_here = self._cluster.is_takeover or runs_on_this_host(self._cluster, bind.service)
-        is_large = source.files is None and source.kind is not MountSourceKind.FILE
-        return is_here and is_large and not (self._was_shipped(bind) or _is_global(bind))
+        if kind is MountSourceKind.MISSING:  # the node creates it, for others to fill
+            is_here = cluster.is_takeover or runs_on_this_host(cluster, bind.service)
+            return is_here and not self._is_missing_file(bind)
+        inner = (path for path in written if bind.path in list_parent_directories(path))
+        return self._is_backed_up(bind) or any(self._contains(bind.path, path) for path in inner)
+
+    def _is_backed_up(self, bind: ServiceBindMount) -> bool:
+        policies = (policy for policy in self._project.backups if not policy.is_opt_out)
+        return any(policy.volume == bind.mount.source for policy in policies)
 
     def _is_missing_file(self, bind: ServiceBindMount) -> bool:
         """Return whether an empty directory would take the place of files that a service reads."""
@@ -237,10 +250,8 @@ class _DirectoryPlanner:
         if bind.path in cluster.copied_paths or source.kind is MountSourceKind.FILE:
             return None
         if bind.path not in cluster.moved_paths:
-            old = self._deployed_mounts.get((bind.service.name, bind.mount.target))
-            is_live = old is not None and old.server_directory is not None
-            is_still_empty = bool(old and old.kind is MountKind.TMPFS) and not source.has_content
-            if not is_live and (self._was_shipped(bind) or is_still_empty):
+            place = self._read_deployed_place(bind)
+            if place is LocalPlace.COPY or (place is LocalPlace.EMPTY and not source.has_content):
                 return None  # its containers stay
             if deployed := self._find_deployed_directory(bind):
                 return deployed
@@ -253,21 +264,19 @@ class _DirectoryPlanner:
     def _can_be_mirrored(self, bind: ServiceBindMount) -> bool:
         read = self._files.read_source
         kinds = (MountSourceKind.DIRECTORY, MountSourceKind.EMPTY_DIRECTORY)
-        if read(bind.path).kind not in kinds or is_mounted_directly(self._cluster, bind):
+        if read(bind.path).kind not in kinds:
             return False
         if any(policy.volume == bind.mount.source for policy in self._project.backups):
             return False
         points = (posixpath.join(bind.path, name) for name, _ in self._list_mount_points(bind))
         return all(read(path).kind is not MountSourceKind.MISSING for path in points)
 
+    def _read_deployed_place(self, bind: ServiceBindMount) -> LocalPlace | None:
+        return read_place(self._deployed_services.get(bind.service.name), bind.mount.target)
+
     def _was_shipped(self, bind: ServiceBindMount) -> bool:
-        """Return whether the deployed service has a read-only copy of some files at the target."""
-        name, target = bind.service.name, bind.mount.target
-        old = self._deployed_mounts.get((name, target))
-        if old is None or old.kind is not MountKind.TMPFS:
-            return (name, target) in self._deployed_copies
-        inside = (path for owner, path in self._deployed_copies if owner == name)
-        return bool(old.files_digest) or any(p.startswith(f"{target.rstrip('/')}/") for p in inside)
+        """Return whether the deployed service has read-only files at the target, on any node."""
+        return self._read_deployed_place(bind) in (LocalPlace.COPY, LocalPlace.SERVER)
 
     def _make_key(self, path: str) -> str:
         return make_directory_key(path, self._files.project_directory)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -30,14 +30,15 @@ async def check_server_directories(
 ) -> tuple[ClusterFacts, list[Notice]]:
     """Ask the servers about their directories; other facts than before need a new plan."""
     selected = list_server_directories(plan.project, services)
-    paths = {item: path for path, item in plan.server_directories.items() if item in selected}
-    if not paths:
-        return cluster, []
-    response = await client.locate_directories(
-        plan.project.name, server_directories=list(paths), dry_run=True
-    )
     deployed, notices = list_server_directories(cluster.deployed_project), []
-    for (directory, path), report in zip(paths.items(), response.server_directories, strict=True):
+    paths = {item: path for path, item in plan.server_directories.items() if item in selected}
+    for directory, path in list(paths.items()):
+        is_this_directory = (directory.node, directory.path) == (cluster.server_node, path)
+        if is_this_directory and directory in deployed and files.read_source(path).has_content:
+            del paths[directory]  # the node would read all of its files, to no purpose
+            notices.append(describe_server_directory(directory, is_deployed=True))
+    reports = await inspect_server_directories(client, plan.project.name, list(paths), deployed)
+    for (directory, path), report in zip(paths.items(), reports, strict=True):
         is_on_this_host = directory.node == cluster.server_node
         is_same_directory = is_on_this_host and directory.path == path
         has_other_files = not is_same_directory and files.read_source(path).has_content
@@ -49,26 +50,46 @@ async def check_server_directories(
             text = (
                 f"containers still read {directory.path}, which has the same files as "
                 f"{directory.key} here. Before you delete it, switch to copies with "
-                f"`dray up --overwrite {directory.key}`"
+                f"`dray up --place {directory.key}=copy`"
             )
             notices.append(Notice(NoticeKind.SERVER_DIRECTORY_KEPT, directory.key, text))
         elif not problem:
             notices.append(describe_server_directory(directory, is_deployed=directory in deployed))
         elif directory not in deployed:
-            if report.mirror is None:
-                raise FailedPrecondition(f"{directory.path} on {directory.node} {problem}")
             # The daemon does not see this path, as when the caller runs in a container.
             cluster = replace(cluster, copied_paths=cluster.copied_paths | {path})
-        elif is_on_this_host and has_other_files and report.mirror is not None:
-            cluster = replace(cluster, moved_paths=cluster.moved_paths | {path})
         else:
             text = (
                 f"{directory.key} is not sent: containers read {directory.path} on "
                 f"{directory.node}, which {problem}. Change it there, or use copies of the "
-                f"checkout from now on with `dray up --overwrite {directory.key}`"
+                f"checkout from now on with `dray up --place {directory.key}=copy`"
             )
+            text += ", or this directory with `=server`" if is_on_this_host else ""
             notices.append(Notice(NoticeKind.SERVER_DIRECTORY_KEPT, directory.key, text))
     return cluster, notices
+
+
+async def inspect_server_directories(
+    client: Client,
+    project: str,
+    directories: Sequence[ServerDirectory],
+    deployed: Collection[ServerDirectory] = (),
+) -> Sequence[DirectoryReport]:
+    """Return a report for each directory.
+
+    Raises:
+        FailedPrecondition: One that is not deployed yet cannot be mirrored, as it is above a limit.
+    """
+    if not directories:
+        return ()
+    found = await client.locate_directories(project, server_directories=directories, dry_run=True)
+    for directory, report in zip(directories, found.server_directories, strict=True):
+        if report.mirror is None and directory not in deployed:
+            raise FailedPrecondition(
+                f"{directory.path} on {directory.node} cannot be mirrored: {report.problem}",
+                hint="to use it on that node only, set `bind.create_host_path: false` on its mount",
+            )
+    return found.server_directories
 
 
 def describe_server_directory(directory: ServerDirectory, *, is_deployed: bool = False) -> Notice:

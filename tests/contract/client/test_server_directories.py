@@ -127,7 +127,7 @@ async def test_a_read_only_directory_is_live_on_its_server_and_mirrored_elsewher
 
 
 async def test_another_checkout_replaces_a_servers_directory_only_when_asked(tmp_path, up):
-    """A copy then stays a copy, like those of earlier releases, until it is recreated there."""
+    """A copy then stays a copy, like those of earlier releases, until a user changes that."""
     async with two_nodes(tmp_path) as (rig, client):
         await rig.write({"server/site/certs/pem": "1"})
         await up(rig, "server/site", CERTS)
@@ -137,16 +137,30 @@ async def test_another_checkout_replaces_a_servers_directory_only_when_asked(tmp
             assert ("is not sent" in await up(rig, "pc/site", CERTS)) == ("2" in files.values())
             assert await get_mount(client) == live
         await up(rig, "pc/site", CERTS, "--overwrite", str(tmp_path / "pc/site/certs"))
-        await up(rig, "server/site", CERTS)
-        assert (await get_mount(client)).server_directory is None
         await up(rig, "server/site", CERTS, "--force-recreate")
+        assert (await get_mount(client)).server_directory is None
+        await up(rig, "pc/site", CERTS, f"--place={tmp_path}/pc/site/certs=server", status=2)
+        await up(rig, "server/site", CERTS, f"--place={tmp_path}/server/site/certs=server")
         assert await get_mount(client) == live
-        for content, directory in (("2", "server/site"), ("3", "server/next/site")):
+        for content, warning in (("2", "containers still read"), ("3", "is not sent")):
             await rig.write({"server/next/site/certs/pem": content})
-            messages = await up(rig, "server/next/site", CERTS)
-            assert ("containers still read" in messages) == (content == "2")
-            expected = ServerDirectory("n1", f"{tmp_path}/{directory}/certs", "./certs")
-            assert (await get_mount(client)).server_directory == expected
+            assert warning in await up(rig, "server/next/site", CERTS)
+            assert await get_mount(client) == live
+        path = f"{tmp_path}/server/next/site/certs"
+        await up(rig, "server/next/site", CERTS, f"--place={path}=server")
+        assert (await get_mount(client)).server_directory == ServerDirectory("n1", path, "./certs")
+        await up(rig, "server/next/site", CERTS, f"--place={path}=copy")
+        assert (await get_mount(client)).server_directory is None
+
+
+async def test_a_servers_directory_above_the_limit_of_a_mirror_is_refused(
+    tmp_path, up, monkeypatch
+):
+    """It does not become something else."""
+    monkeypatch.setattr("dray.node.volumes.local.mirror_files.BYTES_MAX", 1)
+    async with two_nodes(tmp_path) as (rig, _):
+        await rig.write({"server/site/certs/pem": "large"})
+        assert "cannot be mirrored: it has more" in await up(rig, "server/site", CERTS, status=1)
 
 
 @pytest.mark.slow
@@ -281,7 +295,7 @@ async def test_an_empty_file_of_a_server_is_used_there(tmp_path, up):
 
 @pytest.mark.parametrize("is_large", [False, True])
 def test_an_import_keeps_certbots_directories_live(tmp_path, is_large):
-    """The links of `live` lead out of it. Only a large directory becomes a volume."""
+    """The links of `live` lead out of it. Their size decides nothing."""
     paths = [tmp_path / name for name in ("certs", "certs/live", "certs/archive")]
     for path in paths:
         path.mkdir()
@@ -294,8 +308,7 @@ def test_an_import_keeps_certbots_directories_live(tmp_path, is_large):
         LocalMountSources(str(tmp_path), local_files.read_mount_source),
         ClusterFacts(has_directories=True, is_takeover=True, server_node="n1"),
     )
-    assert [path.key for path in plan.paths] == ["./certs"] * is_large
-    assert len(plan.server_directories) == (0 if is_large else 3)
+    assert (plan.paths, len(plan.server_directories)) == ((), 3)
 
 
 async def test_up_on_a_server_names_a_directory_that_was_only_copied(tmp_path, up):

@@ -125,7 +125,7 @@ def list_tenant_directory_warnings(before: Snapshot, after: Snapshot, project: s
 
     return [
         f"{key} is now a server's directory, so this project's tenants need the allowance "
-        f"host_path={path} for its services; `dray up --overwrite {key}` makes it a copy"
+        f"host_path={path} for its services; `dray up --place {key}=copy` makes it a copy"
         for key, path in sorted(list_directories(after) - list_directories(before))
     ]
 

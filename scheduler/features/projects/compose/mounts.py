@@ -83,7 +83,7 @@ def resolve_bundle_mounts(
     for path, live in directories.server_directories.items():
         if sources.read_source(path).has_content:
             text = f"{live.key} is not sent: containers read {live.path} on {live.node}"
-            hint = f"`dray up --overwrite {live.key}` switches to copies of the project's files"
+            hint = f"`dray up --place {live.key}=copy` switches to copies of the project's files"
             warnings.append(Problem(None, "", text, hint))
     for bind in binds:
         source = sources.read_source(bind.mount.source)

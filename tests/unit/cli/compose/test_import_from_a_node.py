@@ -11,6 +11,7 @@ import pytest
 from dray.cli.workflows.takeover.loading import ProjectFiles
 from dray.cli.workflows.takeover.local_paths import resolve_local_paths
 from dray.cli.workflows.takeover.node_files import NodeFiles
+from dray.cli.workflows.takeover.views import TakeoverPlanView
 from dray.deploy.files import FileSelection
 from dray.deploy.local_files import resolve_local_mounts
 from dray.deploy.notice_log import NoticeLog
@@ -25,6 +26,8 @@ from dray.views import (
     ComposeSetup,
     DirectoryReport,
     LocateDirectoriesResponse,
+    MirrorState,
+    StartTakeoverResponse,
 )
 
 COMPOSE = """
@@ -65,10 +68,13 @@ class FakeCluster:
         """The caller is no tenant."""
         return SimpleNamespace(users=())
 
-    async def locate_directories(self, project, claims=(), dry_run=False):
+    async def locate_directories(self, project, claims=(), dry_run=False, server_directories=()):
         """Grant every claim."""
         locations = tuple(DirectoryReport("n1", is_in_place=True) for _ in claims)
-        return LocateDirectoriesResponse(locations=locations, has_mirrors=self._has_mirrors)
+        mirrors = tuple(DirectoryReport(mirror=MirrorState()) for _ in server_directories)
+        return LocateDirectoriesResponse(
+            locations=locations, server_directories=mirrors, has_mirrors=self._has_mirrors
+        )
 
 
 def write_files(directory, files):
@@ -186,3 +192,20 @@ def test_a_container_of_an_image_that_compose_has_built_is_not_composes():
     composed = {**labels, "com.docker.compose.oneoff": "False"}
     entries = [{"Labels": labels, "State": "running"}, {"Labels": composed, "State": "exited"}]
     assert summarize_projects(entries) == [ComposeProject("shop", services=("web",))]
+
+
+async def test_the_plan_of_an_import_lists_each_local_path_with_its_place(tmp_path):
+    """Also those that are only read, and none twice."""
+    there, paths = await resolve(
+        tmp_path, has_checkout=False, volumes_root=str(tmp_path), has_mirrors=True
+    )
+    setup = ComposeSetup(
+        "web", f"sha256:{'a' * 64}", mounts=(Mount(MountKind.BIND, f"{there}/data", "/data"),)
+    )
+    container = ComposeContainer("id", "shop-web-1", "web", 1, True, True, setup=setup)
+    plan = plan_takeover(paths.project, [container], (), paths.claims, 5.0)
+    response = StartTakeoverResponse(services=tuple(plan.services))
+    view = TakeoverPlanView(ComposeProject("shop", "n1", there), response, paths.mounts)
+    assert view.table().rows[0][3] == (
+        "./data (volume), ./conf (server), ./app.ini (volume), ./etc (volume), ./etc/state (volume)"
+    )
