@@ -228,6 +228,11 @@ def make_directory_key(path: str, project_directory: str) -> str:
     return relative if relative.startswith("../") else f"./{relative}"
 
 
+def identify_checkout(project_directory: str) -> str:
+    """Return the `origin` of the manifests that are read from a project directory."""
+    return sha256(project_directory.encode(errors="surrogateescape")).hexdigest()[:12]
+
+
 def make_directory_volume_name(project: str, key: str, *, is_file: bool = False) -> str:
     """Return Docker's name for the volume of a local path."""
     words = re.sub(r"[^a-zA-Z0-9]+", "-", key).strip("-")[-40:].lstrip("-") or "project"

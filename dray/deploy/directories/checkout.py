@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
-import os
 import posixpath
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from dray.cluster.directories import make_directory_key
+from dray.cluster.directories import RECOVERY_DAYS, identify_checkout, make_directory_key
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath
 from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
@@ -67,7 +65,7 @@ class CheckoutDirectories:
         self._plan, self._files, self._cluster = plan, files, cluster
         self._options, self._output = options, output
         self._project, self._source = plan.project.name, source or DiskSource()
-        origin = hashlib.sha256(os.fsencode(files.project_directory)).hexdigest()[:12]
+        origin = identify_checkout(files.project_directory)
         self._scan_options = ScanOptions(files.project_directory, origin, options.send_data)
         self._scans: dict[tuple[str, ScanOptions], LocalVersion] = {}
         self._volumes = {volume.key: volume for volume in plan.project.volumes}
@@ -118,6 +116,7 @@ class CheckoutDirectories:
         if not self._options.force_recreate:
             project = await self._shipping.keep_equal_trees(client, project)
         self._describe_new()
+        self._describe_outdated()
         self._describe_retired()
         self._describe_copied()
         data = [self._label(path) for item in shipments for path in item.version.data_paths]
@@ -269,6 +268,14 @@ class CheckoutDirectories:
         services = deployed.services if deployed else ()
         is_deployed = any(m.source == volume.key for s in services for m in s.task.container.mounts)
         return is_deployed or volume.name in self._cluster.stored_volumes
+
+    def _describe_outdated(self) -> None:
+        for key, location in self._locations.items():
+            if location.is_outdated:
+                self._output.warn(
+                    f"note: new containers get the edited {key}; {location.node} keeps the "
+                    f"earlier file for {RECOVERY_DAYS} days, in {location.recovery_path}"
+                )
 
     def _describe_retired(self) -> None:
         for path in filter(self._is_retired, self._selected or ()):

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
-from dray.cluster.directories import encode_frame_header, select_contents
+from dray.cluster.directories import encode_frame_header, identify_checkout, select_contents
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import (
@@ -236,11 +236,21 @@ class LocalDirectories:
         report = await self.host_paths.locate(project, volume, path)
         if (file := await self._open_server_file(project, volume)) is None:
             return report
-        if report.is_in_place:  # an earlier release has linked it without a record
+        if report.is_in_place:
             await self._call(project, file.record_origin, path)
+        elif not await self._call(project, file.has_origin):
+            # An earlier release has linked it without a record, and an editor may have been faster.
+            directory = await self._open(project, volume.name)
+            origin = identify_checkout(path.removesuffix(volume.key.removeprefix(".")))
+            if await self._call(project, directory.is_as_imported, origin):
+                await self._call(project, lambda: file.record_origin(path, may_be_edited=True))
         state = await self._call(project, file.read_state, path)
         if state in (FileState.CURRENT, FileState.OUTDATED):
-            return DirectoryReport(is_in_place=True, is_outdated=state is FileState.OUTDATED)
+            return DirectoryReport(
+                is_in_place=True,
+                is_outdated=state is FileState.OUTDATED,
+                recovery_path=str(VersionStore(self._root, project).locate_replaced(volume.name)),
+            )
         return report
 
     async def adopt(

@@ -118,6 +118,16 @@ class VolumeDirectory:
             recovery_path=str(self._store.locate_replaced(self._name)),
         )
 
+    def is_as_imported(self, origin: str) -> bool:
+        """Return whether its single file is still as an import has found it in a checkout."""
+        digests = self._records.read_versions().digests_by_origin
+        manifest = self._store.read_manifest(digests[origin]) if [*digests] == [origin] else None
+        if manifest is None or not manifest.is_baseline:
+            return False
+        with FileTree(self._path, self._owner_offset) as tree:
+            found = self._read(tree, manifest.entries[-1].path, manifest.entries[-1])
+        return found is not None and manifest.entries[-1].has_content_of(found.entry)
+
     def awaits_owner(self) -> bool:
         """Return whether dray has created the directory, and no service's user has got it yet."""
         with FileTree(self._path, self._owner_offset) as tree:

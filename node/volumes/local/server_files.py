@@ -48,9 +48,14 @@ class ServerFile:
         self._store, self._volume, self._target = store, volume, target
         self._record_path = store.directory / "server-files" / volume
 
-    def record_origin(self, source: str) -> None:
-        """Record that the volume's file is now equal to a path of the server."""
-        record = _Record(source, read_file_version(source), read_file_version(self._target))
+    def has_origin(self) -> bool:
+        """Return whether a path of the server is recorded."""
+        return self._read_record() is not None
+
+    def record_origin(self, source: str, *, may_be_edited: bool = False) -> None:
+        """Record that the volume's file is equal to a path of the server, or was before an edit."""
+        version = [] if may_be_edited else read_file_version(source)
+        record = _Record(source, version, read_file_version(self._target))
         if record != self._read_record():
             self._store.create("server-files")
             write_file(self._record_path, json.dumps(record).encode())

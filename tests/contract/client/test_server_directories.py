@@ -555,3 +555,17 @@ async def test_a_renamed_service_with_its_port_or_route_is_told_about_orphans(tm
         assert await deploy("new") == (1, True)
         assert await deploy("new", "-p", "other") == (1, False)
         assert await deploy("new", "--remove-orphans") == (0, False)
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+async def test_a_file_that_an_earlier_release_has_linked_follows_its_server_too(
+    tmp_path, up, is_written
+):
+    """The node has no record of it, so only an unchanged file is replaced."""
+    async with two_nodes(tmp_path) as (rig, client):
+        deploy, start = await deploy_server_file(rig, client, up)
+        await asyncio.to_thread(shutil.rmtree, tmp_path / "n1/site/server-files")
+        await asyncio.to_thread(replace_file, tmp_path / "server/site/app.ini", "edited")
+        await rig.write({"volume/app.ini": "other"} if is_written else {})
+        await deploy(status=int(is_written))
+        assert (await start())[0] == ("other" if is_written else "edited")
