@@ -133,7 +133,7 @@ def _describe_node_reason(reason: reasons.NodeReason) -> str:
 def _describe_update_reason(reason: reasons.UpdateReason) -> str:
     match reason:
         case reasons.ImagePending(node, failure, progress):
-            state = failure or progress or "is pulling the image"
+            state = ", and ".join(filter(None, (failure, progress))) or "is pulling the image"
             return f"{node} {state}; no task stops until it is there, except by `dray stop`"
         case reasons.ConfirmationPending(node):
             return (

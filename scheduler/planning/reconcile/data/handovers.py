@@ -60,7 +60,7 @@ def list_preparing_conversions(snapshot: Snapshot, project: str) -> set[str]:
     return {
         operation.operation_id
         for operation in filter(None, (pin.running_operation for pin in pins))
-        if operation.kind == "conversion" and not operation.has_held
+        if operation.kind == "conversion" and not (operation.has_held or operation.is_holding)
     }
 
 
