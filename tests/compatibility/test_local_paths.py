@@ -1,4 +1,4 @@
-"""The local paths that earlier releases have deployed keep their place, whoever deploys next."""
+"""The local paths that earlier releases have deployed keep their place, from any checkout."""
 
 from __future__ import annotations
 
