@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import Final
 
+from dray.cluster.mirrors import name_mirror
 from dray.cluster.node_messages import OpenRelay
 from dray.errors import DrayError, NotFound, PeerMisbehaved, Unavailable
-from dray.model import NodeCondition
+from dray.model import NodeCondition, ServerDirectory
 from dray.names import NodeId
 from dray.scheduler.nodes.core.directories import Version, rank_holders
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.views import DirectoryAction, DirectoryCommand, DirectoryReport, MirrorState
 
 QUERY_TIMEOUT_S: Final = 60.0
+_WORK_TIMEOUT_S: Final = 1_800.0  # for a node to read or write all files
 _SOURCES_MAX: Final = 50  # nodes that are tried for one copy
 
 
@@ -40,6 +43,54 @@ async def ask_node(
     if not reports:
         raise PeerMisbehaved("a node has not responded to a command for a local directory")
     return reports[0]
+
+
+async def ask_mirror(
+    environment: SchedulerEnvironment,
+    node_id: NodeId,
+    directory: ServerDirectory,
+    action: DirectoryAction,
+    state: MirrorState,
+) -> MirrorState:
+    """Have a node execute a command for a server's directory, and return its mirror's state."""
+    command = DirectoryCommand(action, name_mirror(directory), path=directory.path, mirror=state)
+    is_query = action in (DirectoryAction.LOCATE, DirectoryAction.CHECK)
+    try:
+        async with asyncio.timeout(QUERY_TIMEOUT_S if is_query else _WORK_TIMEOUT_S):
+            report = await ask_node(environment, node_id, command)
+    except TimeoutError:
+        raise Unavailable("the node does not respond") from None
+    if report.mirror is None:
+        raise PeerMisbehaved("a node has not reported its mirror of a directory")
+    return report.mirror
+
+
+async def prepare_mirror(
+    environment: SchedulerEnvironment, directory: ServerDirectory, target: NodeId
+) -> None:
+    """Give a node a version of a server's directory, unless it is that server or has a mirror.
+
+    The mirror is written when a task needs it, so that an unused one cannot become outdated. Only
+    later changes are sent then.
+
+    Raises:
+        DrayError: No node that responds has a version, or the target has failed.
+    """
+    server = environment.mirror.snapshot.node_names.get(directory.node)
+    if target == server:
+        return
+    name = name_mirror(directory)
+    holders = rank_holders(name, list_ready_nodes(environment, with_mirrors=True))
+    holders.sort(key=lambda node_id: (node_id != target, node_id != server))
+    for node_id in holders[:_SOURCES_MAX]:
+        state = MirrorState()
+        with contextlib.suppress(DrayError):  # the next node may have one
+            state = await ask_mirror(environment, node_id, directory, DirectoryAction.LOCATE, state)
+        if state.digest:
+            version = Version(name, state.digest)
+            await copy_version(environment, version, target, is_mirror=True, first_source=node_id)
+            return
+    raise NotFound(f"no node that responds has the files of {directory.path} on {directory.node}")
 
 
 async def copy_version(

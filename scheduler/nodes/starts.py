@@ -15,7 +15,7 @@ from dray.images import DISK_FULL_KEY, abbreviate_digests
 from dray.model import NetworkMode, PublishedPort, PublishMode, PullPolicy, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.nodes.core.directories import Version
-from dray.scheduler.nodes.directories import copy_version
+from dray.scheduler.nodes.directories import copy_version, prepare_mirror
 from dray.scheduler.nodes.images import ImagePuller
 from dray.scheduler.planning.reconcile.node_checks import ImageCheck, list_start_needs
 from dray.scheduler.state.core.interfaces import RelayBroker
@@ -48,9 +48,14 @@ async def prepare_start(
     if conflict:
         return ImageCheck(f"cannot publish: {conflict}", is_final=True, is_local=True)
     check = await _prepare_image(puller, record, node_id, is_deployed=is_deployed)
+    if check.failure:
+        return check
+    needs = list_start_needs(record)
     try:
-        for digest in () if check.failure else list_start_needs(record).trees:
+        for digest in needs.trees:
             await copy_version(environment, Version(record.project, digest), node_id)
+        for directory in needs.mirrors:
+            await prepare_mirror(environment, directory, node_id)
     except DrayError as error:
         return ImageCheck(f"lacks a local directory of {record.spec.name}: {error.message}")
     return check

@@ -14,25 +14,23 @@ from typing import Final
 
 from dray.clock import sleep_in_step
 from dray.cluster.mirrors import name_mirror
-from dray.errors import DrayError, PeerMisbehaved, Unavailable
+from dray.errors import DrayError
 from dray.model import ServerDirectory
 from dray.names import NodeId
 from dray.scheduler.features.directories.core import HOLDERS_MIN, MirrorUsers, list_mirror_users
 from dray.scheduler.features.directories.distribution import POLL_INTERVAL_S, RECHECK_INTERVAL_S
 from dray.scheduler.nodes.core.directories import Version, rank_holders
 from dray.scheduler.nodes.directories import (
-    QUERY_TIMEOUT_S,
-    ask_node,
+    ask_mirror,
     copy_version,
     list_ready_nodes,
 )
 from dray.scheduler.state.environment import SchedulerEnvironment
-from dray.views import DirectoryAction, DirectoryCommand, DirectoryReport, MirrorState
+from dray.views import DirectoryAction, DirectoryReport, MirrorState
 
 REFRESH_INTERVAL_S: Final = 5.0
 _IDLE_FACTOR: Final = 10  # the pause after reading a large directory, as a multiple of that time
 _REFRESH_INTERVAL_MAX_S: Final = 300.0
-_WORK_TIMEOUT_S: Final = 1_800.0  # for a node to read or write all files
 _FAILURES_BEFORE_WARNING: Final = 3  # a file may change while it is read
 _CONCURRENT_REFRESHES_MAX: Final = 16
 _NODES_ASKED_MAX: Final = 50
@@ -48,29 +46,12 @@ async def inspect_server_directory(
     if node_id not in list_ready_nodes(environment, with_mirrors=True):
         return DirectoryReport(directory.node, problem="the node is not ready")
     try:
-        state = await _ask(environment, node_id, directory, DirectoryAction.CHECK, MirrorState())
+        state = await ask_mirror(
+            environment, node_id, directory, DirectoryAction.CHECK, MirrorState()
+        )
     except DrayError as error:
         return DirectoryReport(directory.node, problem=error.message)
     return DirectoryReport(directory.node, mirror=state)
-
-
-async def _ask(
-    environment: SchedulerEnvironment,
-    node_id: NodeId,
-    directory: ServerDirectory,
-    action: DirectoryAction,
-    state: MirrorState,
-) -> MirrorState:
-    command = DirectoryCommand(action, name_mirror(directory), path=directory.path, mirror=state)
-    is_query = action in (DirectoryAction.LOCATE, DirectoryAction.CHECK)
-    try:
-        async with asyncio.timeout(QUERY_TIMEOUT_S if is_query else _WORK_TIMEOUT_S):
-            report = await ask_node(environment, node_id, command)
-    except TimeoutError:
-        raise Unavailable("the node does not respond") from None
-    if report.mirror is None:
-        raise PeerMisbehaved("a node has not reported its mirror of a directory")
-    return report.mirror
 
 
 class MirroredDirectory:
@@ -152,7 +133,7 @@ class MirroredDirectory:
     async def _ask(
         self, node_id: NodeId, action: DirectoryAction, state: MirrorState
     ) -> MirrorState:
-        return await _ask(self._environment, node_id, self._directory, action, state)
+        return await ask_mirror(self._environment, node_id, self._directory, action, state)
 
 
 @dataclass(slots=True)

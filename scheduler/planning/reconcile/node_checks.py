@@ -7,7 +7,14 @@ from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
 from dray.cluster.node_messages import TaskLayer
-from dray.model import MountKind, PublishedPort, ServiceKey, ServiceRecord, ServiceRevision
+from dray.model import (
+    MountKind,
+    PublishedPort,
+    ServerDirectory,
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+)
 from dray.names import NodeId, TaskId
 
 
@@ -17,23 +24,27 @@ class StartNeeds(NamedTuple):
     Attributes:
         image_names: The image, under any of these.
         trees: The digests of the read-only local directories.
+        mirrors: The read-only directories of servers.
     """
 
     image_names: tuple[str, ...]
     platform: str
     ports: tuple[PublishedPort, ...]
     trees: tuple[str, ...]
+    mirrors: tuple[ServerDirectory, ...]
 
 
 def list_start_needs(record: ServiceRecord) -> StartNeeds:
     """Return a revision's needs. A node that has confirmed equal ones need not be asked again."""
+    mounts = record.spec.task.container.mounts
+    mirrors = tuple(mount.server_directory for mount in mounts if mount.server_directory)
     trees = tuple(
         mount.files_digest
-        for mount in record.spec.task.container.mounts
+        for mount in mounts
         if mount.files_digest and mount.kind is MountKind.TMPFS and not mount.server_directory
     )
     platform = record.spec.task.container.image.platform
-    return StartNeeds(record.local_image_names, platform, record.spec.ports, trees)
+    return StartNeeds(record.local_image_names, platform, record.spec.ports, trees, mirrors)
 
 
 class ImageNeed(NamedTuple):

@@ -37,10 +37,13 @@ from dray.node.system.signals import cancel_and_discard
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.local import directories
 from dray.scheduler.features.directories import feature as handlers
+from dray.scheduler.features.directories import mirroring
 from dray.scheduler.features.directories.core import list_mirror_users
 from dray.scheduler.features.directories.mirroring import MirroredDirectory
+from dray.scheduler.nodes import starts
 from dray.scheduler.nodes.core.directories import Version
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
+from dray.scheduler.planning.reconcile.node_checks import ImageCheck
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import takeover_key, volume_key
 from dray.scheduler.store.core.records import VolumePin
@@ -124,6 +127,36 @@ async def test_a_read_only_directory_is_live_on_its_server_and_mirrored_elsewher
         rig.made.lead()
         failed_over = await start(MirroredDirectory(environment, directory), 2, 3)
         assert await rig.read(failed_over) == {"pem": "later"}
+
+
+async def test_a_node_gets_a_servers_directory_before_a_task_stops_for_it(
+    tmp_path, up, monkeypatch
+):
+    """Only a few nodes keep a mirror, so the target of a drain or a move may have none."""
+    monkeypatch.setattr(mirroring, "HOLDERS_MIN", 1)
+    monkeypatch.setattr(starts, "_prepare_image", AsyncMock(return_value=ImageCheck()))
+    async with two_nodes(tmp_path) as (rig, _):
+        await rig.write({"server/site/certs/pem": "first"})
+        await up(rig, "server/site", CERTS)
+        environment = rig.made.first.environment
+        [directory] = list_mirror_users(environment.mirror.snapshot)
+        [record] = environment.mirror.snapshot.services.values()
+
+        async def check(node):
+            return await starts.prepare_start(environment, Mock(), record, node_id(node))
+
+        assert not (await check(1)).failure
+        assert f"the files of {directory.path} on n1" in (await check(2)).failure
+
+        mirrors = MirroredDirectory(environment, directory)
+        assert not await mirrors.refresh({})
+        assert not (await check(2)).failure
+
+        environment.transfers.copy = AsyncMock(side_effect=AssertionError("sent after the stop"))
+        assert not await mirrors.refresh({node_id(2): (task_id(2),)})
+        mounts = record.spec.task.container.mounts
+        [bind] = await rig.nodes[node_id(2)].mirrors.prepare_mounts(mounts, task_id(2))
+        assert await rig.read(bind.source) == {"pem": "first"}
 
 
 async def test_another_checkout_replaces_a_servers_directory_only_when_asked(tmp_path, up):
