@@ -16,6 +16,7 @@ from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
 from dray.scheduler.state.core.interfaces import LeaderInfo, LeaderState
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus, ServiceScaling, Task
 
@@ -27,7 +28,8 @@ def continue_planner_time(mirror: StoreCache, clock: Clock) -> WallClock:
     wall_unix_s, boottime_s = clock.unix_s(), clock.boottime_s()
     stored_ahead_s = mirror.snapshot.clock_ahead_ms / 1000
     ahead_s = mirror.timers.choose_offset_s(wall_unix_s, boottime_s, stored_ahead_s)
-    now_unix_s, known_for_s = wall_unix_s - ahead_s, boottime_s - mirror.timers.listed_at_s
+    now_unix_s = PlannerTime(wall_unix_s - ahead_s)
+    known_for_s = boottime_s - mirror.timers.listed_at_s
     previous = WallClock(stored_ahead_s, known_since_unix_s=now_unix_s - known_for_s)
     return previous.with_offset(ahead_s, now_unix_s, is_new_leader=True)
 

@@ -79,6 +79,7 @@ from dray.scheduler.store.core.events import (
     limit_drafts,
 )
 from dray.scheduler.store.core.keys import CLOCK_OFFSET_KEY, LEADER_KEY, assignment_key
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Committed, Conflict, Put, Store, Txn
@@ -201,7 +202,7 @@ class SchedulingLoop:
         self._tasks: TaskIndex | None = None
         self._volume_removal_sent_at_s: dict[VolumeRemoval, float] = {}
         self._volume_releases = VolumeReleases()
-        self._wake_at_unix_s: float | None = None
+        self._wake_at_unix_s: PlannerTime | None = None
         epoch = f"{term.epoch.generation}/{term.epoch.create_revision}"
         self._unstored_events: list[EventDraft] = [leader_elected_event(leader_name, epoch)]
 

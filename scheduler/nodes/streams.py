@@ -63,6 +63,7 @@ from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
 from dray.scheduler.state.core.traffic import TrafficRates
 from dray.scheduler.state.core.warnings import describe_disconnected_node
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import EntryConfig
 
@@ -218,7 +219,7 @@ class NodeStreams:
         self.observations.expire_clone_faults(now_unix_s)
         self._handle_event(TimerTicked(self._get_registered_nodes(), now_unix_s, self._get_zones()))
 
-    def read_clock(self) -> float:
+    def read_clock(self) -> PlannerTime:
         """Return planner time; if the wall clock has stepped, record its new offset."""
         before_s = self._boot_unix_s + self._clock.boottime_s()
         wall_unix_s = self._clock.unix_s()
@@ -228,7 +229,7 @@ class NodeStreams:
         # The process may have been paused between the readings.
         if abs(step_s) >= CLOCK_STEP_MIN_S + (now_unix_s - before_s):
             self._log.warning("the clock was set", duration_ms=round(step_s * 1000))
-            wall_clock = wall_clock.with_offset(wall_unix_s - now_unix_s, now_unix_s)
+            wall_clock = wall_clock.with_offset(wall_clock.ahead_s + step_s, now_unix_s)
             self.observations.wall_clock = wall_clock
             for link in self._connections.values():
                 link.put(Ping(0))  # nodes compare their clocks with each message

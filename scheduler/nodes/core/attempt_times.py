@@ -9,17 +9,19 @@ node's clock changes nothing.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
+from typing import Final, cast
 
 from dray.model import AttemptReport, AttemptState
 from dray.names import TaskId
+from dray.scheduler.planning.wall_clock import ObservedAttempt
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 
-_EMPTY_REPORT: Final = AttemptReport(TaskId(""), 0, AttemptState.PENDING)
+_EMPTY_REPORT: Final = ObservedAttempt(TaskId(""), 0, AttemptState.PENDING)
 
 
 def to_leader_clock(
-    said: AttemptReport, last: AttemptReport | None, sent_unix_s: float, now_unix_s: float
-) -> AttemptReport:
+    said: AttemptReport, last: ObservedAttempt | None, sent_unix_s: float, now_unix_s: PlannerTime
+) -> ObservedAttempt:
     """Return a report with its times in planner time.
 
     Args:
@@ -28,26 +30,27 @@ def to_leader_clock(
         sent_unix_s: The node's wall clock when it sent the report; 0: unknown, and everything in it
             is taken to have happened just now.
     """
+    report = cast("ObservedAttempt", said)  # each time that is set is replaced below
     if not (said.since_unix_s or said.started_unix_s or said.next_attempt_unix_s):
-        return said
+        return report
     previous = last if last is not None and last.attempt == said.attempt else _EMPTY_REPORT
     previous_since, previous_due = (
         (previous.since_unix_s, previous.next_attempt_unix_s)
         if previous.state is said.state
-        else (0.0, 0.0)
+        else (NO_TIME, NO_TIME)
     )
 
-    def own(told_unix_s: float, kept_unix_s: float) -> float:
+    def own(told_unix_s: float, kept_unix_s: PlannerTime) -> PlannerTime:
         if not told_unix_s or kept_unix_s:
-            return kept_unix_s if told_unix_s else 0.0
+            return kept_unix_s if told_unix_s else NO_TIME
         return now_unix_s - (max(0.0, sent_unix_s - told_unix_s) if sent_unix_s else 0.0)
 
-    due_unix_s = said.next_attempt_unix_s
-    if due_unix_s:
-        wait_s = max(0.0, due_unix_s - sent_unix_s) if sent_unix_s else 0.0
+    due_unix_s = NO_TIME
+    if said.next_attempt_unix_s:
+        wait_s = max(0.0, said.next_attempt_unix_s - sent_unix_s) if sent_unix_s else 0.0
         due_unix_s = previous_due or now_unix_s + wait_s
     return replace(
-        said,
+        report,
         since_unix_s=own(said.since_unix_s, previous_since),
         started_unix_s=own(said.started_unix_s, previous.started_unix_s),
         next_attempt_unix_s=due_unix_s,

@@ -78,8 +78,9 @@ from dray.scheduler.planning.reconcile.inputs.observed import (
     ObservedState,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
-from dray.scheduler.planning.wall_clock import UNSET_CLOCK
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK, ObservedAttempt
 from dray.scheduler.state.core.traffic import TrafficAggregator
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.utils.sharded_map import ShardedMap
 from dray.views import EntryReport, FloatingReport, HostPathReport, Orphan, SecondServer
 
@@ -116,7 +117,7 @@ class _NodeState:
 
     stream: StreamStatus
     condition: NodeCondition = NodeCondition.UNKNOWN
-    since_unix_s: float = 0.0
+    since_unix_s: PlannerTime = NO_TIME
     last_ready_at_s: float | None = None
     reconnected_at_s: float = -math.inf
     cut_off_zone: str = ""
@@ -148,12 +149,12 @@ class _NodeState:
     pulls: tuple[PullProgress, ...] = ()
     decode_error: str = ""
     lease_granted_at_s: float = 0.0
-    lease_expires_unix_s: float = 0.0
+    lease_expires_unix_s: PlannerTime = NO_TIME
     has_lease_expired: bool = False
     is_catching_up: bool = False
-    engine_down_since_unix_s: float = 0.0
+    engine_down_since_unix_s: PlannerTime = NO_TIME
     host: HostStatus | None = None
-    host_silent_since_unix_s: float = 0.0
+    host_silent_since_unix_s: PlannerTime = NO_TIME
     cached_observation: NodeObservation | None = None
     """The cached result of `observation`; None: something has changed since."""
 
@@ -258,15 +259,15 @@ class Observations:
         # Nodes that are ready, connected and reached by all peers: normally all of them. Any event
         # removes a node from this set, so that `update_conditions` only examines the others.
         self._stable_nodes: set[NodeId] = set()
-        self._attempts: ShardedMap[TaskId, AttemptReport] = ShardedMap()
+        self._attempts: ShardedMap[TaskId, ObservedAttempt] = ShardedMap()
         self._usage_by_task: ShardedMap[TaskId, TaskUsage] = ShardedMap()
-        self._earlier_attempts: dict[TaskId, tuple[AttemptReport, ...]] = {}
+        self._earlier_attempts: dict[TaskId, tuple[ObservedAttempt, ...]] = {}
         self._findings_by_target: dict[NodeId, dict[NodeId, ProbeFinding]] = {}
         self._failed_probers_by_target: dict[
             NodeId, set[NodeId]
         ] = {}  # by target: the reporters that do not reach it
         self._lease_requested_at_s: dict[NodeId, float] = {}  # by node with singletons
-        self._clone_seen_unix_s: dict[NodeId, float] = {}  # when each node's clone last connected
+        self._clone_seen_unix_s: dict[NodeId, PlannerTime] = {}  # a clone's last connection
         self.wall_clock = UNSET_CLOCK
         self._is_warmup_over = False
         self._false_alarm_at_s = -math.inf
@@ -355,7 +356,7 @@ class Observations:
         node = self._nodes.get(node_id)
         return node.encryption if node else None
 
-    def record_clone_fault(self, node_id: NodeId, message: str, now_unix_s: float) -> None:
+    def record_clone_fault(self, node_id: NodeId, message: str, now_unix_s: PlannerTime) -> None:
         """Record a fault for a node whose id another daemon uses, while that keeps connecting."""
         node = self._get_or_add_node(node_id)
         self._clone_seen_unix_s[node_id] = now_unix_s
@@ -363,7 +364,7 @@ class Observations:
             node.cached_observation = None
             node.clone_fault = Fault(FaultKind.CLONE, self.wall_clock.to_date(now_unix_s), message)
 
-    def expire_clone_faults(self, now_unix_s: float) -> None:
+    def expire_clone_faults(self, now_unix_s: PlannerTime) -> None:
         """Clear the faults of nodes whose clone has not connected for `CLONE_FAULT_TTL_S`."""
         for node_id, called_unix_s in tuple(self._clone_seen_unix_s.items()):
             if now_unix_s - called_unix_s >= CLONE_FAULT_TTL_S:
@@ -402,7 +403,9 @@ class Observations:
 
     # ---- reports
 
-    def apply_report(self, node_id: NodeId, message: Up, now_s: float, now_unix_s: float) -> bool:
+    def apply_report(
+        self, node_id: NodeId, message: Up, now_s: float, now_unix_s: PlannerTime
+    ) -> bool:
         """Apply a report from a node whose stream is up.
 
         Args:
@@ -522,7 +525,7 @@ class Observations:
     # ---- conditions
 
     def update_conditions(
-        self, registered: Collection[NodeId], now_s: float, now_unix_s: float
+        self, registered: Collection[NodeId], now_s: float, now_unix_s: PlannerTime
     ) -> tuple[ConditionChange, ...]:
         """Judge every registered node again; return the changes of condition, by node id."""
         known = frozenset(registered)
@@ -549,7 +552,7 @@ class Observations:
         return tuple(changes)
 
     def update_hosts(
-        self, registered: Collection[NodeId], now_s: float, now_unix_s: float
+        self, registered: Collection[NodeId], now_s: float, now_unix_s: PlannerTime
     ) -> list[NodeId]:
         """Judge the hosts of nodes without a daemon; return those that have just fallen silent."""
         silenced: list[NodeId] = []
@@ -566,14 +569,14 @@ class Observations:
             host = node.host = judge_host(before, findings)
             if host is not None and (before is None or before.is_up != host.is_up):
                 since_unix_s = now_unix_s - (now_s - host.since_s)
-                node.host_silent_since_unix_s = 0.0 if host.is_up else since_unix_s
+                node.host_silent_since_unix_s = NO_TIME if host.is_up else since_unix_s
                 node.cached_observation = None
                 if before is not None and before.is_up:
                     silenced.append(node_id)
         return silenced
 
     def take_expired_leases(
-        self, registered: Collection[NodeId], now_s: float, now_unix_s: float
+        self, registered: Collection[NodeId], now_s: float, now_unix_s: PlannerTime
     ) -> list[NodeId]:
         """Return the nodes whose singleton leases have expired since the last call.
 
@@ -621,7 +624,7 @@ class Observations:
         """Return an immutable view of the tasks' usage; an absent task is unknown."""
         return self._usage_by_task.view()
 
-    def earlier_attempts(self) -> dict[TaskId, tuple[AttemptReport, ...]]:
+    def earlier_attempts(self) -> dict[TaskId, tuple[ObservedAttempt, ...]]:
         """Return the earlier attempts of tasks that restarted in this term, newest first.
 
         At most `EARLIER_ATTEMPTS_MAX` for each task.
@@ -659,12 +662,14 @@ class Observations:
             node.reconnected_at_s = now_s
         self.zones.record_contact(node_id, now_s)
         node.stream, node.cached_observation = StreamStatus(StreamKind.UP, now_s), None
-        node.lease_expires_unix_s, node.has_lease_expired = 0.0, False
-        node.host, node.host_silent_since_unix_s = None, 0.0
+        node.lease_expires_unix_s, node.has_lease_expired = NO_TIME, False
+        node.host, node.host_silent_since_unix_s = None, NO_TIME
         node.routes = None  # it may have been downgraded
         self._connected_nodes.add(node_id)
 
-    def _apply_attempts(self, node: _NodeState, message: AttemptReports, now_unix_s: float) -> bool:
+    def _apply_attempts(
+        self, node: _NodeState, message: AttemptReports, now_unix_s: PlannerTime
+    ) -> bool:
         has_changed = message.is_complete and (node.is_catching_up or not node.has_all_attempts)
         node.pulls = message.pulls
         listed = {report.task_id for report in message.attempts}
@@ -692,7 +697,7 @@ class Observations:
                 has_changed |= _needs_scheduling_round(last, report)
         return has_changed
 
-    def _keep_earlier_attempt(self, last: AttemptReport) -> None:
+    def _keep_earlier_attempt(self, last: ObservedAttempt) -> None:
         """Keep an attempt that another one has followed: its end explains the restart."""
         earlier = (last, *self._earlier_attempts.get(last.task_id, ()))
         self._earlier_attempts[last.task_id] = earlier[:EARLIER_ATTEMPTS_MAX]
@@ -721,12 +726,12 @@ class Observations:
         return True
 
     def _apply_faults(
-        self, node: _NodeState, message: FaultReport, now_s: float, now_unix_s: float
+        self, node: _NodeState, message: FaultReport, now_s: float, now_unix_s: PlannerTime
     ) -> bool:
         has_changed, node.faults = node.faults != message.faults, message.faults
         kinds = {fault.kind for fault in message.faults}
         since_unix_s = node.engine_down_since_unix_s or now_unix_s
-        node.engine_down_since_unix_s = since_unix_s if FaultKind.DOCKER_AWAY in kinds else 0.0
+        node.engine_down_since_unix_s = since_unix_s if FaultKind.DOCKER_AWAY in kinds else NO_TIME
         is_late = FaultKind.DAEMON_LATE in kinds
         node.overloaded_until_s = math.inf if is_late else min(node.overloaded_until_s, now_s)
         return has_changed

@@ -41,6 +41,7 @@ from dray.cluster.node_messages import (
 from dray.names import NodeId
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 
 PONG_TIMEOUT_S: Final = 1.0
 # Applies once `WITNESSES_NEEDED_FOR_SILENCE` witnesses get no response; smaller clusters wait
@@ -68,7 +69,7 @@ class StreamOpened:
     hello: Hello
     welcome: Welcome
     push: AssignmentPush | None
-    now_unix_s: float = 0.0
+    now_unix_s: PlannerTime = NO_TIME
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +78,7 @@ class MessageReceived:
 
     stream: StreamNumber
     message: Up
-    now_unix_s: float
+    now_unix_s: PlannerTime
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +103,7 @@ class TimerTicked:
     """
 
     registered: frozenset[NodeId]
-    now_unix_s: float
+    now_unix_s: PlannerTime
     zones: Mapping[NodeId, str] = field(default_factory=dict)
 
 

@@ -41,6 +41,7 @@ from dray.scheduler.planning.rebalance.projects import list_running_ties
 from dray.scheduler.planning.reconcile.data.project_groups import CLIENT_LINK, DATABASE_LINK
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.records import MovesRecord, RebalancingRecord, TaskMove
 
 TASK_REST_S: Final = 86_400.0
@@ -84,14 +85,14 @@ class _Unit:
         return any(item.is_killed for item in self.tasks)
 
 
-def list_recent_reliefs(record: MovesRecord, now_unix_s: float) -> list[TaskMove]:
+def list_recent_reliefs(record: MovesRecord, now_unix_s: PlannerTime) -> list[TaskMove]:
     """Return the relieving moves whose tasks must not move again yet."""
     # Ended moves are no running timers, so a later leader may find them in its future.
     recent = [move for move in record.reliefs if abs(now_unix_s - move.since_unix_s) < TASK_REST_S]
     return recent[-RELIEFS_MAX:]
 
 
-def _find_resting_nodes(record: MovesRecord, now_unix_s: float) -> set[NodeId]:
+def _find_resting_nodes(record: MovesRecord, now_unix_s: PlannerTime) -> set[NodeId]:
     """Return the nodes whose reports may not show the effect of an earlier move yet."""
     recent = (m for m in record.reliefs if abs(now_unix_s - m.since_unix_s) < NODE_REST_S)
     return {move.from_node for move in (*recent, *(record.run.moves if record.run else ()))}

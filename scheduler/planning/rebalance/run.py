@@ -49,6 +49,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.events import EventDraft
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.records import (
     MovesRecord,
     MovesRun,
@@ -115,7 +116,7 @@ def _relief_event(context: PlanningContext, move: TaskMove) -> EventDraft:
     )
 
 
-def _date_ended_reliefs(record: MovesRecord, run: MovesRun, now_unix_s: float) -> MovesRecord:
+def _date_ended_reliefs(record: MovesRecord, run: MovesRun, now_unix_s: PlannerTime) -> MovesRecord:
     """Return the record with this time on the relieving moves that `run` no longer has."""
     ended = {move.task_id for move in (record.run.moves if record.run else ())}
     ended -= {move.task_id for move in run.moves}

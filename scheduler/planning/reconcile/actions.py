@@ -22,6 +22,7 @@ from dray.scheduler.planning.placement.columns.request import ColocationGroup
 from dray.scheduler.planning.reason_text import describe
 from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile.node_checks import NodeNeed
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
@@ -287,7 +288,7 @@ class Plan:
     verdicts: tuple[VerdictChange, ...] = ()
     notes: tuple[StatusNote, ...] = ()
     volume_removals: tuple[VolumeRemoval, ...] = ()
-    wake_at_unix_s: float | None = None
+    wake_at_unix_s: PlannerTime | None = None
     failures: tuple[PlanningFailure, ...] = ()
     projects_with_wakeup: frozenset[str] = frozenset()
     node_needs: frozenset[NodeNeed] = frozenset()

@@ -125,7 +125,7 @@ def read_result(
     exit_code, reason = attempt.exit_code or _NOT_STARTED_EXIT_CODE, attempt.reason
     if attempt.state is AttemptState.COMPLETED:
         exit_code, reason = 0, ""
-    dated = context.observed.wall_clock.with_dates(attempt)
+    dated = context.with_dates(attempt)
     times = (dated.started_unix_s, dated.since_unix_s)
     source = (attempt.task_id, attempt.attempt)
     return JobVerdict(item.task.slot, revision, exit_code, reason, item.node_id, *times, *source)

@@ -27,6 +27,7 @@ from dray.scheduler.planning.reconcile.data.project_groups import (
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 
 PROJECT_WAIT_S: Final = 30.0  # by then a replica has taken over, if there is one
 
@@ -86,7 +87,7 @@ def find_starting_replacement(
 
 def find_project_wait_end(
     context: PlanningContext, key: ServiceKey, node_id: NodeId
-) -> float | None:
+) -> PlannerTime | None:
     """Return until when a service waits with its project's data on a node that is down.
 
     Elsewhere it could not reach that data, and a short outage would leave the project split. None:
@@ -107,13 +108,13 @@ def find_project_wait_end(
     for member in awaited:
         has_own_delay = snapshot.services[member].spec.dray.failover_delay_s is not None
         has_delay = has_own_delay or has_cluster_delay or node.cut_off_zone
-        due_unix_s = context.failover_due_unix_s(node_id, member) or 0.0
+        due_unix_s = context.failover_due_unix_s(node_id, member) or NO_TIME
         ends.append(due_unix_s if has_delay else due_unix_s + PROJECT_WAIT_S)
     return None if context.has_passed_else_wake_at(max(ends)) else max(ends)
 
 
 def _has_project_failed_over(
-    context: PlanningContext, project: str, node_id: NodeId, down_since_unix_s: float
+    context: PlanningContext, project: str, node_id: NodeId, down_since_unix_s: PlannerTime
 ) -> bool:
     """Return whether one of a project's volumes has left a node since that went down."""
     return any(

@@ -53,6 +53,7 @@ from dray.scheduler.planning.reconcile.services import (
     plan_service,
 )
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, RunVerdict
 
 RUN_HISTORY_MAX: Final = 10  # verdicts of each job
@@ -363,7 +364,7 @@ def assess_run_progress(
         return RunProgress()
     held, verdicts = context.assigned_tasks.get(key, {}), context.snapshot.job_verdicts
     reasons: list[str] = []
-    starts: list[float] = []
+    starts: list[PlannerTime] = []
     idle_since_unix_s = context.locate_date(record.created_unix_s)
     has_failure, has_vacancy = False, False
     for number in slots:
@@ -378,7 +379,7 @@ def assess_run_progress(
             elif attempt is None or not _is_task_still_reported(context, task):
                 return RunProgress()
             elif attempt.state in _ACTIVE_ATTEMPT_STATES:
-                starts.append(attempt.started_unix_s if attempt.restarts else 0.0)
+                starts.append(attempt.started_unix_s if attempt.restarts else NO_TIME)
             else:
                 reasons.append(attempt.reason or "its container has not started")
                 has_failure |= attempt.restarts > 0 or attempt.next_attempt_unix_s > 0

@@ -13,7 +13,6 @@ from typing import Final
 
 from dray.model import (
     JOB_KINDS,
-    AttemptReport,
     ExpectedPorts,
     NetworkMode,
     PortProtocol,
@@ -30,6 +29,7 @@ from dray.scheduler.planning.reconcile.members import has_elapsed
 from dray.scheduler.planning.reconcile.release_review import awaits_responses, has_slow_successor
 from dray.scheduler.planning.reconcile.updates import UNFINISHED_ROLLOUT_STATES
 from dray.scheduler.planning.rollout import target_revision
+from dray.scheduler.planning.wall_clock import ObservedAttempt
 from dray.scheduler.store.core.revisions import find_last_equivalent
 from dray.scheduler.store.core.snapshot import IndexKey, Snapshot
 from dray.scheduler.store.core.usage_records import PortsVerdict
@@ -99,7 +99,7 @@ class _MeasuredTask:
     """
 
     item: AssignedTask
-    attempt: AttemptReport
+    attempt: ObservedAttempt
     ports: TaskPorts
     is_candidate: bool
 

@@ -18,6 +18,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.node_checks import RoleCheck, RoleNeed
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES, target_revision
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.records import VolumePin
 from dray.views import RolloutState
 
@@ -50,7 +51,8 @@ def _is_reliable(context: PlanningContext, item: AssignedTask) -> bool:
     attempt, node = context.latest_attempt(item), context.node_observation(item.node_id)
     if item.task.stop or attempt is None or not context.is_task_serving(item):
         return False
-    if (node and node.engine_unresponsive_since_unix_s) or is_looping(attempt, context.now_unix_s):
+    is_crashing = is_looping(context.with_dates(attempt), context.wall_unix_s)
+    if (node and node.engine_unresponsive_since_unix_s) or is_crashing:
         return False
     spec = context.snapshot.services[item.task.slot.service_key].spec
     # Without a health check, only time shows that it has joined the others.
@@ -59,7 +61,7 @@ def _is_reliable(context: PlanningContext, item: AssignedTask) -> bool:
     return has_elapsed(context, attempt.started_unix_s, wait_s)
 
 
-def has_elapsed(context: PlanningContext, since_unix_s: float, duration_s: float) -> bool:
+def has_elapsed(context: PlanningContext, since_unix_s: PlannerTime, duration_s: float) -> bool:
     """Return whether a duration has passed; if not, plan again then."""
     return context.has_passed_else_wake_at(since_unix_s + duration_s)
 

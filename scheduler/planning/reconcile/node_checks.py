@@ -16,6 +16,7 @@ from dray.model import (
     ServiceRevision,
 )
 from dray.names import NodeId, TaskId
+from dray.scheduler.store.core.planner_time import PlannerTime
 
 
 class StartNeeds(NamedTuple):
@@ -83,7 +84,7 @@ class ResponseNeed(NamedTuple):
     service: ServiceKey
     revision: ServiceRevision
     node_id: NodeId
-    after_unix_s: float
+    after_unix_s: PlannerTime
 
 
 class ResponseCheck(enum.Enum):

@@ -9,7 +9,6 @@ from typing import Final
 from dray.data.databases import is_store
 from dray.model import (
     JOB_KINDS,
-    AttemptReport,
     AttemptState,
     FailureAction,
     Health,
@@ -27,6 +26,8 @@ from dray.scheduler.planning.rollout.error_rates import (
     advance_hang_check,
     begin_comparison,
 )
+from dray.scheduler.planning.wall_clock import ObservedAttempt
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.views import RolloutState
 
@@ -180,7 +181,7 @@ def _count_requests(context: PlanningContext, verdict: RolloutVerdict) -> Revisi
 
 def _list_overlaps(
     context: PlanningContext, verdict: RolloutVerdict
-) -> Iterator[tuple[int, AttemptReport, AttemptReport]]:
+) -> Iterator[tuple[int, ObservedAttempt, ObservedAttempt]]:
     """Yield each slot whose new task has started beside an old one that ran well until then."""
     slots = context.assigned_tasks.get(verdict.service, {}) if verdict.was_steady else {}
     for number, items in slots.items():
@@ -195,7 +196,7 @@ def _list_overlaps(
 
 
 def _describe_harm(
-    context: PlanningContext, key: ServiceKey, old: AttemptReport, new: AttemptReport
+    context: PlanningContext, key: ServiceKey, old: ObservedAttempt, new: ObservedAttempt
 ) -> str:
     """Return what has happened to an old task since its successor started; empty: nothing."""
     if is_attempt_ready(new) and new.attempt == 1:
@@ -224,11 +225,13 @@ def _describe_harm(
     return "stopped answering" if has_new_failed or (is_overdue and not is_either_busy) else ""
 
 
-def _is_starting(attempt: AttemptReport) -> bool:
+def _is_starting(attempt: ObservedAttempt) -> bool:
     return attempt.state is AttemptState.RUNNING and attempt.health is Health.STARTING
 
 
-def _has_dependency_failed(context: PlanningContext, key: ServiceKey, since_unix_s: float) -> bool:
+def _has_dependency_failed(
+    context: PlanningContext, key: ServiceKey, since_unix_s: PlannerTime
+) -> bool:
     """Return whether one of its `depends_on` or its project's stores is down, or has restarted."""
     named = {entry.service for entry in context.snapshot.services[key].spec.depends_on}
     for other, record in context.snapshot.services.items():
@@ -252,6 +255,6 @@ def _has_dependency_failed(context: PlanningContext, key: ServiceKey, since_unix
     return False
 
 
-def _list_attempts(context: PlanningContext, key: ServiceKey) -> Iterator[AttemptReport]:
+def _list_attempts(context: PlanningContext, key: ServiceKey) -> Iterator[ObservedAttempt]:
     for items in context.assigned_tasks.get(key, {}).values():
         yield from filter(None, (context.latest_attempt(i) for i in items if not i.task.stop))

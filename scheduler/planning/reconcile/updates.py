@@ -48,6 +48,7 @@ from dray.scheduler.planning.rollout import (
     is_update_paused,
 )
 from dray.scheduler.planning.rollout.canary import CanaryTaskHealth, split_request_counts
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
@@ -147,7 +148,10 @@ def _is_retrying_throughout(context: PlanningContext, key: ServiceKey) -> bool:
     """Return whether all live tasks of a service are being retried after an early exit."""
     items = (item for items in context.assigned_tasks.get(key, {}).values() for item in items)
     attempts = [context.latest_attempt(item) for item in items if not item.task.stop]
-    return all(attempt and is_retrying(attempt, context.now_unix_s) for attempt in attempts)
+    return all(
+        attempt and is_retrying(context.with_dates(attempt), context.wall_unix_s)
+        for attempt in attempts
+    )
 
 
 def _with_role(
@@ -156,7 +160,9 @@ def _with_role(
     if view.old_revision is None or view.has_new_task:
         return view
     role, attempt = check_role(context, items[0]), context.latest_attempt(items[0])
-    is_crashing = attempt is not None and is_looping(attempt, context.now_unix_s)
+    is_crashing = attempt is not None and is_looping(
+        context.with_dates(attempt), context.wall_unix_s
+    )
     return replace(
         view,
         needs_repair=view.needs_repair or is_crashing,
@@ -171,7 +177,7 @@ def confirm_reports(
     target: ServiceRevision,
     notes: list[StatusNote],
     slots: Iterable[int],
-    after_unix_s: float,
+    after_unix_s: PlannerTime,
 ) -> bool:
     """Return whether the nodes of these slots have responded after a time; if not, ask them.
 
@@ -267,7 +273,7 @@ def _rollout_status_of_slot(
         bool(failed),
         next(filter(None, map(_describe_failure, failed)), ""),
         any(attempt.state is AttemptState.REJECTED for attempt in failed),
-        started_unix_s=min((a.started_unix_s for a in attempts if a.attempt == 1), default=0.0),
+        started_unix_s=min((a.started_unix_s for a in attempts if a.attempt == 1), default=NO_TIME),
         is_routine_restart=bool(failed) and all(map(_is_routine_restart, failed)),
         needs_repair=has_budget
         and not new

@@ -21,6 +21,7 @@ from dray.scheduler.planning.replication.trial_placement import (
     list_slots,
 )
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.snapshot import Snapshot
 
 
@@ -56,7 +57,7 @@ class ReplicationView:
         node = self.observed.nodes.get(node_id)
         return max(0.0, self.seconds_since(node.condition_since_unix_s)) if node else 0.0
 
-    def seconds_since(self, observed_unix_s: float) -> float:
+    def seconds_since(self, observed_unix_s: PlannerTime) -> float:
         """Return the age of an observed time, which a step of the wall clock does not change."""
         return self.observed.wall_clock.to_planner_time(self.now_unix_s) - observed_unix_s
 

@@ -42,6 +42,7 @@ from dray.model import (
 )
 from dray.scheduler.planning.rollout.canary import CanaryInputs, CanaryProgress, advance_canary
 from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import CanaryVerdict, RolloutBatch, RolloutVerdict
 from dray.scheduler.store.core.timers import SKEW_TOLERANCE_S
 from dray.views import RolloutState
@@ -51,7 +52,7 @@ STORED_BATCHES_MAX: Final = 1_000  # batches in a verdict; older ones are merged
 ACTIVE_ROLLOUT_STATES: Final = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 """The states of a rollout that is replacing tasks."""
 _ROLLBACK_STATES: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
-_Confirm: TypeAlias = Callable[[Iterable[int], float], bool]
+_Confirm: TypeAlias = Callable[[Iterable[int], PlannerTime], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +86,7 @@ class SlotRolloutStatus:
     has_data: bool = False
     is_member: bool = False
     is_primary: bool | None = False
-    started_unix_s: float = 0.0
+    started_unix_s: PlannerTime = NO_TIME
     is_routine_restart: bool = False
 
 
@@ -107,7 +108,7 @@ class RolloutStep:
     verdict: RolloutVerdict | None
     target_service_revision: ServiceRevision
     waiting_slots: frozenset[int] = frozenset()
-    wake_at_unix_s: float | None = None
+    wake_at_unix_s: PlannerTime | None = None
     canary_slots: frozenset[int] | None = None
     old_tasks_min: int = 0
 
@@ -130,7 +131,7 @@ def advance_rollout(
     record: ServiceRecord,
     verdict: RolloutVerdict | None,
     slots: Mapping[int, SlotRolloutStatus],
-    now_unix_s: float,
+    now_unix_s: PlannerTime,
     *,
     wall_clock: WallClock = UNSET_CLOCK,
     no_way_back: str = "",
@@ -191,7 +192,7 @@ def _advance_rolling_update(
     verdict: RolloutVerdict,
     target: ServiceRevision,
     slots: Mapping[int, SlotRolloutStatus],
-    now_unix_s: float,
+    now_unix_s: PlannerTime,
     date_unix_s: float,
     no_way_back: str,
     awaits: str,
@@ -254,7 +255,7 @@ def _advance_canary(
     record: ServiceRecord,
     verdict: RolloutVerdict,
     slots: Mapping[int, SlotRolloutStatus],
-    now_unix_s: float,
+    now_unix_s: PlannerTime,
     date_unix_s: float,
     traffic: CanaryInputs | None,
     no_way_back: str,
@@ -323,7 +324,7 @@ def _advance_batches(
     policy: UpdatePolicy,
     target: ServiceRevision,
     slots: Mapping[int, SlotRolloutStatus],
-    now_unix_s: float,
+    now_unix_s: PlannerTime,
     confirm: _Confirm,
     *,
     is_held: bool,
@@ -338,16 +339,16 @@ def _advance_batches(
         for entry in verdict.batches
     ]
     remaining = _slots_for_next_batches(verdict, batches, slots)
-    wake_at: float | None = None
+    wake_at: PlannerTime | None = None
     is_settled = all(entry.settled_unix_s for entry in batches)
     settled = max((entry.settled_unix_s for entry in batches), default=now_unix_s)
     proven_at = min(
         (entry.settled_unix_s + policy.monitor_s for entry in batches if entry.settled_unix_s),
-        default=0.0,
+        default=NO_TIME,
     )
     watched = [number for batch in batches for number in batch.slots]
     is_in_doubt = _is_proof_in_doubt(verdict, batches, slots)
-    if 0.0 < proven_at <= now_unix_s and verdict.state is RolloutState.RUNNING:
+    if 0 < proven_at <= now_unix_s and verdict.state is RolloutState.RUNNING:
         is_held |= (is_in_doubt or _awaits_proof(verdict, slots)) and not confirm(
             watched, proven_at
         )
@@ -390,17 +391,17 @@ def _advance_batches(
 
 
 def _bound_timer(
-    since_unix_s: float,
+    since_unix_s: PlannerTime,
     watched: Iterable[int],
     slots: Mapping[int, SlotRolloutStatus],
-    now_unix_s: float,
-) -> float:
+    now_unix_s: PlannerTime,
+) -> PlannerTime:
     """Return when a watch began; it begins anew if that is in the future or before all its tasks.
 
     A leader that has just started may have had to guess the time, while nodes report true ages.
     """
     views = (slots[number] for number in watched if number in slots)
-    first_s = min((view.started_unix_s for view in views if view.has_new_task), default=0.0)
+    first_s = min((view.started_unix_s for view in views if view.has_new_task), default=NO_TIME)
     is_too_early = 0 < since_unix_s < first_s - SKEW_TOLERANCE_S
     return now_unix_s if is_too_early else min(since_unix_s, now_unix_s)
 
@@ -422,13 +423,13 @@ def _compute_watch_end(
     verdict: RolloutVerdict,
     policy: UpdatePolicy,
     slots: Mapping[int, SlotRolloutStatus],
-    settled_unix_s: float,
-    proven_at_unix_s: float,
-) -> float:
+    settled_unix_s: PlannerTime,
+    proven_at_unix_s: PlannerTime,
+) -> PlannerTime:
     """Return when a rollout whose last batch has settled is complete."""
     if not _has_short_watch(policy, slots):
         return settled_unix_s + policy.monitor_s
-    return max(settled_unix_s + LAST_WATCH_S, 0.0 if verdict.is_proven else proven_at_unix_s)
+    return max(settled_unix_s + LAST_WATCH_S, NO_TIME if verdict.is_proven else proven_at_unix_s)
 
 
 def _has_short_watch(policy: UpdatePolicy, slots: Mapping[int, SlotRolloutStatus]) -> bool:
@@ -464,7 +465,7 @@ def _needs_proof(verdict: RolloutVerdict) -> bool:
 
 
 def _drop_old_batches(
-    batches: list[RolloutBatch], now_unix_s: float, monitor_s: float, *, keeps_first: bool
+    batches: list[RolloutBatch], now_unix_s: PlannerTime, monitor_s: float, *, keeps_first: bool
 ) -> tuple[RolloutBatch, ...]:
     """Return the last batch, and those that are still monitored."""
     recent = [
@@ -487,7 +488,7 @@ def _merge_oldest_batches(batches: list[RolloutBatch]) -> tuple[RolloutBatch, ..
     old, kept = batches[: 1 - STORED_BATCHES_MAX], batches[1 - STORED_BATCHES_MAX :]
     settled = [batch.settled_unix_s for batch in old]
     slots = tuple(number for batch in old for number in batch.slots)
-    return (RolloutBatch(slots, max(settled) if all(settled) else 0.0), *kept)
+    return (RolloutBatch(slots, max(settled) if all(settled) else NO_TIME), *kept)
 
 
 def _finish_rollout(verdict: RolloutVerdict) -> RolloutVerdict:
@@ -562,13 +563,13 @@ def _with_failed_slots(
     verdict: RolloutVerdict,
     policy: UpdatePolicy,
     slots: Mapping[int, SlotRolloutStatus],
-    now_unix_s: float,
+    now_unix_s: PlannerTime,
 ) -> RolloutVerdict:
     watched = {number for batch in verdict.batches for number in batch.slots}
     failed = {number for number in watched if number in slots and slots[number].has_failed}
     if verdict.is_proven and len(verdict.batches) > 1 and policy.has_default_monitor:
         first = verdict.batches[0]  # beyond `monitor_s`, it is watched only for crashes
-        if 0.0 < first.settled_unix_s <= now_unix_s - policy.monitor_s:
+        if 0 < first.settled_unix_s <= now_unix_s - policy.monitor_s:
             failed -= {n for n in failed.intersection(first.slots) if slots[n].is_routine_restart}
     failed |= slots.keys() & set(verdict.failed_slots)  # removed slots no longer count
     return replace(verdict, failed_slots=tuple(sorted(failed)))

@@ -29,6 +29,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
 from dray.model import Canary, RequestCounts, ServiceRevision
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import CanaryVerdict
 
 BLUE_GREEN_RETENTION_S: Final = (
@@ -169,7 +170,7 @@ class CanaryProgress:
     old_tasks_min: int = 0
     failed_slots: tuple[int, ...] = ()
     rollback_reason: str = ""
-    wake_at_unix_s: float | None = None
+    wake_at_unix_s: PlannerTime | None = None
     waiting_for: str = ""
 
 
@@ -198,7 +199,7 @@ def advance_canary(
     verdict: CanaryVerdict,
     slots: Mapping[int, SlotHealth],
     traffic: CanaryInputs,
-    now_unix_s: float,
+    now_unix_s: PlannerTime,
 ) -> CanaryProgress:
     """Advance a canary update as far as its steps allow.
 
@@ -214,7 +215,7 @@ def advance_canary(
         based_unix_s=min(verdict.based_unix_s, now_unix_s),
         closed_since_unix_s=min(verdict.closed_since_unix_s or now_unix_s, now_unix_s)
         if traffic.task_health.closed_port
-        else 0.0,
+        else NO_TIME,
         step_successes=min(
             verdict.step_successes, traffic.new_requests.successes
         ),  # counts may fall
@@ -242,11 +243,12 @@ def advance_canary(
         is_promoted = verdict.step == traffic.promoted_step
         if is_promoted and stage.pause_s is not None:
             break
-        due = math.inf if stage.pause_s is None else verdict.since_unix_s + stage.pause_s
+        due = verdict.since_unix_s + (math.inf if stage.pause_s is None else stage.pause_s)
         is_due = bool(verdict.since_unix_s) and now_unix_s >= due
         awaits = _describe_step_wait(canary, verdict, traffic, is_due=is_due)
         if not verdict.since_unix_s or awaits or not (is_promoted or is_due):
-            wake_times = [due] if verdict.since_unix_s and now_unix_s < due < math.inf else []
+            is_timed = verdict.since_unix_s and stage.pause_s is not None
+            wake_times = [due] if is_timed and now_unix_s < due else []
             if awaits or not is_open or (verdict.percent and traffic.has_ingress_routes):
                 wake_times.append(now_unix_s + POLL_INTERVAL_S)
             old_min, wake_at = (
@@ -256,7 +258,7 @@ def advance_canary(
             return CanaryProgress(
                 verdict, beside, old_min, wake_at_unix_s=wake_at, waiting_for=awaits
             )
-        verdict = replace(verdict, step=verdict.step + 1, since_unix_s=0.0)
+        verdict = replace(verdict, step=verdict.step + 1, since_unix_s=NO_TIME)
     return CanaryProgress(replace(verdict, step=0))
 
 
@@ -279,7 +281,7 @@ def _describe_step_wait(
 
 
 def _closed_port_error(
-    canary: Canary, verdict: CanaryVerdict, traffic: CanaryInputs, now_unix_s: float
+    canary: Canary, verdict: CanaryVerdict, traffic: CanaryInputs, now_unix_s: PlannerTime
 ) -> str:
     """Return which port has been closed for too long, in words; empty: none."""
     timeout_s, port = (
@@ -299,7 +301,7 @@ def _old_tasks_needed(canary: Canary, stage: CanaryStage, slots: int) -> int:
 
 
 def _shift_traffic(
-    verdict: CanaryVerdict, stage: CanaryStage, traffic: CanaryInputs, now_unix_s: float
+    verdict: CanaryVerdict, stage: CanaryStage, traffic: CanaryInputs, now_unix_s: PlannerTime
 ) -> CanaryVerdict:
     """Return the state of a step whose tasks all serve: the new revision gets its share."""
     if not verdict.percent:  # it had no traffic until now; the old one may get none from now on
@@ -312,7 +314,7 @@ def _shift_traffic(
 
 
 def _refresh_request_baseline(
-    verdict: CanaryVerdict, traffic: CanaryInputs, now_unix_s: float
+    verdict: CanaryVerdict, traffic: CanaryInputs, now_unix_s: PlannerTime
 ) -> CanaryVerdict:
     """Return the state with a new baseline, if the current one is old."""
     if now_unix_s < verdict.based_unix_s + BASELINE_MIN_AGE_S:

@@ -13,6 +13,7 @@ from typing import Final
 
 from dray.model import RequestCounts
 from dray.scheduler.planning.rollout.canary import format_error_rate, requests_since
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import ErrorComparison
 
 WARM_UP_S: Final = 30.0  # errors must last this long
@@ -72,7 +73,7 @@ def begin_comparison(traffic: RevisionTraffic) -> ErrorComparison:
 
 
 def advance_comparison(
-    state: ErrorComparison, traffic: RevisionTraffic, now_unix_s: float
+    state: ErrorComparison, traffic: RevisionTraffic, now_unix_s: PlannerTime
 ) -> ComparisonStep:
     """Return the state after the newest counts."""
     if state.is_cleared:
@@ -84,7 +85,7 @@ def advance_comparison(
         return _begin_sample(anew, traffic, now_unix_s)
     has_visitors = old.requests >= _STEADY_TRAFFIC_MIN
     if not (traffic.is_old_serving or has_visitors):  # nothing shows that the old one would work
-        return ComparisonStep(replace(state, suspected_unix_s=0.0))
+        return ComparisonStep(replace(state, suspected_unix_s=NO_TIME))
     if state.suspected_unix_s:
         return _judge_sample(state, traffic, old, new, now_unix_s)
     if _compute_rate(new) - _compute_rate(old) >= _EXCESS_MIN:
@@ -100,7 +101,7 @@ def advance_comparison(
 
 
 def advance_hang_check(
-    state: ErrorComparison, traffic: RevisionTraffic, now_unix_s: float
+    state: ErrorComparison, traffic: RevisionTraffic, now_unix_s: PlannerTime
 ) -> ComparisonStep:
     """Return the next state for a service without routes, of which only the sockets are known."""
     is_waiting_usual = traffic.old_unanswered > 0  # as with long polls, or a receiver of logs
@@ -124,7 +125,7 @@ def _judge_sample(
     traffic: RevisionTraffic,
     old: RequestCounts,
     new: RequestCounts,
-    now_unix_s: float,
+    now_unix_s: PlannerTime,
 ) -> ComparisonStep:
     suspected_s, sampled_s = now_unix_s - state.suspected_unix_s, now_unix_s - state.sampled_unix_s
     is_complete = sampled_s >= _SAMPLE_MIN_S and new.requests >= _SAMPLE_REQUESTS_MIN
@@ -163,7 +164,7 @@ def _does_only_new_hang(traffic: RevisionTraffic, old: RequestCounts) -> bool:
 
 
 def _begin_sample(
-    state: ErrorComparison, traffic: RevisionTraffic, now_unix_s: float
+    state: ErrorComparison, traffic: RevisionTraffic, now_unix_s: PlannerTime
 ) -> ComparisonStep:
     state = replace(state, new_requests=traffic.new.requests, new_errors=traffic.new.errors)
     if traffic.is_old_serving:

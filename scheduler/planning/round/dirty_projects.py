@@ -24,7 +24,6 @@ from typing import Final, TypeAlias
 
 from dray.model import (
     GLOBAL_KINDS,
-    AttemptReport,
     FaultKind,
     NodeCondition,
     NodeInfo,
@@ -41,7 +40,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import (
 from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
 from dray.scheduler.planning.round.reconnection import ReconnectionHold
 from dray.scheduler.planning.round.withdrawals import list_visited_nodes
-from dray.scheduler.planning.wall_clock import UNSET_CLOCK
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK, ObservedAttempt
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.sharded_map import changed_keys
 
@@ -61,7 +60,7 @@ _NodeFingerprint: TypeAlias = tuple[
     bool,
     tuple[frozenset[object], ...],
 ]
-_NO_REPORTS: Mapping[TaskId, AttemptReport] = {}
+_NO_REPORTS: Mapping[TaskId, ObservedAttempt] = {}
 
 
 class DirtyProjects:
@@ -77,7 +76,7 @@ class DirtyProjects:
         self._task_index = TaskIndex()
         self._last_snapshot: Snapshot | None = None
         self._node_fingerprints: dict[NodeId, _NodeFingerprint] = {}
-        self._last_attempts: Mapping[TaskId, AttemptReport] = _NO_REPORTS
+        self._last_attempts: Mapping[TaskId, ObservedAttempt] = _NO_REPORTS
         # Projects that have to be planned; each dictionary is a queue without repetitions.
         self._urgent_projects: dict[str, None] = {}
         self._changed_projects: dict[str, None] = {}

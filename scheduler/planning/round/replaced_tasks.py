@@ -18,6 +18,7 @@ from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import describe_reason
 from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep, RemoveTaskEdit
+from dray.scheduler.planning.wall_clock import ObservedAttempt
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SlotState, Task
 
@@ -79,8 +80,8 @@ def _find_removed_task(snapshot: Snapshot, edit: RemoveTaskEdit) -> TaskAssignme
 
 def _last_report(observed: ObservedState, task_id: TaskId, now_unix_s: float) -> AttemptReport:
     """Return how a task ended; without a report of that, only when it was given up."""
-    report = observed.attempts.get(task_id) or AttemptReport(task_id, 1, AttemptState.PENDING)
-    report = observed.wall_clock.with_dates(report)
+    last = observed.attempts.get(task_id) or ObservedAttempt(task_id, 1, AttemptState.PENDING)
+    report = observed.wall_clock.with_dates(last)
     if report.state in TERMINAL_ATTEMPT_STATES:
         return report
     return replace(report, state=AttemptState.STOPPED, since_unix_s=now_unix_s, reason="")

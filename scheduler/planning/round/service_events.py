@@ -15,7 +15,6 @@ from typing import Final
 
 from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS
 from dray.model import (
-    AttemptReport,
     AttemptState,
     EventKind,
     EventLevel,
@@ -26,7 +25,9 @@ from dray.model import (
 from dray.names import TaskId, slot_name
 from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
+from dray.scheduler.planning.wall_clock import ObservedAttempt
 from dray.scheduler.store.core.events import EventDraft
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.backoff import Backoff
@@ -37,7 +38,7 @@ NEWS_AGE_MAX_S: Final = 60.0  # an earlier leader has reported a restart that is
 # Before the same problem of a service is reported again.
 REPEAT_BACKOFF: Final = Backoff(first_s=30.0, max_s=3_600.0)
 TRACKED_FAILURES_MAX: Final = 10_000  # the oldest are dropped
-_NO_REPORTS: Mapping[TaskId, AttemptReport] = {}
+_NO_REPORTS: Mapping[TaskId, ObservedAttempt] = {}
 
 
 class _TaskProblem(enum.Enum):
@@ -76,15 +77,15 @@ class TaskFailureEvents:
 
     def __init__(self) -> None:
         """Start with no history, so that problems in nodes' first reports are reported too."""
-        self._previous_attempts: Mapping[TaskId, AttemptReport] = _NO_REPORTS
+        self._previous_attempts: Mapping[TaskId, ObservedAttempt] = _NO_REPORTS
         self._last_report_by_problem: dict[tuple[ServiceKey, _TaskProblem], _LastReport] = {}
 
     def collect_new_events(
         self,
-        attempts: Mapping[TaskId, AttemptReport],
+        attempts: Mapping[TaskId, ObservedAttempt],
         slot_of: Callable[[TaskId], SlotKey | None],
         now_s: float,
-        now_unix_s: float = 0.0,
+        now_unix_s: PlannerTime = NO_TIME,
     ) -> Iterator[EventDraft]:
         """Yield events for the problems that appeared since the last call.
 
@@ -94,7 +95,7 @@ class TaskFailureEvents:
             now_s: Monotonic clock.
         """
         before, self._previous_attempts = self._previous_attempts, attempts
-        grouped: dict[tuple[ServiceKey, _TaskProblem], list[tuple[SlotKey, AttemptReport]]] = {}
+        grouped: dict[tuple[ServiceKey, _TaskProblem], list[tuple[SlotKey, ObservedAttempt]]] = {}
         for task_id in changed_keys(before, attempts):
             report = attempts.get(task_id)
             if report is None:
@@ -128,7 +129,7 @@ class TaskFailureEvents:
         return True
 
 
-def _problems_of(report: AttemptReport) -> tuple[_TaskProblem, ...]:
+def _problems_of(report: ObservedAttempt) -> tuple[_TaskProblem, ...]:
     """Return a task's problems; a crash loop is reported when one of its containers exits."""
     kind = _problem_from_state(report)
     kinds: tuple[_TaskProblem, ...] = () if kind is None else (kind,)
@@ -138,7 +139,7 @@ def _problems_of(report: AttemptReport) -> tuple[_TaskProblem, ...]:
     return (*kinds, _TaskProblem.CRASH_LOOP) if is_loop else kinds
 
 
-def _problem_from_state(report: AttemptReport) -> _TaskProblem | None:
+def _problem_from_state(report: ObservedAttempt) -> _TaskProblem | None:
     """Return the problem that a task's state indicates, or None."""
     match report.state:
         case AttemptState.FAILED:
@@ -156,14 +157,14 @@ def _problem_from_state(report: AttemptReport) -> _TaskProblem | None:
 
 
 def _was_in_previous_report(
-    last: AttemptReport | None, now: AttemptReport, kind: _TaskProblem
+    last: ObservedAttempt | None, now: ObservedAttempt, kind: _TaskProblem
 ) -> bool:
     """Return whether the previous report had the same problem in the same attempt."""
     return last is not None and last.attempt == now.attempt and kind in _problems_of(last)
 
 
 def _task_problem_event(
-    kind: _TaskProblem, members: list[tuple[SlotKey, AttemptReport]]
+    kind: _TaskProblem, members: list[tuple[SlotKey, ObservedAttempt]]
 ) -> EventDraft:
     """Return one event for the tasks of a service that have the same problem."""
     slot, report = min(members, key=lambda member: member[0])

@@ -22,6 +22,7 @@ from dray.model import Autoscale, ServiceRecord, TaskUsage
 from dray.names import TaskId
 from dray.scheduler.planning.reconcile import AssignedTask, ObservedState
 from dray.scheduler.planning.scaling.metric_values import MetricValue
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.views import ScalingWish
 from dray.views.text import format_number
 
@@ -92,7 +93,7 @@ def recommend_replicas(
     usage: Mapping[TaskId, TaskUsage],
     metric_values: Mapping[str, MetricValue],
     requests_per_s: float | None,
-    now_unix_s: float,
+    now_unix_s: PlannerTime,
 ) -> tuple[ScalingWish, ...]:
     """Return the recommendation of each autoscaling target of a service.
 
@@ -163,7 +164,7 @@ def _warmed_up_tasks(
     held: Mapping[int, list[AssignedTask]],
     replicas: int,
     observed: ObservedState,
-    now_unix_s: float,
+    now_unix_s: PlannerTime,
 ) -> Iterator[TaskId]:
     """Yield the tasks that have served for a while, at most one of each slot."""
     for number, items in held.items():

@@ -17,7 +17,6 @@ from dray.cluster.node_messages import OpenRelay, PullProgress, TaskLayer
 from dray.cluster.replication import ReplicaCommand, ReplicaReport
 from dray.cluster.transfers import TransferReport, TransferRoute
 from dray.model import (
-    AttemptReport,
     Epoch,
     ServiceKey,
     SlotKey,
@@ -28,6 +27,7 @@ from dray.model import (
 from dray.names import NodeId, SchedulerId, TaskId
 from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import ObservedState, TaskIndex
+from dray.scheduler.planning.wall_clock import ObservedAttempt
 from dray.scheduler.state.core.traffic import TrafficRates
 from dray.views import (
     ComposeReport,
@@ -104,7 +104,7 @@ class LeaderState:
     condition_reasons: Mapping[NodeId, str] = field(default_factory=dict)
     pending_reasons: Mapping[SlotKey, Reason] = field(default_factory=dict)
     planning_notes: Mapping[str, tuple[Reason, ...]] = field(default_factory=dict)
-    earlier_attempts: Mapping[TaskId, tuple[AttemptReport, ...]] = field(default_factory=dict)
+    earlier_attempts: Mapping[TaskId, tuple[ObservedAttempt, ...]] = field(default_factory=dict)
     last_round: RoundStatus | None = None
     planned_revision: StoreRevision | None = None
     problems: tuple[str, ...] = ()

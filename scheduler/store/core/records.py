@@ -26,6 +26,7 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.views import (
     DeployKey,
@@ -436,7 +437,7 @@ class NodeVerdict:
     """
 
     node_id: NodeId
-    down_since_unix_s: float = 0.0
+    down_since_unix_s: PlannerTime = NO_TIME
     by: str = ""
 
 
@@ -450,7 +451,7 @@ class RolloutBatch:
     """
 
     slots: tuple[int, ...] = ()
-    settled_unix_s: float = 0.0
+    settled_unix_s: PlannerTime = NO_TIME
 
 
 @dataclass(frozen=True, slots=True)
@@ -473,14 +474,14 @@ class CanaryVerdict:
 
     step: int
     percent: int = 0
-    since_unix_s: float = 0.0
-    based_unix_s: float = 0.0
+    since_unix_s: PlannerTime = NO_TIME
+    based_unix_s: PlannerTime = NO_TIME
     old_requests: int = 0
     old_errors: int = 0
     new_requests: int = 0
     new_errors: int = 0
     step_successes: int = 0
-    closed_since_unix_s: float = 0.0
+    closed_since_unix_s: PlannerTime = NO_TIME
 
     @property
     def old_baseline_counts(self) -> RequestCounts:
@@ -493,7 +494,7 @@ class CanaryVerdict:
         return RequestCounts(self.new_requests, self.new_errors)
 
     def with_new_baseline(
-        self, old: RequestCounts, new: RequestCounts, now_unix_s: float
+        self, old: RequestCounts, new: RequestCounts, now_unix_s: PlannerTime
     ) -> CanaryVerdict:
         """Return a copy whose error measurement window starts now."""
         return replace(
@@ -526,8 +527,8 @@ class ErrorComparison:
     old_errors: int = 0
     new_requests: int = 0
     new_errors: int = 0
-    suspected_unix_s: float = 0.0
-    sampled_unix_s: float = 0.0
+    suspected_unix_s: PlannerTime = NO_TIME
+    sampled_unix_s: PlannerTime = NO_TIME
     is_cleared: bool = False
     percent: int = 0
 
@@ -923,7 +924,7 @@ class TaskMove:
     task_id: TaskId
     from_node: NodeId
     to_node: NodeId
-    since_unix_s: float
+    since_unix_s: PlannerTime
     is_given_up: bool = False
     is_with_data: bool = False
     has_data_arrived: bool = False

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from dray.scheduler.store.core.keys import KeyKind
+from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.records import MovesRecord, NodeVerdict, RolloutVerdict
 from dray.scheduler.store.core.tables import DecodedChange
 from dray.views import RolloutState
@@ -21,15 +22,15 @@ _SAMPLE_TTL_S: Final = 600.0  # clocks drift apart, so any newer sample then rep
 
 
 class _Sample(NamedTuple):
-    planner_unix_s: float
+    planner_unix_s: PlannerTime
     boottime_s: float
 
-    def extrapolate(self, boottime_s: float) -> float:
+    def extrapolate(self, boottime_s: float) -> PlannerTime:
         return self.planner_unix_s + (boottime_s - self.boottime_s)
 
 
-def _list_timers(record: object) -> set[float]:
-    times: list[float] = []
+def _list_timers(record: object) -> set[PlannerTime]:
+    times: list[PlannerTime] = []
     match record:
         case NodeVerdict():
             times = [record.down_since_unix_s]
@@ -46,7 +47,7 @@ class StoredTimers:
     """The running timers of the store, and what their arrival has shown of the leader's time."""
 
     def __init__(self) -> None:
-        self._timers: dict[str, tuple[int, set[float]]] = {}  # with the key's mod revision
+        self._timers: dict[str, tuple[int, set[PlannerTime]]] = {}  # with the key's mod revision
         self._sample: _Sample | None = None
         self._has_leader_changed = False
         self.listed_at_s = -math.inf  # the boot time at which it last found timers of unknown age
@@ -80,9 +81,9 @@ class StoredTimers:
             if not is_last_more_exact:
                 self._sample, self._has_leader_changed = _Sample(max(started), boottime_s), False
 
-    def _store(self, change: DecodedChange) -> set[float]:
+    def _store(self, change: DecodedChange) -> set[PlannerTime]:
         """Keep a record's timers, and return those that are new."""
-        _, before = self._timers.pop(change.raw_key, (0, set[float]()))
+        _, before = self._timers.pop(change.raw_key, (0, set[PlannerTime]()))
         timers = _list_timers(change.value)
         if timers and change.item is not None:
             self._timers[change.raw_key] = (change.item.mod_revision, timers)
@@ -98,12 +99,13 @@ class StoredTimers:
         """
         if self.is_empty:
             return 0.0
+        wall_s = PlannerTime(wall_unix_s)  # the planner time, if there were no offset
         if self._sample is not None:
             now_s = self._sample.extrapolate(boottime_s)
         else:
             # This process is younger than the timers. It takes the earliest time that fits them.
             _, newest_s = max((revision, max(times)) for revision, times in self._timers.values())
-            readings = (wall_unix_s, wall_unix_s - stored_ahead_s)
+            readings = (wall_s, wall_s - stored_ahead_s)
             now_s = min((at_s for at_s in readings if at_s >= newest_s), default=newest_s)
-        ahead_s = wall_unix_s - now_s
+        ahead_s = wall_s - now_s
         return ahead_s if abs(ahead_s) > SKEW_TOLERANCE_S else 0.0

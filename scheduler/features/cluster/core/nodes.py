@@ -130,7 +130,7 @@ def _list_sound_slots(
         is_failing = attempt is not None and (
             attempt.state in (AttemptState.FAILED, AttemptState.REJECTED)
             or attempt.health is Health.UNHEALTHY
-            or is_looping(attempt, observed.wall_clock.to_planner_time(now_unix_s))
+            or is_looping(observed.wall_clock.with_dates(attempt), now_unix_s)
         )
         if not (task.stop or is_failing):
             yield format_drained_slot(task.slot)

@@ -15,7 +15,6 @@ from dray.model import (
     GLOBAL_KINDS,
     NO_EPOCH,
     Assignment,
-    AttemptReport,
     AttemptState,
     NodeCondition,
     ServiceKey,
@@ -30,6 +29,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep
+from dray.scheduler.planning.wall_clock import ObservedAttempt
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 
@@ -171,14 +171,14 @@ class Rehearsal:
         if not steps:
             return
         assignments, cluster_id = dict(self.snapshot.assignments), self.snapshot.cluster.cluster_id
-        started: dict[TaskId, AttemptReport] = {}
+        started: dict[TaskId, ObservedAttempt] = {}
         for edit in (edit for step in steps for edit in step.edits):
             old = assignments.get(edit.node_id) or Assignment(
                 cluster_id, edit.node_id, NO_EPOCH, StoreRevision(0)
             )
             if isinstance(edit, AddTaskEdit):
                 tasks, task_id = (*old.tasks, edit.task), edit.task.task_id
-                started[task_id] = AttemptReport(task_id, 1, AttemptState.RUNNING)
+                started[task_id] = ObservedAttempt(task_id, 1, AttemptState.RUNNING)
             else:
                 tasks = tuple(task for task in old.tasks if task.task_id != edit.task_id)
             assignments[edit.node_id] = replace(old, tasks=tasks)

@@ -25,7 +25,8 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
-from dray.scheduler.planning.wall_clock import UNSET_CLOCK, WallClock
+from dray.scheduler.planning.wall_clock import UNSET_CLOCK, ObservedAttempt, WallClock
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.views import EntryReport, FloatingReport, HostPathReport, SecondServer
 
 _CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
@@ -48,12 +49,11 @@ class NodeObservation:
         unreadable_report_error: Why one of its reports cannot be read, which blocks new tasks;
             empty: all can.
         assignment_rejection: Why it refused its last assignment; empty: it accepted it.
-        singleton_lease_expiry_unix_s: When its singleton leases expire, in planner time; 0: it is
-            reachable.
+        singleton_lease_expiry_unix_s: When its singleton leases expire; 0: it is reachable.
         has_singleton_lease_expired: Its singleton leases have expired, so no singleton runs there.
         is_catching_up: It has reconnected, and has not reported its tasks again yet.
-        engine_unresponsive_since_unix_s: Since when its Docker Engine has not responded, in
-            planner time; 0: it responds.
+        engine_unresponsive_since_unix_s: Since when its Docker Engine has not responded; 0: it
+            responds.
         anonymous_volumes: The slots that have anonymous volumes on it, with the time of their last
             use in Unix seconds; 0: no container with them has started yet.
         paths: How it reaches the other nodes; None: it has no mesh address.
@@ -82,7 +82,7 @@ class NodeObservation:
     """
 
     condition: NodeCondition
-    condition_since_unix_s: float
+    condition_since_unix_s: PlannerTime
     info: NodeInfo | None = None
     usage: NodeUsage | None = None
     faults: tuple[Fault, ...] = ()
@@ -93,16 +93,16 @@ class NodeObservation:
     has_reported_all_volumes: bool = False
     unreadable_report_error: str = ""
     assignment_rejection: str = ""
-    singleton_lease_expiry_unix_s: float = 0.0
+    singleton_lease_expiry_unix_s: PlannerTime = NO_TIME
     has_singleton_lease_expired: bool = False
     is_catching_up: bool = False
-    engine_unresponsive_since_unix_s: float = 0.0
+    engine_unresponsive_since_unix_s: PlannerTime = NO_TIME
     anonymous_volumes: Mapping[SlotKey, float] = field(default_factory=dict)
     paths: NodePaths | None = None
     cut_off_zone: str = ""
     anonymous_data: frozenset[tuple[SlotKey, str]] = frozenset()
     is_host_up: bool | None = None
-    host_silent_since_unix_s: float = 0.0
+    host_silent_since_unix_s: PlannerTime = NO_TIME
     kept_volumes: KeptVolumeReport | None = None
     routes: Mapping[ServiceKey, LoadedRoutes] | None = None
     ingress_error: str = ""
@@ -146,7 +146,7 @@ class ObservedState:
     """
 
     nodes: Mapping[NodeId, NodeObservation] = field(default_factory=dict)
-    attempts: Mapping[TaskId, AttemptReport] = field(default_factory=dict)
+    attempts: Mapping[TaskId, ObservedAttempt] = field(default_factory=dict)
     request_counts: Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]] = field(
         default_factory=dict
     )

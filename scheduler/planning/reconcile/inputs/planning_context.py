@@ -40,6 +40,8 @@ from dray.scheduler.planning.reconcile.inputs.observed import (
 )
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.reconcile.node_checks import NodeNeed
+from dray.scheduler.planning.wall_clock import ObservedAttempt
+from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import JobVerdict, KeptTask, MovesRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -87,7 +89,7 @@ class PlanningContext:
         self.wall_unix_s = wall_unix_s
         self.now_unix_s = observed.wall_clock.to_planner_time(wall_unix_s)
         self.ids = ids
-        self.wake_at_unix_s: float | None = None
+        self.wake_at_unix_s: PlannerTime | None = None
         self.current_project = ""  # the one being planned; empty: none
         self.projects_with_wakeup: set[str] = set()
         self.node_needs: set[NodeNeed] = set()
@@ -103,17 +105,21 @@ class PlanningContext:
         self._keeps_tasks_by_node: dict[NodeId, bool] = {}
         self._runs_by_job: dict[ServiceKey, list[ServiceRecord]] | None = None
 
-    def locate_date(self, date_unix_s: float) -> float:
+    def locate_date(self, date_unix_s: float) -> PlannerTime:
         """Return the planner time of a record's date, so that a wait can be counted from it."""
         return self.observed.wall_clock.locate_past_date(date_unix_s, self.now_unix_s)
 
-    def request_wakeup_at(self, at_unix_s: float) -> None:
+    def with_dates(self, attempt: ObservedAttempt) -> AttemptReport:
+        """Return an attempt whose times can be compared with `wall_unix_s`."""
+        return self.observed.wall_clock.with_dates(attempt)
+
+    def request_wakeup_at(self, at_unix_s: PlannerTime) -> None:
         """Request the next plan of the project at that time at the latest."""
         self.projects_with_wakeup.add(self.current_project)
         if self.wake_at_unix_s is None or at_unix_s < self.wake_at_unix_s:
             self.wake_at_unix_s = at_unix_s
 
-    def has_passed_else_wake_at(self, at_unix_s: float) -> bool:
+    def has_passed_else_wake_at(self, at_unix_s: PlannerTime) -> bool:
         """Return whether a time has come; if not, request a plan for then."""
         if self.now_unix_s < at_unix_s:
             self.request_wakeup_at(at_unix_s)
@@ -143,7 +149,7 @@ class PlanningContext:
         node = self.node_observation(node_id)
         return node is not None and node.condition is NodeCondition.DOWN
 
-    def failover_due_unix_s(self, node_id: NodeId, service: ServiceKey) -> float | None:
+    def failover_due_unix_s(self, node_id: NodeId, service: ServiceKey) -> PlannerTime | None:
         """Return when a service stops waiting for a node; None: the node is not down."""
         node = self.node_observation(node_id)
         if node is None or node.condition is not NodeCondition.DOWN:
@@ -167,7 +173,7 @@ class PlanningContext:
     def is_engine_unavailable(self, node_id: NodeId) -> bool:
         """Return whether a node's engine has not responded for `ENGINE_UNRESPONSIVE_GRACE_S`."""
         node = self.node_observation(node_id)
-        since_unix_s = node.engine_unresponsive_since_unix_s if node is not None else 0.0
+        since_unix_s = node.engine_unresponsive_since_unix_s if node is not None else NO_TIME
         return since_unix_s > 0 and self.has_passed_else_wake_at(
             since_unix_s + ENGINE_UNRESPONSIVE_GRACE_S
         )
@@ -252,7 +258,7 @@ class PlanningContext:
             tasks.setdefault(slot.service_key, {})[slot] = task
         return tasks
 
-    def latest_attempt(self, item: AssignedTask) -> AttemptReport | None:
+    def latest_attempt(self, item: AssignedTask) -> ObservedAttempt | None:
         """Return the newest attempt of a task; None: unknown."""
         return self.observed.attempts.get(item.task.task_id)
 
