@@ -69,10 +69,8 @@ from dray.model import (
 from dray.names import check_project_name, check_service_name
 from dray.utils.polling import poll
 from dray.views import Service
+from dray.wire_versions import WireMinor
 
-_PARTIAL_APPLY_WIRE_MINOR: Final = 4  # first `wire_minor` that supports partial applies
-_ON_UNHEALTHY_WIRE_MINOR: Final = 14  # first `wire_minor` that accepts `has_swarm_defaults`
-_RELABEL_WIRE_MINOR: Final = 9  # first `wire_minor` that sets labels without the contents
 _CONFLICT_ATTEMPTS_MAX: Final = 10  # on revision conflicts
 _REMOVAL_TIMEOUT_S: Final = 30.0  # a redeployed stack waits this long for its removal to finish
 _POLL_INTERVAL_S: Final = 0.25
@@ -125,7 +123,7 @@ class WriteHandlers:
                     project_key.key, request, names, await self._fetch_resource_names(client)
                 )
                 wanted = await self._add_subnet_warnings(client, wanted, names)
-                if (await client.get_cluster_info()).wire_minor >= _ON_UNHEALTHY_WIRE_MINOR:
+                if (await client.get_cluster_info()).wire_minor >= WireMinor.ON_UNHEALTHY:
                     wanted = restart_unhealthy_at_once(wanted)
                 if await self._try_apply_service(client, stored, wanted, auth):
                     api_id = swarm_service_id(project_key.project, project_key.key)
@@ -349,7 +347,7 @@ class WriteHandlers:
             InvalidRequest: It has data that is not the stored one.
             Unimplemented: The schedulers are too old.
         """
-        await self._check_scheduler_version(client, _RELABEL_WIRE_MINOR)
+        await self._check_scheduler_version(client, WireMinor.RELABEL)
         part = _make_partial_project(stored.spec.name, entry)
         await client.apply_project(
             ProjectSpec(part.name),
@@ -447,7 +445,7 @@ class WriteHandlers:
         await client.apply_project(project, is_partial=True, removed=removed)
 
     async def _check_scheduler_version(
-        self, client: Client, wire_minor_min: int = _PARTIAL_APPLY_WIRE_MINOR
+        self, client: Client, wire_minor_min: int = WireMinor.PARTIAL_APPLY
     ) -> None:
         if (await client.get_cluster_info()).wire_minor < wire_minor_min:
             raise Unimplemented(

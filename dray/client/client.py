@@ -27,9 +27,9 @@ from dray.client.upgrades import UpgradeCalls
 from dray.client.volumes import VolumeCalls
 from dray.client.web import WebCalls
 from dray.convert import PAGE_ITEMS_MAX, to_proto
-from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR
 from dray.errors import InvalidCompose, ResourceExhausted
 from dray.names import TaskId, id_bytes
+from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.model import (
@@ -576,7 +576,7 @@ class Client(
             in_place: Stop all their containers and start them again, with their files.
         """
         if in_place:
-            await self._require_stop_options(KEPT_CONTAINERS_WIRE_MINOR)
+            await self._require_stop_options(WireMinor.KEPT_CONTAINERS)
         elif skip_dependents:
             await self._require_stop_options()
         request = cluster_pb2.RestartServicesRequest(

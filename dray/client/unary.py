@@ -16,6 +16,7 @@ from dray.client.base import ClientCore
 from dray.convert import from_proto
 from dray.errors import DrayError, ErrorCode, Unimplemented
 from dray.names import RequestId, id_bytes
+from dray.wire_versions import WireMinor
 
 LIST_ITEMS_MAX: Final = 1_000_000  # items of one list in memory; more: ask by project or node
 _LIST_ATTEMPTS_MAX: Final = 5  # attempts at a list whose revision gets compacted
@@ -48,7 +49,6 @@ class Write:
 
 
 DEFAULT_WRITE: Final[Write] = Write()
-_STOP_OPTIONS_WIRE_MINOR: Final = 15  # first with `stop_grace_s` and `skip_dependents`
 
 
 class UnaryCalls(ClientCore):
@@ -82,7 +82,7 @@ class UnaryCalls(ClientCore):
         request.write.CopyFrom(self._encode_write_options(write))
         return await self._call(request, reply_class, is_write=True, extra_s=extra_s)
 
-    async def _require_stop_options(self, wire_minor: int = _STOP_OPTIONS_WIRE_MINOR) -> None:
+    async def _require_stop_options(self, wire_minor: int = WireMinor.STOP_OPTIONS) -> None:
         """Refuse an option that an older scheduler would ignore."""
         info = await self._call(cluster_pb2.GetClusterInfoRequest(), views.GetClusterInfoResponse)
         if info.wire_minor < wire_minor:

@@ -7,7 +7,6 @@ import re
 from collections.abc import Sequence
 from typing import Final, Protocol, TypeVar
 
-UPGRADE_WIRE_MINOR: Final = 13  # first `wire_minor` of nodes that upgrade themselves
 BUNDLE_BYTES_MAX: Final = 1024**3
 # The way back must be complete before the tasks of a stalled node move, after 20 s.
 DEFAULT_READY_TIMEOUT_S: Final = 15.0

@@ -8,10 +8,9 @@ from __future__ import annotations
 from typing import Final
 
 from dray.errors import InvalidRequest
+from dray.wire_versions import WireMinor
 
-WIRE_MINOR: Final = 19  # raised with every addition that a peer must detect before using it
-ATTACH_WIRE_MINOR: Final = 15  # the first with attached runs, and with runs of a caller's spec
-KEPT_CONTAINERS_WIRE_MINOR: Final = 19  # the first that starts a container again
+WIRE_MINOR: Final = int(max(WireMinor))  # the version that this release speaks
 MESSAGE_BYTES_MAX: Final = 4_194_304  # gRPC's own default of what a receiver takes
 PAGE_ITEMS_MAX: Final = 1_000  # items of one page: about 1 MiB of tasks, well below a message
 CHUNK_BYTES_MAX: Final = 65_536  # a chunk of output, logs or an archive; small for flow control

@@ -8,7 +8,7 @@ import dataclasses
 import os.path
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from dray.access.registry_logins import read_registry_credentials
 from dray.access.secret_sources import SecretSources
@@ -69,6 +69,7 @@ from dray.images import registry_of
 from dray.model import JOB_KINDS, ProjectSource, ProjectSpec, ServiceModeKind, ServiceSpec
 from dray.names import pre_start_name
 from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange, SlotState
+from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.deploy.directories.checkout import CheckoutDirectories
@@ -76,8 +77,6 @@ if TYPE_CHECKING:
     from dray.deploy.images.docker_client import LocalImage
     from dray.deploy.options import DeployOutput
     from dray.model import ProjectSpec
-
-_STORED_KEY_WIRE_MINOR: Final = 17  # older schedulers refuse a project with `stored_key`
 
 
 class Deployment:
@@ -211,7 +210,7 @@ class Deployment:
         loaded, notes = use_stored_secrets(self.loaded, deployed, services)
         if (
             any(secret.stored_key for secret in loaded.project.secrets)
-            and (await client.get_cluster_info()).wire_minor < _STORED_KEY_WIRE_MINOR
+            and (await client.get_cluster_info()).wire_minor < WireMinor.STORED_SECRETS
         ):
             loaded, notes = use_stored_secrets(self.loaded, deployed, services, is_supported=False)
             kind = NoticeKind.EMPTIED_SECRET

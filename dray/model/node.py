@@ -15,6 +15,7 @@ from dray.model.mesh import MeshEntry
 from dray.model.resources import NodeCapacity
 from dray.model.values import StringMap
 from dray.names import ClusterId, NodeId, TaskId
+from dray.wire_versions import WireMinor
 
 __all__ = [
     "UNPUBLISHED",
@@ -193,37 +194,37 @@ class NodeInfo:
     @property
     def knows_placeholders(self) -> bool:
         """Whether it expands placeholders; older releases pass them on unchanged."""
-        return self.wire_minor >= 4
+        return self.wire_minor >= WireMinor.PLACEHOLDERS
 
     @property
     def guards_singletons(self) -> bool:
         """Whether it enforces singleton leases; older releases run singletons without one."""
-        return self.wire_minor >= 6
+        return self.wire_minor >= WireMinor.SINGLETON_LEASES
 
     @property
     def knows_shares(self) -> bool:
         """Whether it splits traffic between revisions; older releases cannot."""
-        return self.wire_minor >= 7
+        return self.wire_minor >= WireMinor.TRAFFIC_SHARES
 
     @property
     def knows_attach(self) -> bool:
         """Whether it waits for the client of a run; older releases start it without its input."""
-        return self.wire_minor >= 15
+        return self.wire_minor >= WireMinor.ATTACH
 
     @property
     def knows_port_ranges(self) -> bool:
         """Whether it publishes all ports of a range; older releases publish only the first."""
-        return self.wire_minor >= 16
+        return self.wire_minor >= WireMinor.PORT_RANGES
 
     @property
     def knows_directories(self) -> bool:
         """Whether it fills local directories; older releases would mount empty ones."""
-        return self.wire_minor >= 17
+        return self.wire_minor >= WireMinor.LOCAL_DIRECTORIES
 
     @property
     def knows_mirrors(self) -> bool:
         """Whether it mounts a server's directory; with older releases, such a task waits."""
-        return self.wire_minor >= 18
+        return self.wire_minor >= WireMinor.MIRRORS
 
 
 @dataclass(frozen=True, slots=True)

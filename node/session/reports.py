@@ -30,7 +30,7 @@ from dray.cluster.node_messages import (
     UsageReport,
     VolumeReport,
 )
-from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR, WIRE_MINOR
+from dray.convert.wire import WIRE_MINOR
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.model import (
     AttemptReport,
@@ -60,6 +60,7 @@ from dray.node.volumes.inventory.files import has_lasting_database
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.pool.runtime import list_host_paths, list_unreadable_volumes
 from dray.views import Orphan, SecondServer
+from dray.wire_versions import WireMinor
 
 # After a message; changes within this time are the next one.
 ATTEMPT_REPORT_DEBOUNCE_S: Final = 0.02
@@ -158,7 +159,7 @@ class StatusReporter:
 
         That leader ignores a lower attempt than the last one, even from a new daemon.
         """
-        if self.leader_wire_minor >= KEPT_CONTAINERS_WIRE_MINOR:
+        if self.leader_wire_minor >= WireMinor.KEPT_CONTAINERS:
             return report
         return replace(report, attempt=report.container_number or report.attempt)
 

@@ -45,12 +45,12 @@ from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.state.image_traffic import Arrival
 from dray.scheduler.state.transfers import End
 from dray.views import ImageFetch, ImageIdentity, ImageInfo, ImageLayers, ImageLookup, ImageQuery
+from dray.wire_versions import WireMinor
 
 _IMAGE_MISSING_CODES: Final = (ErrorCode.NOT_FOUND, ErrorCode.UNIMPLEMENTED)
 
 PULL_TIMEOUT_S: Final = 1_800.0
 QUERY_TIMEOUT_S: Final = 10.0
-SPARE_IMAGE_WIRE_MINOR: Final = 17  # first `wire_minor` of nodes whose tasks use a spare copy
 _T = TypeVar("_T")
 
 CredentialReader: TypeAlias = Callable[[str, str], Awaitable[bytes]]
@@ -308,7 +308,7 @@ class ImagePuller:
         state = self._environment.leadership.leader_state()
         node = state.observed.nodes.get(node_id) if state else None
         name = reference_for_copied_image(record.spec.pinned_image.reference)
-        if node and node.info and node.info.wire_minor >= SPARE_IMAGE_WIRE_MINOR:
+        if node and node.info and node.info.wire_minor >= WireMinor.SPARE_IMAGES:
             name = record.spare_image_name or name
         if not record.has_project_image:
             identity = ImageIdentity(name, image.image_id, ImageLayers(image.layers))

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 from dray.cli.base.arguments import select_files
 from dray.cli.base.context import Context
 from dray.cli.base.targets import parse_target
-from dray.convert.wire import ATTACH_WIRE_MINOR
 from dray.errors import InvalidCompose, NotFound, Unimplemented, UsageError
 from dray.model import DependencyCondition, NodeCondition, ProjectSource, ServiceSpec
 from dray.utils.concurrency import run_both
 from dray.views import ChangeKind, GetProjectResponse
+from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.cli.workflows.compose.connection import Connection
@@ -141,7 +141,7 @@ async def _can_all_attach(client: Client) -> bool:
     listed, info = await run_both(client.list_nodes(), client.get_cluster_info())
     ready = (node.info for node in listed.nodes if node.condition is NodeCondition.READY)
     minors = [info.wire_minor, *(node.wire_minor for node in ready if node)]
-    return all(minor >= ATTACH_WIRE_MINOR for minor in minors if minor)  # 0: not known
+    return all(minor >= WireMinor.ATTACH for minor in minors if minor)  # 0: not known
 
 
 async def _fetch_project(client: Client, project: str) -> GetProjectResponse | None:

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from dray.errors import NotFound, Unimplemented
+from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.client import Client, Write
-
-
-PARTIAL_APPLY_WIRE_MINOR_MIN: Final = 4  # first `wire_minor` that supports partial applies
 
 
 async def remove_services(
@@ -26,7 +24,7 @@ async def remove_services(
     from dray.model import ProjectSpec
 
     write = write or Write()
-    if (await client.get_cluster_info()).wire_minor < PARTIAL_APPLY_WIRE_MINOR_MIN:
+    if (await client.get_cluster_info()).wire_minor < WireMinor.PARTIAL_APPLY:
         raise Unimplemented(
             "the cluster's schedulers are older than this command", hint="upgrade them first"
         )

@@ -35,6 +35,7 @@ from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.names import index_resource_names
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ProjectSpec, SecretSpec
+from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -42,8 +43,6 @@ if TYPE_CHECKING:
     from dray.clock import Clock
     from dray.machine.engine_client import EngineClient
     from dray.views import Node
-
-_PORT_TAKEOVER_WIRE_MINOR: Final = 5  # first `wire_minor` that takes ports over
 
 
 SECRETS_PROJECT: Final = "swarm-secrets"
@@ -195,7 +194,7 @@ async def apply_plan(
 async def _check_nodes_support_port_takeover(client: Client) -> None:
     """Refuse nodes that would not understand how ports are taken over."""
     for node in (await client.list_nodes()).nodes:
-        if node.info is not None and node.info.wire_minor < _PORT_TAKEOVER_WIRE_MINOR:
+        if node.info is not None and node.info.wire_minor < WireMinor.PORT_TAKEOVER:
             raise FailedPrecondition(
                 f"{node.record.name} has an older release of dray", hint="upgrade it first"
             )

@@ -24,7 +24,6 @@ from dray.client import Client
 from dray.cluster.mesh import is_mesh_address
 from dray.cluster.upgrade_rules import (
     DEFAULT_READY_TIMEOUT_S,
-    UPGRADE_WIRE_MINOR,
     choose_batch,
     format_names,
 )
@@ -32,6 +31,7 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.model import NodeCondition
 from dray.utils.polling import poll
 from dray.views import NodeUpgrade, NodeUpgradeState
+from dray.wire_versions import WireMinor
 
 HEALTH_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 1.0
@@ -56,7 +56,7 @@ async def list_old_nodes(client: Client) -> list[NodeUpgrade]:
         for node in nodes
         if (info := node.info) is not None
         and node.condition in _CONNECTED
-        and info.wire_minor < UPGRADE_WIRE_MINOR
+        and info.wire_minor < WireMinor.SELF_UPGRADE
     ]
 
 

@@ -40,11 +40,11 @@ from dray.views import (
     StreamLogsResponse,
 )
 from dray.views.text import join_truncated
+from dray.wire_versions import WireMinor
 
 TAIL_LINES_MAX: Final = 100_000
 NODES_PER_QUERY_MAX: Final = 500  # nodes of one query
 RESUME_POSITIONS_MAX: Final = 65_536  # resume positions in one query, one per attempt
-ARCHIVE_WIRE_MINOR: Final = 10  # first `wire_minor` of nodes that archive and filter logs
 _ARCHIVE_LOOKUPS_MAX: Final = 64  # nodes without tasks that one query waits for at once
 _LISTED_NODES_MAX: Final = 5
 _RETRY_BACKOFF: Final = Backoff(first_s=0.25, max_s=2.0)  # before a failed node is retried
@@ -422,7 +422,7 @@ def _is_outdated(state: ClusterState, node_id: NodeId) -> bool:
     """Return whether a node's release neither archives nor filters logs."""
     observed = state.leader_state.observed.nodes.get(node_id) if state.leader_state else None
     info = observed.info if observed else None
-    return info is not None and info.wire_minor < ARCHIVE_WIRE_MINOR
+    return info is not None and info.wire_minor < WireMinor.LOG_ARCHIVE
 
 
 def _select_nodes(

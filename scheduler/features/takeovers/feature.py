@@ -50,6 +50,7 @@ from dray.views import (
     TakeoverPhase,
 )
 from dray.views.text import join_truncated
+from dray.wire_versions import WireMinor
 
 NODES_MAX: Final = 200
 LIST_TIMEOUT_S: Final = 5.0
@@ -60,7 +61,6 @@ TIMEOUT_S_MAX: Final = 86_400.0
 _CONCURRENT_NODES_MAX: Final = 32
 _LISTED_PROJECTS_MAX: Final = 1_000
 _SHOWN_MAX: Final = 10
-_INSPECTION_WIRE_MINOR: Final = 18  # the first whose nodes fill in all of `ComposeSetup`
 
 
 class TakeoverHandlers(Handlers):
@@ -206,7 +206,11 @@ class TakeoverHandlers(Handlers):
     def _check_node_release(self, node: NodeRecord) -> None:
         leader = self._states.current().leader_state
         observed = leader.observed.nodes.get(node.node_id) if leader else None
-        if observed and observed.info and 0 < observed.info.wire_minor < _INSPECTION_WIRE_MINOR:
+        if (
+            observed
+            and observed.info
+            and 0 < observed.info.wire_minor < WireMinor.COMPOSE_INSPECTION
+        ):
             raise FailedPrecondition(
                 f"{node.name} runs an earlier release of dray, which cannot check the host names "
                 "and databases of containers",

@@ -10,7 +10,6 @@ from typing import Final
 
 from dray.addresses import parse_service_url
 from dray.clock import sleep_in_step
-from dray.cluster.upgrade_rules import UPGRADE_WIRE_MINOR
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.model import EventKind, EventLevel, NodeRecord
@@ -29,6 +28,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.etcd.members import EtcdMember
 from dray.scheduler.store.interface import Compare, Put
 from dray.views import Upgrade, UpgradePhase
+from dray.wire_versions import WireMinor
 
 POLL_INTERVAL_S: Final = 0.5
 ETCD_TIMEOUT_S: Final = 10.0
@@ -140,7 +140,8 @@ class UpgradeLoop:
             version=info.version[:100],
             architecture=info.platform.architecture[:100],
             address=info.advertise_address,
-            is_too_old=observations.is_connected(node_id) and info.wire_minor < UPGRADE_WIRE_MINOR,
+            is_too_old=observations.is_connected(node_id)
+            and info.wire_minor < WireMinor.SELF_UPGRADE,
             report=self._streams.get_upgrade_report(node_id),
         )
 

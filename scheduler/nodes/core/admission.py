@@ -30,12 +30,12 @@ from dray.model import (
     string_map,
 )
 from dray.names import NodeId, check_label
-from dray.scheduler.nodes.core.encryption import ENCRYPTION_WIRE_MINOR
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.subnets import subnet_count, subnet_of
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
+from dray.wire_versions import WireMinor
 
 _RETRY_DELAY_FOR_OPERATOR_S: Final = 30.0  # retry delay of a node that waits for an operator
 _RETRY_DELAY_AFTER_JOIN_S: Final = (
@@ -94,7 +94,7 @@ def check_hello(hello: Hello, cluster: ClusterRecord, epoch: Epoch, version: str
             _RETRY_DELAY_FOR_OPERATOR_S,
         )
     is_encrypted = cluster.encryption and cluster.encryption.sending_key_number != NO_KEY
-    if is_encrypted and hello.wire_minor < ENCRYPTION_WIRE_MINOR:
+    if is_encrypted and hello.wire_minor < WireMinor.ENCRYPTION:
         return Refused(
             RefusedReason.TOO_OLD,
             f"the cluster encrypts its traffic, which the dray on {name} cannot: upgrade the node",

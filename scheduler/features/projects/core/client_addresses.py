@@ -9,8 +9,8 @@ from dray.model import ProjectSpec, PublishMode
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.views.text import join_truncated
+from dray.wire_versions import WireMinor
 
-RETURN_PATH_WIRE_MINOR: Final = 18  # the first whose nodes keep a forwarded client's address
 _NAMES_SHOWN_MAX: Final = 5
 
 
@@ -28,7 +28,7 @@ def list_client_address_warnings(
     infos = [node.info for node in nodes.values() if node.info is not None]
     effect = "so containers may see a private address instead of a client's"
     warnings = []
-    if older := [info.name for info in infos if 0 < info.wire_minor < RETURN_PATH_WIRE_MINOR]:
+    if older := [info.name for info in infos if 0 < info.wire_minor < WireMinor.RETURN_PATH]:
         warnings.append(
             f"node {min(older)} runs an older release, {effect}: run `dray cluster upgrade`"
         )

@@ -12,9 +12,9 @@ from dray.cluster.replication import REVOCATION_SILENCE_S, WriteLease
 from dray.data.replication import DEFAULT_FAILOVER_SILENCE_S, find_least_loss_s
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.wire_versions import WireMinor
 
 _CLOCK_DRIFT_FACTOR: Final = 1.125  # a witness's clock may run this much faster than the writer's
-_EXTENDED_LEASES_WIRE_MINOR: Final = 18
 
 
 def find_configured_delay_s(view: ReplicationView, group: VolumeGroup) -> float | None:
@@ -74,7 +74,7 @@ def _has_older_manager(view: ReplicationView) -> bool:
     """Return whether a manager could become a leader that cannot revoke an extended lease."""
     managers = (node_id for node_id, record in view.snapshot.nodes.items() if record.is_manager)
     return any(
-        node.info is not None and node.info.wire_minor < _EXTENDED_LEASES_WIRE_MINOR
+        node.info is not None and node.info.wire_minor < WireMinor.EXTENDED_LEASES
         for node in filter(None, map(view.observed.nodes.get, managers))
     )
 

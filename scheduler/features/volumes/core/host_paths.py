@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Final
 
 from dray.model import LocalDirectory, NodeCondition, VolumeSpec
 from dray.names import NodeId
@@ -13,8 +12,7 @@ from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import DirectoryAction, DirectoryCommand, HostPathReport, Problem
-
-HOST_PATHS_WIRE_MINOR: Final = 18  # the first with which nodes report their paths
+from dray.wire_versions import WireMinor
 
 
 def list_commands(
@@ -116,5 +114,5 @@ def _is_unknown_to_node(nodes: NodeObservations, pin: VolumePin) -> bool:
     node = nodes.get(pin.node_id)
     if node is None or node.info is None or node.condition is not NodeCondition.READY:
         return False
-    can_report = node.info.wire_minor >= HOST_PATHS_WIRE_MINOR and pin.volume in node.volumes
+    can_report = node.info.wire_minor >= WireMinor.HOST_PATHS and pin.volume in node.volumes
     return can_report and not pin.is_removed and not is_path_kept_live(nodes, pin)

@@ -7,7 +7,6 @@ waits until the project is applied, or until nothing uses the volume.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
 
 from dray.errors import FailedPrecondition, NotFound
 from dray.machine.core.capabilities import Use
@@ -22,8 +21,7 @@ from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-
-_ANONYMOUS_LEASES_WIRE_MINOR: Final = 18  # older nodes do not stop the writer of such a volume
+from dray.wire_versions import WireMinor
 
 
 def choose_destination(
@@ -168,7 +166,7 @@ def explain_premature_conversion(view: ReplicationView, group: VolumeGroup) -> s
     """Return why a conversion would stop a group's services without giving it a safe replica."""
     if any(volume.pin.anonymous_key and not volume.state.is_pooled for volume in group.volumes):
         for node_id, node in view.observed.nodes.items():
-            is_older = node.info is not None and node.info.wire_minor < _ANONYMOUS_LEASES_WIRE_MINOR
+            is_older = node.info is not None and node.info.wire_minor < WireMinor.ANONYMOUS_LEASES
             if is_older and not view.is_lost(node_id):
                 return f"it is anonymous, and waits for the upgrade of {view.name_of(node_id)}"
     if not is_conversion_by_default(group) or all(v.state.is_pooled for v in group.volumes):

@@ -35,8 +35,8 @@ from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.events import EventDraft
 from dray.views import TransferProgress
+from dray.wire_versions import WireMinor
 
-_LIVE_COPY_WIRE_MINOR: Final = 19  # older nodes copy everything while the services are stopped
 _COPY_POLL_INTERVAL_S: Final = 0.5
 _RECHECK_AFTER_S: Final = 10.0  # of copying, after which the checks before it are repeated
 _REVERT_SUFFIX: Final = "before-revert"
@@ -87,7 +87,7 @@ async def _copy_ahead(attempt: Attempt, volumes: Sequence[GroupVolume]) -> bool:
     """Wait until all copies of the project have caught up; return whether that took long."""
     term, node_id, project = attempt.term, attempt.pins[0].node_id, attempt.pins[0].project
     node, began_s = term.view().observed.nodes.get(node_id), term.clock.monotonic_s()
-    is_able = node and node.info and node.info.wire_minor >= _LIVE_COPY_WIRE_MINOR
+    is_able = node and node.info and node.info.wire_minor >= WireMinor.LIVE_COPY
     command = ReplicaCommand(ReplicaAction.COPY_INTO_POOL, tuple(v.for_node for v in volumes))
     while True:
         progress = CopyProgress(is_caught_up=True)

@@ -13,7 +13,6 @@ from typing import Final
 
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.cluster.notices import DELETED_DATABASE_WARNING, UNKNOWN_DATABASE_WARNING
-from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR
 from dray.model import (
     JOB_KINDS,
     AttemptState,
@@ -32,6 +31,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.node_checks import LayerNeed
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import DatabasePin
+from dray.wire_versions import WireMinor
 
 _VOLUNTARY_MOVES: Final = frozenset(
     {ActionReason.NODE_DRAINED, ActionReason.NODE_ISOLATED, ActionReason.REBALANCED}
@@ -82,7 +82,7 @@ def list_deletion_warnings(
             old, record = before.services[key].spec, after.services.get(key)
             is_replaced = record is None or not record.spec.keeps_tasks_of(old)
             replicas = record.spec.mode.replicas if record else 0
-            is_new_release = not node.info or node.info.wire_minor >= KEPT_CONTAINERS_WIRE_MINOR
+            is_new_release = not node.info or node.info.wire_minor >= WireMinor.KEPT_CONTAINERS
             if record and record.spec.keeps_containers and is_new_release:
                 replicas = replicas or record.stopped_replicas
             elif record and not record.spec.keeps_containers:

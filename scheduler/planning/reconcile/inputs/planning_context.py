@@ -16,7 +16,6 @@ from functools import cached_property
 from typing import Final
 
 from dray.cluster.node_messages import GRANT_S
-from dray.convert.wire import KEPT_CONTAINERS_WIRE_MINOR
 from dray.model import (
     JOB_KINDS,
     TERMINAL_ATTEMPT_STATES,
@@ -44,6 +43,7 @@ from dray.scheduler.planning.wall_clock import ObservedAttempt
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import JobVerdict, KeptTask, MovesRecord
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.wire_versions import WireMinor
 
 SINGLETON_FAILOVER_WAIT_S = (
     GRANT_S + 2.0
@@ -224,7 +224,7 @@ class PlanningContext:
         """Return whether a node keeps stopped containers; one that is unknown is taken to."""
         node = self.node_observation(node_id)
         info = node.info if node is not None else None
-        return info is None or info.wire_minor >= KEPT_CONTAINERS_WIRE_MINOR
+        return info is None or info.wire_minor >= WireMinor.KEPT_CONTAINERS
 
     def is_schedulable(self, node_id: NodeId) -> bool:
         """Return whether a node may get new tasks."""

@@ -22,7 +22,6 @@ from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.commands.core.rules.checks import check_encrypted_networks
 from dray.scheduler.features.cluster.core.cluster_settings import set_network_encryption
 from dray.scheduler.nodes.core.encryption import (
-    ENCRYPTION_WIRE_MINOR,
     KEY_LIFETIME_S,
     ROTATION_RETRY_INTERVAL_S,
     SLOW_STEP_S,
@@ -34,6 +33,7 @@ from dray.scheduler.nodes.core.encryption import (
 from dray.scheduler.store.core.keys import CLUSTER_KEY
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.wire_versions import WireMinor
 from tests.support.builders import a_node as a_record
 from tests.support.builders import a_snapshot, an_id
 
@@ -44,7 +44,7 @@ REQUIRING = NetworkSpec("back", "shop_back", driver_opts=(("encrypted", ""),))
 
 def a_node(state, **problems):
     """Return a node that has tried the step of a state."""
-    return ConnectedNode(ENCRYPTION_WIRE_MINOR, EncryptionReport(state.step, **problems))
+    return ConnectedNode(WireMinor.ENCRYPTION, EncryptionReport(state.step, **problems))
 
 
 def advance(state, other="done", waited_s=0.0, networks=()):
@@ -100,7 +100,7 @@ def test_nodes_one_step_apart_accept_each_others_packets(changes):
     ("node", "cause"),
     [
         (None, "not connected"),
-        (ConnectedNode(ENCRYPTION_WIRE_MINOR - 1), "upgrade it"),
+        (ConnectedNode(WireMinor.ENCRYPTION - 1), "upgrade it"),
         (a_node(PLAIN), "not responded"),
         (a_node(replace(PLAIN, step=1), setup_problem="no wg"), "no wg"),
         (a_node(replace(PLAIN, step=1), test_problem="blocked"), "blocked"),
