@@ -3,9 +3,10 @@
     python -m benchmarks.figures measure [--readme] [--skip-current] [--into DIRECTORY] [NAME…]
     python -m benchmarks.figures write
 
-`measure` needs root and an idle machine. It runs the benchmarks one after the other, continues
-after a failure, and then exits with 1. Their output is kept in .dev/figures. `write` generates the
-tables in README.md and benchmarks/results/README.md.
+`measure` needs root. It runs the benchmarks one after the other, continues after a failure, and
+then exits with 1. Their output is kept in .dev/figures. Before each one it waits for an idle
+machine, and refuses it if the load stays above 1. With `--into` another directory, it runs at once.
+`write` generates the tables in README.md and benchmarks/results/README.md.
 """
 
 from __future__ import annotations

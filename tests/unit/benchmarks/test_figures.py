@@ -78,3 +78,34 @@ def test_measuring_continues_after_a_failure_and_keeps_only_complete_results(
     kept = [json.loads((tmp_path / f"{name}.json").read_text())["own"] for name in scripts]
     assert kept == [5, 9, 1]
     assert capsys.readouterr().out.endswith("Failed: broken bad\n")
+
+
+@pytest.mark.parametrize(
+    ("loads", "into", "is_recorded"),
+    [
+        ([20.0, 8.0, 1.1], "results", False),
+        ([20.0, 8.0, 1.1], "results/../results", False),
+        ([20.0, 8.0, 0.9], "results", True),
+        ([20.0, 8.0, 1.1], "elsewhere", True),
+    ],
+)
+def test_a_result_is_published_only_from_an_idle_machine(
+    loads, into, is_recorded, tmp_path, monkeypatch, capsys
+):
+    """The load of the previous benchmark may decay first; a refusal keeps the earlier result."""
+    (tmp_path / "benchmarks").mkdir()
+    (tmp_path / "benchmarks" / "__init__.py").touch()
+    (tmp_path / "benchmarks" / "start.py").write_text('print(\'{"own": 1, "peer": 2}\')')
+    for name in ("results", "elsewhere"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "start.json").write_text('{"own": 5}')
+    readings = iter(loads)
+    monkeypatch.setattr(measuring, "TOP", tmp_path)
+    monkeypatch.setattr(measuring, "RESULTS", tmp_path / "results")
+    monkeypatch.setattr(measuring, "poll_blocking", lambda *_: range(len(loads)))
+    monkeypatch.setattr(measuring.os, "getloadavg", lambda: (next(readings), 0.0, 0.0))
+    assert measure([BENCHMARK], tmp_path / into, tmp_path) == (0 if is_recorded else 1)
+    assert json.loads((tmp_path / into / "start.json").read_text())["own"] == (
+        1 if is_recorded else 5
+    )
+    assert ("not run: the load is 1.1" in capsys.readouterr().out) is not is_recorded
