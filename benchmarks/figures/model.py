@@ -21,6 +21,7 @@ class Figure:
         read_baseline: Returns the value of the benchmark's baseline, if there is one.
         is_higher_better: Decides whether the baseline is marked as better.
         is_in_readme: It stands in the project's README, instead of on the page of results.
+        failure_text: If set, it stands with this text in the README's table of failures.
     """
 
     text: str
@@ -29,6 +30,7 @@ class Figure:
     read_baseline: Reader | None = None
     is_higher_better: bool = False
     is_in_readme: bool = False
+    failure_text: str = ""
 
 
 @dataclass(frozen=True, slots=True)

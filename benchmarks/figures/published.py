@@ -83,9 +83,16 @@ def describe_visits(row: str, event_text: str, *keys: str) -> list[Figure]:
         "without_upload": "rows without their upload",
         "nodes_used": "nodes that the site uses afterwards",
     }
+    failure_texts = {
+        ("power", "pause_s"): "a replicated database's node loses power, until its site is back",
+        ("power", "lost_s"): "the span of acknowledged orders that this loses",
+    }
     return [
         Figure(
-            f"{event_text}: {texts[key]}", "s" if key.endswith("_s") else "", pick_visits(row, key)
+            f"{event_text}: {texts[key]}",
+            "s" if key.endswith("_s") else "",
+            pick_visits(row, key),
+            failure_text=failure_texts.get((row, key), ""),
         )
         for key in keys
     ]
@@ -106,21 +113,16 @@ EVERYDAY: Final = Benchmark(
     "latency is higher, and varies severalfold between turns.",
     (
         *(
+            compare_with_swarm(text, "s", row, key, is_in_readme=True, failure_text=text)
+            for text, row, key in (
+                ("a worker loses power, until its replicas run elsewhere", "worker", "moved_s"),
+                ("the same for the leader's host", "leader", "moved_s"),
+                ("a container is killed, until it is reachable by name", "crash", "reachable_s"),
+            )
+        ),
+        *(
             compare_with_swarm(*row, is_in_readme=True)
             for row in (
-                (
-                    "a worker loses power, until its replicas run elsewhere",
-                    "s",
-                    "worker",
-                    "moved_s",
-                ),
-                ("the same for the leader's host", "s", "leader", "moved_s"),
-                (
-                    "a container is killed, until it is reachable by name",
-                    "s",
-                    "crash",
-                    "reachable_s",
-                ),
                 (
                     "a rolling update of 10 replicas, until it is reported done",
                     "s",

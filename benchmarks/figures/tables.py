@@ -42,14 +42,18 @@ def format_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def render_readme(benchmarks: Sequence[Benchmark], results: Mapping[str, Result]) -> str:
-    """Return the README's table, without the rows that have no result."""
-    rows = []
+    """Return the README's two tables, without the rows that have no result."""
+    ordinary, failures = [], []
     for benchmark in benchmarks:
-        for figure in benchmark.figures:
-            if figure.is_in_readme and benchmark.name in results:
-                own, other, ratio = format_cells(benchmark, figure, results[benchmark.name])
-                rows.append([figure.text, own, benchmark.baseline, other, ratio])
-    return format_table(["", "dray", "compared with", "its figure", "ratio"], rows)
+        for figure in benchmark.figures if benchmark.name in results else ():
+            if figure.is_in_readme or figure.failure_text:
+                own, *others = format_cells(benchmark, figure, results[benchmark.name])
+                cells = [own, benchmark.baseline, *(others or ("", ""))]
+                rows = failures if figure.failure_text else ordinary
+                rows.append([figure.failure_text or figure.text, *cells])
+    columns = ("dray", "compared with", "its figure", "ratio")
+    tables = {"on an ordinary day": ordinary, "on the day of a failure": failures}
+    return "\n\n".join(format_table([title, *columns], rows) for title, rows in tables.items())
 
 
 def render_sections(benchmarks: Sequence[Benchmark], results: Mapping[str, Result]) -> str:

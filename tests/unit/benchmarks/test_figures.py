@@ -46,6 +46,15 @@ def test_a_figure_stands_on_one_page_and_only_with_a_result():
     assert render_sections(benchmarks, {}).startswith("## Start\n\nThere is no current result.")
 
 
+def test_the_readme_has_failures_in_a_table_of_their_own():
+    """Such a figure needs no baseline."""
+    crash = Figure("pause", "s", pick("own"), failure_text="a crash")
+    benchmark = replace(BENCHMARK, figures=(crash, replace(FIGURE, is_in_readme=True)), baseline="")
+    ordinary, failures = render_readme([benchmark], {"start": {"own": 1, "peer": 2}}).split("\n\n")
+    assert ordinary.splitlines()[2:] == ["| a start | 1 s |  | 2 s | 0.5 × |"]
+    assert failures.splitlines()[2:] == ["| a crash | 1 s |  |  |  |"]
+
+
 def test_a_median_without_its_unfinished_turns_is_refused():
     """It would look better than the run was."""
     with pytest.raises(ValueError, match="did not finish"):
