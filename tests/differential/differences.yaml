@@ -12,7 +12,7 @@ up-does-not-attach:
 detach-returns-at-once:
   compose: "`up -d` returns when the containers have started"
   dray: returns when the cluster has accepted the project; `--wait` waits
-  reason: scripts rely on it
+  reason: a rolling update can take minutes, and continues without the command
   says: did not wait
 
 usage-errors-are-2:
@@ -42,7 +42,7 @@ job-container-is-removed:
 failed-job-is-retried:
   compose: "`up` fails when such a service fails"
   dray: 'retries it, unless it has `restart: "no"`; in the foreground, `up` fails at once'
-  reason: deployed migrations rely on it to outlast a database's start
+  reason: a migration must outlast its database's start
   says: retried until they succeed
 
 completed-job-does-not-abort:
@@ -105,7 +105,7 @@ run-path-is-on-this-host:
 run-tty-needs-no-terminal:
   compose: "`run -t` fails if the input is not a terminal"
   dray: warns, and runs without a terminal
-  reason: earlier releases accepted it
+  reason: the same command works in a shell and in CI
   says: -t has no effect
 
 run-keeps-replicas:
@@ -156,12 +156,12 @@ failed-hook-stops-the-container:
 pre-stop-always-runs:
   compose: skips `pre_stop` when it recreates a container or scales down
   dray: runs it before every planned stop
-  reason: rolling updates rely on it to hand over work
+  reason: a rolling update must hand over the work
   says: pre_stop also runs
 whole-project-is-affected:
   compose: "`down`, `stop`, `start` and `restart` skip orphans and inactive profiles"
   dray: includes and names them; `down -v` keeps their volumes
-  reason: these commands act on the deployed project, and scripts rely on that
+  reason: these commands act on the deployed project, also without its file
   says: includes orphans and services of inactive
 volumes-of-one-service-stay:
   compose: "`down -v SERVICE` removes the service's volumes"
@@ -176,12 +176,12 @@ anonymous-volumes-survive-down:
 deploy-implies-restart:
   compose: never restarts a service without `restart`
   dray: "[always restarts it](#defaults) if the file has a `deploy:` section"
-  reason: Swarm stacks rely on it
+  reason: such a file is a Swarm stack, and Swarm restarts by default
   says: always restart, as in Swarm
 timeout-limits-the-wait:
   compose: "`--timeout` is the long form of `-t`"
   dray: "`--timeout` limits how long the command waits; `-t` works as in Compose"
-  reason: scripts rely on that meaning
+  reason: it means the same in every command that waits
   says: --timeout only limits
 
 
@@ -190,13 +190,13 @@ timeout-limits-the-wait:
 listings-describe-the-cluster:
   compose: "`ps`, `images` and `top` list one project's containers, images and processes"
   dray: lists the cluster's tasks, images and resource usage, with its own columns and JSON keys (also in `ls`); replicas are named `web.1`
-  reason: they show nodes, and existing scripts read this JSON
+  reason: they describe several nodes
   says: unlike `docker compose`
 
 events-end:
   compose: "`events` streams the engine's events"
   dray: lists the cluster's past events, and streams with `--follow`
-  reason: existing scripts expect it to end
+  reason: the cluster stores its events, which explain a past failure
   says: --follow waits
 
 logs-outlive-containers:
@@ -208,13 +208,13 @@ logs-outlive-containers:
 logs-outlast-a-stop:
   compose: "`logs -f` ends when the services are stopped"
   dray: goes on if `-p`, `$COMPOSE_PROJECT_NAME` or `PROJECT/SERVICE` names the project
-  reason: log shippers rely on it
+  reason: a log shipper must outlast a stop
   says: following until they start again
 
 cp-archive-keeps-owners:
   compose: "`cp -a` gives files to the container's `user`, or to the local user"
   dray: keeps the owners of the source
-  reason: existing scripts rely on it
+  reason: a copy out and back in keeps its owners
   says: -a keeps the owners
 
 config-orders-keys-differently:
@@ -232,13 +232,13 @@ faults-are-not-copied:
 some-variables-have-no-effect:
   compose: reads `COMPOSE_DISABLE_ENV_FILE`, `COMPOSE_COMPATIBILITY`, `COMPOSE_PARALLEL_LIMIT` and others
   dray: "[warns about them](#compose-variables)"
-  reason: they would change deployed projects, or mean nothing on a cluster
+  reason: a project must not depend on who deploys it, and some mean nothing on a cluster
   says: "COMPOSE_\\w+: has no effect"
 
 ambiguous-files:
   compose: prefers `compose.override.yml` to `.yaml`; with `-f - -f DIR/FILE`, DIR is the project directory; names a project after a symbolic link to its directory
   dray: prefers `.yaml`, the working directory and the link's target, with a warning
-  reason: another choice would change deployed projects
+  reason: the choice is part of a deployed project's identity
   says: is used, and not|the project directory is|after the link
 
 
@@ -253,13 +253,13 @@ service-name-is-a-vip:
 names-are-in-a-cluster-zone:
   compose: reverse lookups give `shop-web-1.shop_default`; only the host's domains are searched
   dray: gives `1.web.shop.dray.internal`, and searches `dray.internal` first, without a message
-  reason: these names are unique in the cluster, and deployed services may have stored them
+  reason: these names are unique in the cluster
   says: ""
 
 hostname-is-the-replica:
   compose: "without `hostname`, a container's host name is its short id"
   dray: it is `web-1`, which peers resolve too, without a message
-  reason: it outlasts a replacement, and deployed services may have stored it
+  reason: it outlasts a replacement
   says: ""
 
 containers-have-dray-variables:
@@ -295,7 +295,7 @@ client-proxies-are-not-passed:
 empty-command-is-empty:
   compose: "runs the image's command for `command: []`"
   dray: runs only the image's entrypoint, and warns
-  reason: the Compose Specification says so, and deployed services may rely on it
+  reason: the Compose Specification says so
   says: empty command of
 
 file-mode-is-not-copied:
@@ -315,6 +315,6 @@ local-images-are-not-followed:
 
 local-files-are-copied:
   compose: mounts a local file, so containers see an edit at once
-  dray: "[sends it](#bind-mounts-of-local-paths) with each `up`. A read-only mount becomes a copy, and an edit replaces the containers. A writable one usually becomes a volume, so what containers write stays in the cluster"
+  dray: "[sends it](#bind-mounts-of-local-paths) with each `up`, unless it is a node's own directory. A read-only mount becomes a copy, and an edit replaces the containers. A writable one usually becomes a volume, so what containers write stays in the cluster"
   reason: other nodes do not have the file
   says: an edit needs another

@@ -22,6 +22,7 @@ from tests.tools.manual import (
     metrics,
     roles,
     settings,
+    thresholds,
     tui_keys,
     xdray,
 )
@@ -51,6 +52,10 @@ TABLES: Final[Mapping[str, Callable[[], str]]] = {
     "settings.command": settings.of_command,
     "settings.node": settings.of_node,
     "settings.scheduler": settings.of_scheduler,
+    "thresholds.failover": thresholds.render_failover,
+    "thresholds.nodes": thresholds.render_nodes,
+    "thresholds.placement": thresholds.render_placement,
+    "thresholds.replication": thresholds.render_replication,
     "x-dray.backup": xdray.of_backup,
     "x-dray.replication": xdray.of_replication,
     "x-dray.project": xdray.of_project,
