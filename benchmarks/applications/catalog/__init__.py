@@ -8,6 +8,7 @@ from benchmarks.applications.catalog import (
     keycloak,
     mosquitto,
     nodered,
+    postfix,
     rabbitmq,
     radicale,
     wordpress,
@@ -15,5 +16,15 @@ from benchmarks.applications.catalog import (
 
 APPLICATIONS: Final = {
     module.APPLICATION.name: module.APPLICATION
-    for module in (celery, gitea, keycloak, mosquitto, nodered, rabbitmq, radicale, wordpress)
+    for module in (
+        celery,
+        gitea,
+        keycloak,
+        mosquitto,
+        nodered,
+        postfix,
+        rabbitmq,
+        radicale,
+        wordpress,
+    )
 }
