@@ -109,9 +109,11 @@ def _list_service_settings(service: ServiceSpec) -> Iterator[tuple[str, str]]:
         value = variable.value or ""
         yield variable.name, _IMPLIED_RANGES.get((variable.name, value), value)
     yield from ((f"label {key}", value) for key, value in container.labels)
+    words: dict[str, list[str]] = {}  # an option may be repeated for each range
     for word in (*(container.entrypoint or ()), *(container.command or ())):
         option = re.match(r"--[\w.-]+(?==)", word)
-        yield option[0] if option else "the command", word
+        words.setdefault(option[0] if option else "the command", []).append(word)
+    yield from ((subject, "\n".join(values)) for subject, values in words.items())
 
 
 def _parse_ranges(content: bytes) -> Iterator[IPv4Network]:

@@ -312,7 +312,8 @@ def _prepare_beside_orphans(
     except AlreadyExists as error:
         with contextlib.suppress(DrayError):  # then their removal would not help
             _prepare_services(snapshot, spec, before, removed | orphans)
-            error.hint = f"after a rename, deploy with --remove-orphans; otherwise {error.hint}"
+            other = f"; otherwise {error.hint}" if error.hint else ""
+            error.hint = f"after a rename, deploy with --remove-orphans{other}"
         raise
 
 

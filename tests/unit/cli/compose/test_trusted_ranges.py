@@ -66,6 +66,12 @@ def test_a_setting_of_a_service_is_named_without_its_value(tmp_path, more, subje
     assert check(tmp_path, "/a", more=more, cidr="172.16.0.0/16") == ([], 1)
 
 
+@pytest.mark.parametrize("command", ["--a, 172.16/12, --a, 10.0/8", "--a=172.16/12, --a=10.0/8"])
+def test_a_range_that_is_added_as_another_argument_ends_the_warning(tmp_path, command):
+    """Otherwise its advice could not be followed."""
+    assert check(tmp_path, "/a", more=f"command: [{command}]") == ([], 1)
+
+
 def test_a_project_without_such_a_range_costs_no_request(tmp_path):
     """Round trips are most of a deployment's time."""
     assert check(tmp_path, "./missing:/m", more="environment: {A: 10.0.0.0/8}") == ([], 0)
