@@ -605,7 +605,8 @@ class Client(
         `resolves_directories` is that of `apply_project`, for `options.spec`.
         """
         if options is not None and options.spec is not None:  # older schedulers accept only that
-            options = dataclasses.replace(options, spec=options.spec.with_explicit_updates())
+            spec = dataclasses.replace(options.spec.with_explicit_updates(), local_paths=())
+            options = dataclasses.replace(options, spec=spec)
         request = cluster_pb2.RunServiceRequest(
             project=project,
             service=service,

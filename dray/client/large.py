@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dray import views
 from dray.api.v1 import cluster_pb2, spec_pb2
@@ -26,6 +26,7 @@ _ASSUMED_THROUGHPUT_BYTES_PER_S: Final = (
     500_000  # assumed minimum throughput, which extends the timeout
 )
 _PROJECT_LIST_FIELDS: Final = ("services", "networks", "volumes", "configs", "secrets")
+_T = TypeVar("_T")
 
 
 def split_into_apply_requests(
@@ -92,6 +93,7 @@ def _clear_refused_marks(parts: Sequence[Any], refusal: str) -> bool:
     marks = (
         *((policy, "has_default_order") for policy in policies),
         *((policy, "has_default_monitor") for policy in policies),
+        *((spec, "local_paths") for spec in services),
         *((spec.dray, "has_explicit_wait") for spec in services),
         *((volume, "has_explicit_single_copy") for part in parts for volume in part.volumes),
         *((volume, "has_explicit_interval") for part in parts for volume in part.volumes),
@@ -106,18 +108,23 @@ def _clear_refused_marks(parts: Sequence[Any], refusal: str) -> bool:
     return bool(refused)
 
 
+async def retry_without_marks(parts: Sequence[Any], send: Callable[[], Awaitable[_T]]) -> _T:
+    """Send the messages of a project. An older scheduler gets them without the marks it refuses."""
+    try:
+        return await send()
+    except InvalidRequest as error:
+        # Only the message tells: during an upgrade, the next call may reach a newer scheduler.
+        if not _clear_refused_marks(parts, str(error)):
+            raise
+    return await retry_without_marks(parts, send)
+
+
 class ChunkedProjectCalls(UnaryCalls):
     """The client calls that transfer a project in chunks."""
 
     async def _apply_project(self, requests: list[Any], write: Write) -> views.ApplyProjectResponse:
-        """Apply a project. Older schedulers get it without the marks of explicit values."""
-        try:
-            return await self._send_project(requests, write)
-        except InvalidRequest as error:
-            # Only the message tells: during an upgrade, the next call may reach a newer scheduler.
-            if not _clear_refused_marks((requests[0].project, *requests[1:]), str(error)):
-                raise
-        return await self._apply_project(requests, write)
+        parts = (requests[0].project, *requests[1:])
+        return await retry_without_marks(parts, lambda: self._send_project(requests, write))
 
     async def _send_project(self, requests: list[Any], write: Write) -> views.ApplyProjectResponse:
         if len(requests) == 1:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
-from dray.cluster.directories import PLACEHOLDER_FILE_NAMES
+from dray.cluster.directories import PLACEHOLDER_FILE_NAMES, make_directory_key
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.mounts.directory_plan import (
     list_server_directories,
@@ -29,7 +29,7 @@ from dray.compose.mounts.local_mounts import (
     replace_mounts_with_copies,
 )
 from dray.compose.mounts.mount_plan import ClusterFacts, iter_bind_mounts, plan_mounts
-from dray.compose.mounts.places import LocalPlace, read_place
+from dray.compose.mounts.places import PLACE_NAMES, record_places
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.deploy.directories.owners import settle_copy_owners
 from dray.deploy.mount_notes import list_mount_notes
@@ -37,6 +37,7 @@ from dray.deploy.trusted_ranges import check_trusted_ranges
 from dray.errors import DrayError, ErrorCode, Unimplemented, UsageError
 from dray.files import DiskFiles
 from dray.machine.local_addresses import parse_local_addresses
+from dray.model import LocalPlace
 from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
@@ -200,7 +201,7 @@ async def resolve_local_mounts(
     notices.add(await check_trusted_ranges(client, written, files))
     mounts = (mount for service in project.services for mount in service.task.container.mounts)
     if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
-        _check_requested_places(written, written, files, options)
+        _check_requested_places(written, files, options)
         if options.all_notices:
             notices.add(list_mount_notes(written, written, files, {}, services))
         return loaded, None
@@ -239,12 +240,13 @@ async def resolve_local_mounts(
         notices.add(await asyncio.to_thread(lambda: list(places)))
     if loaded.refusals:
         return loaded, None
+    project = loaded.project
     if plan.paths:
-        project = await directories.prepare(client, loaded.project, services)
-        loaded = dataclasses.replace(loaded, project=project)
+        project = await directories.prepare(client, project, services)
         notices.add(directories.notices)
-    _check_requested_places(written, loaded.project, files, options)
-    return loaded, directories if plan.paths else None
+    project = await asyncio.to_thread(record_places, written, project, files)
+    _check_requested_places(project, files, options)
+    return dataclasses.replace(loaded, project=project), directories if plan.paths else None
 
 
 def _keep_imported_mounts(
@@ -268,24 +270,24 @@ def _add_requested_places(
     """Add the read-only paths that a user turns into copies, or into this server's own."""
     read_only = {bind.path for bind in iter_bind_mounts(project) if bind.mount.read_only}
     # `--overwrite` was the earlier way to ask for a copy.
-    requested = dict.fromkeys(options.overwrite, LocalPlace.COPY.value) | dict(options.places)
+    requested = dict.fromkeys(options.overwrite, PLACE_NAMES[LocalPlace.COPY]) | {**options.places}
     places = {_resolve(files, path): place for path, place in requested.items()}
 
     def select(place: LocalPlace) -> frozenset[str]:
-        return frozenset(path for path in read_only if places.get(path) == place)
+        return frozenset(path for path in read_only if places.get(path) == PLACE_NAMES[place])
 
     copied, moved = select(LocalPlace.COPY), select(LocalPlace.SERVER)
     return dataclasses.replace(cluster, copied_paths=copied, moved_paths=moved)
 
 
 def _check_requested_places(
-    written: ProjectSpec, planned: ProjectSpec, files: LocalMountSources, options: DeployOptions
+    planned: ProjectSpec, files: LocalMountSources, options: DeployOptions
 ) -> None:
     """Refuse a `--place` that has had no effect."""
-    services = {service.name: service for service in planned.services}
+    stored = [path for service in planned.services for path in service.local_paths]
     for path, place in options.places.items():
-        binds = (b for b in iter_bind_mounts(written) if b.path == _resolve(files, path))
-        if {read_place(services[b.service.name], b.mount.target) for b in binds} != {place}:
+        key = make_directory_key(_resolve(files, path), files.project_directory)
+        if {PLACE_NAMES[entry.place] for entry in stored if entry.key == key} != {place}:
             raise UsageError(
                 f"--place: {path} cannot be switched to `{place}`",
                 hint="it must be mounted only with `:ro`, and be no volume or bind mount; `server` "
@@ -309,8 +311,9 @@ async def _add_directory_facts(
     is_needed = is_takeover or any(volume.local for volume in deployed)
     is_needed |= bool(list_server_directories(cluster.deployed_project))
     addresses = cluster.local_node_identifiers[2:]
-    if cluster.is_only_this_host and all(map(is_loopback, addresses)) and not is_needed:
-        return cluster  # `dray dev`, which no node can join
+    is_dev = cluster.is_only_this_host and all(map(is_loopback, addresses))  # no node can join it
+    if is_dev and not is_needed:
+        return cluster
     try:
         response = await client.locate_directories(project)
     except DrayError as error:
@@ -327,7 +330,7 @@ async def _add_directory_facts(
         cluster,
         server_node=(existing.node if existing else node) if response.has_mirrors else "",
         server_path=existing.path if existing else "",
-        is_only_this_host=cluster.is_only_this_host and not is_takeover,
+        is_only_this_host=is_dev and not is_takeover,
         has_directories=True,
         stored_volumes=frozenset(response.volumes),
         is_tenant=response.is_tenant,

@@ -125,6 +125,8 @@ from .service import DependencyCondition as DependencyCondition
 from .service import EndpointMode as EndpointMode
 from .service import FailureAction as FailureAction
 from .service import Link as Link
+from .service import LocalPath as LocalPath
+from .service import LocalPlace as LocalPlace
 from .service import NetworkAttachment as NetworkAttachment
 from .service import NetworkMode as NetworkMode
 from .service import Placement as Placement

@@ -27,6 +27,8 @@ __all__ = [
     "EndpointMode",
     "FailureAction",
     "Link",
+    "LocalPath",
+    "LocalPlace",
     "NetworkAttachment",
     "NetworkMode",
     "Placement",
@@ -325,6 +327,36 @@ class TaskTemplate:
         return tuple(dict.fromkeys(names))
 
 
+class LocalPlace(enum.Enum):
+    """Where the files of a path beside the Compose file are."""
+
+    VOLUME = 1
+    """In a volume on one node, which may have it at the path itself."""
+    SERVER = 2
+    """In a read-only directory of one node, with mirrors on others."""
+    COPY = 3
+    """In a read-only copy, on any node."""
+    EMPTY = 4
+    """Nowhere: it is read-only, and had no files."""
+    NODE_PATH = 5
+    """At that path on the node of its service."""
+
+
+@dataclass(frozen=True, slots=True)
+class LocalPath:
+    """The place that a deployment has chosen for a path beside the Compose file.
+
+    Attributes:
+        target: Where the service mounts it.
+        place: Where its files are.
+        key: The path relative to the project's directory: "./certs".
+    """
+
+    target: str
+    place: LocalPlace
+    key: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class ServiceSpec:
     """One entry of `services:` as the cluster stores it.
@@ -344,6 +376,7 @@ class ServiceSpec:
         labels: Labels of the service itself (`deploy.labels`).
         dray: What `x-dray` says.
         image_pin: What the tag of its image was resolved to; None: every node resolves it.
+        local_paths: Sorted by target; earlier releases stored none. They alone make no revision.
     """
 
     name: str
@@ -358,6 +391,7 @@ class ServiceSpec:
     labels: StringMap = ()
     dray: ServiceExtensions = ServiceExtensions()
     image_pin: ImagePin | None = None
+    local_paths: tuple[LocalPath, ...] = field(default=(), compare=False)
 
     @property
     def takes_pin(self) -> bool:

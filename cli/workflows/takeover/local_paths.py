@@ -15,7 +15,6 @@ from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from dray.cluster.directories import make_directory_key
 from dray.cluster.notices import NoticeKind, format_notices
 from dray.compose.mounts.directory_plan import DirectoryPlan, plan_directories
 from dray.compose.mounts.imported_files import mark_as_imported, replace_bind_mounts
@@ -32,7 +31,7 @@ from dray.compose.mounts.mount_plan import (
     list_parent_directories,
     plan_mounts,
 )
-from dray.compose.mounts.places import read_place
+from dray.compose.mounts.places import PLACE_NAMES, record_places
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.deploy.directories.checkout import CheckoutDirectories
 from dray.deploy.directories.scan import Status
@@ -100,7 +99,12 @@ async def resolve_local_paths(
         for path in plan.paths
         if not path.services.keys().isdisjoint(running.services)
     )
-    mounts = await asyncio.to_thread(mapping.list_places, project)
+    project = await asyncio.to_thread(record_places, loaded.project, project, mapping.files)
+    mounts = {
+        service.name: {path.key: PLACE_NAMES[path.place] for path in service.local_paths}
+        for service in project.services
+        if service.local_paths
+    }
     return LocalPaths(project, await asyncio.to_thread(lambda: tuple(claims)), directories, mounts)
 
 
@@ -118,17 +122,6 @@ class _NodePaths:
     def locate(self, path: str) -> str:
         """Return the path on the node that a local one stands for."""
         return posixpath.normpath(posixpath.join(self.there, posixpath.relpath(path, self._here)))
-
-    def list_places(self, planned: ProjectSpec) -> dict[str, dict[str, str]]:
-        """Return each service's local paths, with what they have become."""
-        services = {service.name: service for service in planned.services}
-        places: dict[str, dict[str, str]] = {}
-        for service, mount in iter_bind_mounts(self._loaded.project):
-            place = read_place(services.get(service.name), mount.target)
-            if place is not None and self.files.is_local_bind_mount(mount):
-                key = make_directory_key(mount.source, self._here)
-                places.setdefault(service.name, {})[key] = place.value
-        return places
 
     def read_files(self, path: str) -> Iterator[tuple[str, bytes]]:
         """Yield the node's files at a path if they are few; otherwise some that this host has."""

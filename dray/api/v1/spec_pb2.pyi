@@ -706,6 +706,42 @@ DEPENDENCY_CONDITION_COMPLETED: DependencyCondition.ValueType  # 3
 """It ended with exit code 0."""
 Global___DependencyCondition: _TypeAlias = DependencyCondition  # noqa: Y015
 
+class _LocalPlace:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _LocalPlaceEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_LocalPlace.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    LOCAL_PLACE_UNSPECIFIED: _LocalPlace.ValueType  # 0
+    """Absent: refused."""
+    LOCAL_PLACE_VOLUME: _LocalPlace.ValueType  # 1
+    """In a volume on one node, which may have it at the path itself."""
+    LOCAL_PLACE_SERVER: _LocalPlace.ValueType  # 2
+    """In a read-only directory of one node, with mirrors on others."""
+    LOCAL_PLACE_COPY: _LocalPlace.ValueType  # 3
+    """In a read-only copy, on any node."""
+    LOCAL_PLACE_EMPTY: _LocalPlace.ValueType  # 4
+    """Nowhere: it is read-only, and had no files."""
+    LOCAL_PLACE_NODE_PATH: _LocalPlace.ValueType  # 5
+    """At that path on the node of its service."""
+
+class LocalPlace(_LocalPlace, metaclass=_LocalPlaceEnumTypeWrapper):
+    """Where the files of a path beside the Compose file are."""
+
+LOCAL_PLACE_UNSPECIFIED: LocalPlace.ValueType  # 0
+"""Absent: refused."""
+LOCAL_PLACE_VOLUME: LocalPlace.ValueType  # 1
+"""In a volume on one node, which may have it at the path itself."""
+LOCAL_PLACE_SERVER: LocalPlace.ValueType  # 2
+"""In a read-only directory of one node, with mirrors on others."""
+LOCAL_PLACE_COPY: LocalPlace.ValueType  # 3
+"""In a read-only copy, on any node."""
+LOCAL_PLACE_EMPTY: LocalPlace.ValueType  # 4
+"""Nowhere: it is read-only, and had no files."""
+LOCAL_PLACE_NODE_PATH: LocalPlace.ValueType  # 5
+"""At that path on the node of its service."""
+Global___LocalPlace: _TypeAlias = LocalPlace  # noqa: Y015
+
 @_typing.final
 class GenericResource(_message.Message):
     """A countable resource of a node that people named: Compose's `generic_resources`."""
@@ -3148,6 +3184,7 @@ class ServiceSpec(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     DRAY_FIELD_NUMBER: _builtins.int
     IMAGE_PIN_FIELD_NUMBER: _builtins.int
+    LOCAL_PATHS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name within the project."""
     endpoint_mode: Global___EndpointMode.ValueType
@@ -3194,6 +3231,12 @@ class ServiceSpec(_message.Message):
         apply that keeps the image, the stored pin stays.
         """
 
+    @_builtins.property
+    def local_paths(self) -> _containers.RepeatedCompositeFieldContainer[Global___LocalPath]:
+        """The places of its local paths, sorted by target. Earlier releases stored none. They alone make
+        no new revision.
+        """
+
     def __init__(
         self,
         *,
@@ -3209,14 +3252,45 @@ class ServiceSpec(_message.Message):
         labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         dray: Global___ServiceExtensions | None = ...,
         image_pin: Global___ImagePin | None = ...,
+        local_paths: _abc.Iterable[Global___LocalPath] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["dray", b"dray", "image_pin", b"image_pin", "mode", b"mode", "placement", b"placement", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["depends_on", b"depends_on", "dray", b"dray", "endpoint_mode", b"endpoint_mode", "image_pin", b"image_pin", "labels", b"labels", "mode", b"mode", "name", b"name", "placement", b"placement", "ports", b"ports", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["depends_on", b"depends_on", "dray", b"dray", "endpoint_mode", b"endpoint_mode", "image_pin", b"image_pin", "labels", b"labels", "local_paths", b"local_paths", "mode", b"mode", "name", b"name", "placement", b"placement", "ports", b"ports", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ServiceSpec: _TypeAlias = ServiceSpec  # noqa: Y015
+
+@_typing.final
+class LocalPath(_message.Message):
+    """The place that a deployment has chosen for a path beside the Compose file."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TARGET_FIELD_NUMBER: _builtins.int
+    PLACE_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    target: _builtins.str
+    """Where the service mounts it."""
+    place: Global___LocalPlace.ValueType
+    """Where its files are. Refused when absent."""
+    key: _builtins.str
+    """The path relative to the project's directory: "./certs"."""
+    def __init__(
+        self,
+        *,
+        target: _builtins.str = ...,
+        place: Global___LocalPlace.ValueType = ...,
+        key: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "place", b"place", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LocalPath: _TypeAlias = LocalPath  # noqa: Y015
 
 @_typing.final
 class IpamPool(_message.Message):

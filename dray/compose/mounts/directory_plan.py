@@ -23,14 +23,12 @@ from dray.compose.mounts.mount_plan import (
     ClusterFacts,
     ServiceBindMount,
     find_deployed_source_path,
-    get_config_and_secret_targets,
     has_config_file_name,
     iter_bind_mounts,
     list_parent_directories,
     looks_like_config_file,
-    runs_on_this_host,
 )
-from dray.compose.mounts.places import LocalPlace, read_place
+from dray.compose.mounts.places import DeployedPlaces
 from dray.compose.project.rewrites.placeholders import (
     flag_templated_services,
     with_per_replica_volumes,
@@ -40,6 +38,7 @@ from dray.model import (
     BackupPolicy,
     BindOptions,
     LocalDirectory,
+    LocalPlace,
     Mount,
     MountKind,
     ProjectSpec,
@@ -114,8 +113,7 @@ class _DirectoryPlanner:
             for service in deployed.services
             for mount in service.task.container.mounts
         }
-        self._deployed_services = {service.name: service for service in deployed.services}
-        self._deployed_copies = get_config_and_secret_targets(deployed)
+        self._places = DeployedPlaces(deployed, project, files)
         self._known_names = {*cluster.stored_volumes}
         self._known_names |= {volume.name.partition("{{")[0] for volume in deployed.volumes}
         self._is_replicated = any(volume.copies > 1 for volume in project.volumes)
@@ -202,8 +200,7 @@ class _DirectoryPlanner:
             return False
         is_mobile = service.replicas_most > 1 or service.mode.kind in GLOBAL_KINDS
         is_mobile |= self._is_replicated or service.dray.volume_loss is VolumeLoss.ACCEPT
-        is_copy = (service.name, bind.mount.target) in self._deployed_copies
-        return is_mobile or is_copy or self._cluster.is_tenant
+        return is_mobile or self._was_copied(bind) or self._cluster.is_tenant
 
     def _is_written(self, bind: ServiceBindMount) -> bool:
         is_special = self._files.read_source(bind.path).kind is MountSourceKind.OTHER
@@ -219,8 +216,7 @@ class _DirectoryPlanner:
         if bind.path in cluster.copied_paths or kind in _UNLISTED_KINDS:
             return False
         if kind is MountSourceKind.MISSING:  # the node creates it, for others to fill
-            is_here = cluster.is_takeover or runs_on_this_host(cluster, bind.service)
-            return is_here and not self._is_missing_file(bind)
+            return not (self._stays_empty(bind) or self._is_missing_file(bind))
         inner = (path for path in written if bind.path in list_parent_directories(path))
         return self._is_backed_up(bind) or any(self._contains(bind.path, path) for path in inner)
 
@@ -233,7 +229,7 @@ class _DirectoryPlanner:
         if self._files.read_source(bind.path).kind is not MountSourceKind.MISSING:
             return False
         if not bind.mount.read_only:
-            return (bind.service.name, bind.mount.target) in self._deployed_copies
+            return self._was_copied(bind)
         return self._was_shipped(bind) or has_config_file_name(bind.mount)
 
     def _find_deployed_directory(self, bind: ServiceBindMount) -> ServerDirectory | None:
@@ -250,8 +246,7 @@ class _DirectoryPlanner:
         if bind.path in cluster.copied_paths or source.kind is MountSourceKind.FILE:
             return None
         if bind.path not in cluster.moved_paths:
-            place = self._read_deployed_place(bind)
-            if place is LocalPlace.COPY or (place is LocalPlace.EMPTY and not source.has_content):
+            if self._was_copied(bind) or self._stays_empty(bind):
                 return None  # its containers stay
             if deployed := self._find_deployed_directory(bind):
                 return deployed
@@ -271,12 +266,17 @@ class _DirectoryPlanner:
         points = (posixpath.join(bind.path, name) for name, _ in self._list_mount_points(bind))
         return all(read(path).kind is not MountSourceKind.MISSING for path in points)
 
-    def _read_deployed_place(self, bind: ServiceBindMount) -> LocalPlace | None:
-        return read_place(self._deployed_services.get(bind.service.name), bind.mount.target)
+    def _was_copied(self, bind: ServiceBindMount) -> bool:
+        return self._places.find(*bind) is LocalPlace.COPY
+
+    def _stays_empty(self, bind: ServiceBindMount) -> bool:
+        """Return whether a directory was deployed without files, and still has none."""
+        was_empty = self._places.find(*bind) is LocalPlace.EMPTY
+        return was_empty and not self._files.read_source(bind.path).has_content
 
     def _was_shipped(self, bind: ServiceBindMount) -> bool:
-        """Return whether the deployed service has read-only files at the target, on any node."""
-        return self._read_deployed_place(bind) in (LocalPlace.COPY, LocalPlace.SERVER)
+        """Return whether a path is deployed as read-only files that any node can get."""
+        return self._places.find(*bind) in (LocalPlace.COPY, LocalPlace.SERVER)
 
     def _make_key(self, path: str) -> str:
         return make_directory_key(path, self._files.project_directory)
@@ -295,8 +295,8 @@ class _DirectoryPlanner:
         """Return the mounts that take the place of one."""
         mount, source = bind.mount, self._files.read_source(bind.path)
         nested = self._roots_by_parent.get(bind.path, [])
-        is_copy = (bind.service.name, mount.target) in self._deployed_copies
-        if bind.path in self._on_nodes or (is_copy and source.files is not None):
+        is_small_file = source.kind is MountSourceKind.FILE and source.files is not None
+        if bind.path in self._on_nodes or (is_small_file and self._was_copied(bind)):
             return [mount]
         if (shipped := self._find_root(bind.path)) is not None:
             part = posixpath.relpath(bind.path, shipped.path)

@@ -15,7 +15,6 @@ from dray.compose.mounts.directory_plan import plan_directories
 from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose.mounts.mount_plan import (
     ClusterFacts,
-    get_config_and_secret_targets,
     list_parent_directories,
 )
 from dray.model import Mount, MountKind, ProjectSpec, ServiceSpec
@@ -51,7 +50,11 @@ def mount_generated_files(
         for key, path in paths.items()
         if not volumes.isdisjoint((*list_parent_directories(path), path))
     }
-    deployed = get_config_and_secret_targets(cluster.deployed_project)
+    deployed = {
+        (old.name, file.target)
+        for old in (cluster.deployed_project.services if cluster.deployed_project else ())
+        for file in (*old.task.container.configs, *old.task.container.secrets)
+    }
 
     def convert(service: ServiceSpec) -> ServiceSpec:
         container = service.task.container

@@ -22,10 +22,19 @@ from typing import Final, NamedTuple
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose import Position, Problem
 from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
+from dray.compose.mounts.places import DeployedPlaces
 from dray.compose.parse.tree import mark_at
 from dray.data.catalogue import is_data_file
 from dray.data.databases import find_database_mounts
-from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec, ServiceSpec
+from dray.model import (
+    GLOBAL_KINDS,
+    ConstraintOp,
+    LocalPlace,
+    Mount,
+    MountKind,
+    ProjectSpec,
+    ServiceSpec,
+)
 
 _NODE_IDENTITY_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id", "node.ip"})
 _CONFIG_FILE_NAME_PATTERN: Final = re.compile(
@@ -131,8 +140,7 @@ def plan_mounts(
         elif is_copied:
             is_plain = bind.mount.read_only and files.is_in_project_directory(bind.path)
             kind = NoticeKind.COPIED if is_plain else NoticeKind.COPIED_READ_ONLY
-            is_deployed = (bind.service.name, bind.mount.target) in planner.deployed_copies
-            plan.notices.append(Notice(kind, path, is_deployed=is_deployed))
+            plan.notices.append(Notice(kind, path, is_deployed=planner.was_copied(bind)))
         elif refusal := planner.find_refusal(bind):
             if path not in refused:
                 plan.refusals.append(
@@ -166,7 +174,7 @@ class _MountPlanner:
             (bind.service.name, bind.mount.target): bind for bind in deployed
         }
         self._deployed_paths = {bind.path for bind in deployed} | cluster.node_paths
-        self.deployed_copies = get_config_and_secret_targets(cluster.deployed_project)
+        self._places = DeployedPlaces(cluster.deployed_project, project, files)
         # To add `:ro` to a mount is how a user asks for a copy of it.
         read_only = {
             (bind.service.name, bind.path) for bind in self.local_binds if bind.mount.read_only
@@ -195,6 +203,10 @@ class _MountPlanner:
                 for parent in list_parent_directories(bind.path):
                     self._writable_binds_by_ancestor.setdefault(parent, bind)
 
+    def was_copied(self, bind: ServiceBindMount) -> bool:
+        """Return whether a local path is deployed as a copy."""
+        return self._places.find(*bind) is LocalPlace.COPY
+
     def is_copied(self, bind: ServiceBindMount) -> bool:
         """Return whether a read-only copy takes the place of a mount."""
         source = self._sources.read_source(bind.mount.source)
@@ -205,7 +217,7 @@ class _MountPlanner:
         if is_mounted_directly(self._cluster_facts, bind):
             return False
         is_file = source.kind is MountSourceKind.FILE
-        if is_file and (bind.service.name, bind.mount.target) in self.deployed_copies:
+        if is_file and self.was_copied(bind):
             return True
         if bind.path in self._paths_kept_on_nodes:
             return False
@@ -236,8 +248,9 @@ class _MountPlanner:
             )
         writer = self._find_overlapping_writable_bind(bind)
         if writer is None or (writer.service is bind.service and writer.path == bind.path):
-            was_copied = (bind.service.name, mount.target) in self.deployed_copies
-            if source.kind is MountSourceKind.MISSING and (mount.read_only or was_copied):
+            if source.kind is MountSourceKind.MISSING and (
+                mount.read_only or self.was_copied(bind)
+            ):
                 cause = "does not exist; on a node it would be an empty directory"
                 return cause, self._build_refusal_hint(bind, "create it or correct the path")
         elif writer.path != bind.path and not self._always_share_node(bind.service, writer.service):
@@ -370,15 +383,6 @@ def iter_bind_mounts(project: ProjectSpec) -> Iterator[ServiceBindMount]:
         for mount in service.task.container.mounts:
             if mount.kind is MountKind.BIND:
                 yield ServiceBindMount(service, mount)
-
-
-def get_config_and_secret_targets(project: ProjectSpec | None) -> set[tuple[str, str]]:
-    """Return (service, target) of every config and secret that a project mounts."""
-    return {
-        (service.name, file.target)
-        for service in (project.services if project else ())
-        for file in (*service.task.container.configs, *service.task.container.secrets)
-    }
 
 
 def list_parent_directories(path: str) -> list[str]:

@@ -217,6 +217,7 @@ def test_every_field_has_a_change_rule_and_every_rule_has_a_test() -> None:
     own_tests = {
         "backups",
         "name",
+        "services.local_paths",
         "services.mode.kind",
         "services.ports.takes_over",
         "services.dray.canary",

@@ -149,9 +149,11 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
         driver_opts=_forbid("driver_opts"),
     ),
     model.ServiceSpec: _classify(
-        "name task mode placement update rollback endpoint_mode ports depends_on dray image_pin",
+        "name task mode placement update rollback endpoint_mode ports depends_on dray image_pin "
+        "local_paths",
         labels=dataclasses.replace(_LABELS, key="deploy.labels"),
     ),
+    model.LocalPath: _classify("target place key"),
     model.ServiceMode: _classify("kind replicas parallel_max"),
     model.Placement: _classify("constraints spread_over replicas_per_node_max platforms"),
     model.PlacementConstraint: _classify("key op value"),

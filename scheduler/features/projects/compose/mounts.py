@@ -31,6 +31,7 @@ from dray.compose.mounts.mount_plan import (
     make_mount_problem,
     plan_mounts,
 )
+from dray.compose.mounts.places import record_places
 from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
 from dray.deploy.directories.scan import LocalVersion, ScanOptions, read_version
 from dray.deploy.directories.versions import Shipment, attach_versions
@@ -73,7 +74,8 @@ def resolve_bundle_mounts(
         stored_volumes=bundle.stored_volumes,
         is_tenant=bundle.is_tenant,
     )
-    project = mount_generated_files(loaded.project, loaded.config, sources, cluster, node_paths)
+    written = loaded.project
+    project = mount_generated_files(written, loaded.config, sources, cluster, node_paths)
     directories = plan_directories(project, sources, cluster, node_paths)
     loaded = dataclasses.replace(loaded, project=directories.project)
     left = {(bind.service.name, bind.mount.target) for bind in iter_bind_mounts(loaded.project)}
@@ -102,7 +104,7 @@ def resolve_bundle_mounts(
     )
     loaded = dataclasses.replace(
         loaded,
-        project=_replace_sources(project, node_paths),
+        project=_replace_sources(record_places(written, project, sources), node_paths),
         refusals=tuple(refusals),
         warnings=tuple(warnings),
     )
