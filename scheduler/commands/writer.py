@@ -12,7 +12,7 @@ import dataclasses
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, types_pb2
@@ -31,6 +31,7 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.preview import DryRunPlanner
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.data.layer_databases import list_deletion_warnings
+from dray.scheduler.planning.wall_clock import ObservedAttempt
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.state.core.lookup import project_of_request
@@ -231,6 +232,7 @@ async def with_leader_reports(peers: Peers, state: ClusterState, request: Any) -
         response = from_proto(message, ListTasksResponse)
         if response.header.is_observed and not response.next_page_token:
             reports = (task.observed for task in response.tasks if task.observed is not None)
-            attempts = {report.task_id: report for report in reports}
+            # Their dates are the planner time of a state whose clock has no offset.
+            attempts = {report.task_id: cast("ObservedAttempt", report) for report in reports}
             return replace(state, leader_state=LeaderState(ObservedState(attempts=attempts)))
     return state

@@ -29,6 +29,7 @@ from dray.scheduler.planning.reconcile.data.copies import NodeObservations
 from dray.scheduler.planning.reconcile.data.users import find_owner_slots, list_services
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, ObservedState
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
+from dray.scheduler.store.core.planner_time import NO_TIME
 from dray.scheduler.store.core.snapshot import IndexKey, Snapshot, VolumeKey
 
 _RESULTS_MAX: Final = 20_000
@@ -78,7 +79,7 @@ class TrialPlacement:
         for node_id in node_ids:
             records[node_id] = replace(snapshot.nodes[node_id], availability=Availability.ACTIVE)
             if node := nodes.get(node_id):
-                observed[node_id] = NodeObservation(NodeCondition.READY, 0.0, node.info)
+                observed[node_id] = NodeObservation(NodeCondition.READY, NO_TIME, node.info)
             if assignment := snapshot.assignments.get(node_id):
                 tasks = tuple(
                     task

@@ -22,9 +22,10 @@ from dray.scheduler.features.ingress.entry.core.defects import (
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.store.core.planner_time import NO_TIME
 
 _FAILED_CONDITIONS: Final = (NodeCondition.DOWN, NodeCondition.STALLED, NodeCondition.ISOLATED)
-_UNREPORTED: Final = NodeObservation(NodeCondition.UNKNOWN, 0.0)
+_UNREPORTED: Final = NodeObservation(NodeCondition.UNKNOWN, NO_TIME)
 
 
 class Serving(enum.Enum):
