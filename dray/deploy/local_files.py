@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
-from dray.cluster.directories import PLACEHOLDER_FILE_NAMES, make_directory_key
+from dray.cluster.directories import PLACEHOLDER_FILE_NAMES
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.mounts.directory_plan import (
     list_server_directories,
@@ -286,8 +286,8 @@ def _check_requested_places(
     """Refuse a `--place` that has had no effect."""
     stored = [path for service in planned.services for path in service.local_paths]
     for path, place in options.places.items():
-        key = make_directory_key(_resolve(files, path), files.project_directory)
-        if {PLACE_NAMES[entry.place] for entry in stored if entry.key == key} != {place}:
+        entries = (entry for entry in stored if _resolve(files, entry.key) == _resolve(files, path))
+        if {PLACE_NAMES[entry.place] for entry in entries} != {place}:
             raise UsageError(
                 f"--place: {path} cannot be switched to `{place}`",
                 hint="it must be mounted only with `:ro`, and be no volume or bind mount; `server` "

@@ -207,5 +207,5 @@ async def test_the_plan_of_an_import_lists_each_local_path_with_its_place(tmp_pa
     response = StartTakeoverResponse(services=tuple(plan.services))
     view = TakeoverPlanView(ComposeProject("shop", "n1", there), response, paths.mounts)
     assert view.table().rows[0][3] == (
-        "./data (volume), ./conf (server), ./app.ini (volume), ./etc (volume), ./etc/state (volume)"
+        "./app.ini (volume), ./conf (server), ./data (volume), ./etc (volume), ./etc/state (volume)"
     )
