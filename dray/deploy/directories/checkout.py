@@ -119,8 +119,9 @@ class CheckoutDirectories:
         self._describe_outdated()
         self._describe_retired()
         self._describe_copied()
-        data = [self._label(path) for item in shipments for path in item.version.data_paths]
         if not self._cluster.is_takeover:
+            paths = (path for item in shipments for path in item.version.data_paths)
+            data = await asyncio.to_thread(lambda: [self._label(path) for path in paths])
             self.notices += [Notice(NoticeKind.DATA_NOT_SENT, path) for path in data]
         return project
 
