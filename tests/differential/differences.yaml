@@ -232,7 +232,7 @@ faults-are-not-copied:
 some-variables-have-no-effect:
   compose: reads `COMPOSE_DISABLE_ENV_FILE`, `COMPOSE_COMPATIBILITY`, `COMPOSE_PARALLEL_LIMIT` and others
   dray: "[warns about them](#compose-variables)"
-  reason: a project must not depend on who deploys it, and some mean nothing on a cluster
+  reason: some mean nothing on a cluster, and the others would change a deployed project
   says: "COMPOSE_\\w+: has no effect"
 
 ambiguous-files:
