@@ -196,10 +196,10 @@ async def resolve_local_mounts(
         is_recreated: All tasks are replaced anyway.
         kept_sources: They do not become volumes of the project.
     """
-    project = written = loaded.project
+    written = loaded.project
     files = LocalMountSources(directory, read_mount_source, loaded.local_sources, os.path.islink)
     notices.add(await check_trusted_ranges(client, written, files))
-    mounts = (mount for service in project.services for mount in service.task.container.mounts)
+    mounts = (bind.mount for bind in iter_bind_mounts(written))
     if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
         _check_requested_places(written, files, options)
         if options.all_notices:
@@ -209,7 +209,7 @@ async def resolve_local_mounts(
         _keep_imported_mounts, notices, loaded, files, deployed, services
     )
     cluster = await fetch_cluster_facts(client, deployed)
-    cluster = await _add_directory_facts(client, project.name, cluster, options, output)
+    cluster = await _add_directory_facts(client, written.name, cluster, options, output)
     cluster = _add_requested_places(cluster, written, files, options)
     from dray.deploy.directories.checkout import CheckoutDirectories
     from dray.deploy.directories.server_directories import check_server_directories
@@ -226,21 +226,16 @@ async def resolve_local_mounts(
             break
         cluster = found
     notices.add(notes)
+    loaded = dataclasses.replace(loaded, project=plan.project)
     loaded = await asyncio.to_thread(
-        _apply_mount_plan,
-        notices,
-        dataclasses.replace(loaded, project=plan.project),
-        files,
-        cluster,
-        services,
-        is_recreated=is_recreated,
+        _apply_mount_plan, notices, loaded, files, cluster, services, is_recreated=is_recreated
     )
-    if options.all_notices and not loaded.refusals:
-        places = list_mount_notes(written, loaded.project, files, directories.locations, services)
-        notices.add(await asyncio.to_thread(lambda: list(places)))
     if loaded.refusals:
         return loaded, None
     project = loaded.project
+    if options.all_notices:
+        places = list_mount_notes(written, project, files, directories.locations, services)
+        notices.add(await asyncio.to_thread(lambda: list(places)))
     if plan.paths:
         project = await directories.prepare(client, project, services)
         notices.add(directories.notices)
