@@ -96,6 +96,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         ("--force-recreate", "replace the tasks of the named services, or of all, even unchanged"),
         ("--always-recreate-deps", "replace the tasks of the named services' dependencies"),
         ("--no-recreate", "only create and scale services; deployed ones keep their settings"),
+        ("--no-compare", "this once, accept a release whose requests fail or hang, but no crash"),
         ("--send-data", "also send the files of local directories that look like databases"),
         ("--quiet-build", "hide the output of builds, unless they fail"),
     ):
@@ -229,6 +230,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         stop_grace_s=read_stop_grace_s(args, context.warn),
         recreate_deps=args.always_recreate_deps,
         no_recreate=args.no_recreate,
+        no_compare=args.no_compare,
         quiet_build=args.quiet_build,
         all_notices=args.notes,
     )

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import enum_name, pluralize
-from dray.views.text import change_lines, mask_change
+from dray.views.text import RESTART_PATH, RESTART_TEXT, change_lines, mask_change
 
 if TYPE_CHECKING:
     from dray.model import ProjectSpec
@@ -225,7 +225,9 @@ class DiffView:
         return Table(
             ("WHAT", f"REVISION {self.from_revision}", f"REVISION {self.to_revision}", "TASKS"),
             tuple(
-                (
+                (RESTART_TEXT, "", "", "replaced")
+                if change.path == RESTART_PATH
+                else (
                     change.path,
                     *((change.before, change.after) if self.show_values else mask_change(change)),
                     "replaced" if change.replaces_tasks else "kept",

@@ -44,6 +44,7 @@ class ComposeClient(Client):
         progress: TextIO | None = None,
         send_data: bool = False,
         overwrite: _Path | Sequence[_Path] = (),
+        no_compare: bool = False,
     ) -> UpResult:
         """Deploy Compose files as `dray up` does, and wait until their services run.
 
@@ -66,6 +67,7 @@ class ComposeClient(Client):
             progress: Receives progress and the output of builds, for example `sys.stderr`.
             send_data: Also send the files of local directories that look like databases.
             overwrite: Paths of the project that may replace files that dray did not write.
+            no_compare: Accept a release that fails more requests than the old one.
 
         Raises:
             InvalidCompose: The files have errors. Nothing was changed.
@@ -87,7 +89,7 @@ class ComposeClient(Client):
             services=_to_list(services), no_deps=no_deps, scale=scale or {}, build=bool(build),
             no_build=build is False, pull=pull or "", dry_run=dry_run, timeout_s=timeout_s,
             remove_orphans=remove_orphans, force_recreate=force_recreate, send_data=send_data,
-            overwrite=_to_list(overwrite),
+            overwrite=_to_list(overwrite), no_compare=no_compare,
         )  # fmt: skip
         return await deploy_project(
             self, selection, options, variables=variables or {}, wait=wait, progress=progress

@@ -480,6 +480,7 @@ class Deployment:
                 registry_credentials=credentials,
                 source=source,
                 orphans=orphans,
+                skip_comparison=options.no_compare,
             ),
         )
 

@@ -42,6 +42,7 @@ class DeployOptions:
     existing_directory: ExistingDirectory | None = None
     overwrite: Sequence[str] = ()
     places: Mapping[str, str] = field(default_factory=dict)
+    no_compare: bool = False
 
     def __post_init__(self) -> None:
         """Refuse options that contradict each other."""

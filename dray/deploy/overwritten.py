@@ -11,12 +11,12 @@ import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.compose.changes.diff import CONTENT_PATH_PATTERN, RESTART_PATH
+from dray.compose.changes.diff import CONTENT_PATH_PATTERN
 from dray.deploy.notes import hide_values
 from dray.errors import DrayError, NotFound
 from dray.utils.concurrency import gather_or_cancel, run_both
 from dray.views import ChangeKind, ServiceChange
-from dray.views.text import change_lines
+from dray.views.text import RESTART_PATH, change_lines
 
 if TYPE_CHECKING:
     from dray.client import Client

@@ -178,6 +178,7 @@ class ServiceRecord:
         changed_contents: The paths of the secrets and configs whose new content it brought.
         restarted_revision: Tasks of revisions before this one stop, and start again in their
             containers; 0: none do.
+        skips_comparison: The update to it is not compared with the old revision's requests.
     """
 
     project: str
@@ -197,6 +198,7 @@ class ServiceRecord:
     stays_stopped: bool = False
     changed_contents: tuple[str, ...] = ()
     restarted_revision: int = 0
+    skips_comparison: bool = False
 
     @property
     def has_project_image(self) -> bool:

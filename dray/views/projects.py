@@ -400,6 +400,8 @@ class Rollout:
         started_unix_s: When it began.
         message: One sentence on how it stands, or why it stopped.
         canary: How it moves the traffic; None: task by task, or it is over.
+        stop_first_reason: Why old tasks stop before their successors start; empty: they do not, or
+            the file says so.
     """
 
     state: RolloutState
@@ -411,6 +413,7 @@ class Rollout:
     started_unix_s: float = 0.0
     message: str = ""
     canary: CanaryStatus | None = None
+    stop_first_reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "CRASH_LOOP_LABEL",
+    "RESTART_PATH",
+    "RESTART_TEXT",
     "change_lines",
     "describe_risk",
     "enum_name",
@@ -48,6 +50,8 @@ _NAMED_VALUE_PATH: Final = re.compile(
     r"\b(?:environment|labels|annotations|options|driver_opts)\.(.+)"
 )
 CRASH_LOOP_LABEL: Final = "crash-loop"
+RESTART_PATH: Final = "x-dray restart"  # of a change that only asks for new tasks, in JSON
+RESTART_TEXT: Final = "new containers were requested"
 VALUE_CHARS_SHOWN_MAX: Final = 60  # characters of one value in a line for people
 LOG_LINE_CHARS_MAX: Final = 200
 
@@ -201,12 +205,15 @@ def change_lines(
         lines += [
             f"    {format_difference(difference, show_values=show_values)}"
             for difference in change.changes
+            if difference.path != RESTART_PATH  # "replaced" says it
         ]
     return lines
 
 
 def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
     """Return one difference as a line: "image: a → b"."""
+    if change.path == RESTART_PATH:
+        return RESTART_TEXT
     old, new = (change.before, change.after) if show_values else mask_change(change)
     if (old, new) in _WORD_BY_PRESENCE and change.path.startswith(_RESOURCE_SECTIONS):
         return f"{change.path}: {_WORD_BY_PRESENCE[old, new]}"

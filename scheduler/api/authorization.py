@@ -53,7 +53,7 @@ _LIST_PATH_BY_FIELD: Final = {
 _DETAIL_PATHS: Final = frozenset(
     """
     write.dry_run force replace name target.name services scales run to_revision remove_volumes
-    remove_absent_services force_replace is_paused spec.branch duration_s hosts
+    remove_absent_services force_replace skip_comparison is_paused spec.branch duration_s hosts
     availability labels labels_removed taints taints_removed protect_labels unprotect_labels
     failover_delay_s zone_failover_delay_s ipv6 is_off rotate_key plain_zones settings
     version rollback kind ttl_s uses_max user.quota oidc.repository removal.build_cache

@@ -134,7 +134,8 @@ def _describe_update_reason(reason: reasons.UpdateReason) -> str:
     match reason:
         case reasons.ImagePending(node, failure, progress):
             state = ", and ".join(filter(None, (failure, progress))) or "is pulling the image"
-            return f"{node} {state}; no task stops until it is there, except by `dray stop`"
+            way_out = ", except by `dray stop`" if failure else ""
+            return f"{node} {state}; no task stops until it is there{way_out}"
         case reasons.ConfirmationPending(node):
             return (
                 f"the update waits for {node} to confirm that its new tasks still run; "

@@ -1213,6 +1213,7 @@ class ApplyProjectRequest(_message.Message):
     SOURCE_FIELD_NUMBER: _builtins.int
     ORPHANS_FIELD_NUMBER: _builtins.int
     RESOLVES_DIRECTORIES_FIELD_NUMBER: _builtins.int
+    SKIP_COMPARISON_FIELD_NUMBER: _builtins.int
     remove_absent_services: _builtins.bool
     """Remove services of the project that `project` does not have. Else they stay, and a warning
     names them.
@@ -1226,6 +1227,10 @@ class ApplyProjectRequest(_message.Message):
     resolves_directories: _builtins.bool
     """The caller has turned local directories into volumes, so a bind mount means a node's path.
     Otherwise, one that seems to replace such a volume is refused. An older scheduler ignores it.
+    """
+    skip_comparison: _builtins.bool
+    """The updates that this call begins are not compared with the old revision's requests. An older
+    scheduler ignores it.
     """
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
@@ -1293,10 +1298,11 @@ class ApplyProjectRequest(_message.Message):
         source: _spec_pb2.ProjectSource | None = ...,
         orphans: _abc.Iterable[_builtins.str] | None = ...,
         resolves_directories: _builtins.bool = ...,
+        skip_comparison: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source", b"source", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "resolves_directories", b"resolves_directories", "source", b"source", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "resolves_directories", b"resolves_directories", "skip_comparison", b"skip_comparison", "source", b"source", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2556,6 +2562,7 @@ class Rollout(_message.Message):
     STARTED_UNIX_S_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     CANARY_FIELD_NUMBER: _builtins.int
+    STOP_FIRST_REASON_FIELD_NUMBER: _builtins.int
     state: Global___RolloutState.ValueType
     """How far."""
     from_revision: _builtins.int
@@ -2572,6 +2579,8 @@ class Rollout(_message.Message):
     """When it began."""
     message: _builtins.str
     """One sentence on how it stands, or why it stopped."""
+    stop_first_reason: _builtins.str
+    """Why old tasks stop before their successors start; empty: they do not, or the file says so."""
     @_builtins.property
     def canary(self) -> Global___CanaryStatus:
         """How it moves the traffic; absent: task by task, or it is over."""
@@ -2588,10 +2597,11 @@ class Rollout(_message.Message):
         started_unix_s: _builtins.float = ...,
         message: _builtins.str = ...,
         canary: Global___CanaryStatus | None = ...,
+        stop_first_reason: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "failed", b"failed", "from_revision", b"from_revision", "message", b"message", "started_unix_s", b"started_unix_s", "state", b"state", "to_revision", b"to_revision", "total", b"total", "updated", b"updated"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "failed", b"failed", "from_revision", b"from_revision", "message", b"message", "started_unix_s", b"started_unix_s", "state", b"state", "stop_first_reason", b"stop_first_reason", "to_revision", b"to_revision", "total", b"total", "updated", b"updated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

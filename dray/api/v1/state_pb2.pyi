@@ -2474,6 +2474,7 @@ class ServiceRecord(_message.Message):
     STAYS_STOPPED_FIELD_NUMBER: _builtins.int
     CHANGED_CONTENTS_FIELD_NUMBER: _builtins.int
     RESTARTED_REVISION_FIELD_NUMBER: _builtins.int
+    SKIPS_COMPARISON_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -2500,6 +2501,8 @@ class ServiceRecord(_message.Message):
     """`dray scale` or its file set it to 0 replicas, so `dray start` starts it only by name."""
     restarted_revision: _builtins.int
     """Tasks of revisions before this one stop, and start again in their containers; 0: none do."""
+    skips_comparison: _builtins.bool
+    """The update to it is not compared with the old revision's requests."""
     @_builtins.property
     def spec(self) -> _spec_pb2.ServiceSpec:
         """What was asked."""
@@ -2536,10 +2539,11 @@ class ServiceRecord(_message.Message):
         stays_stopped: _builtins.bool = ...,
         changed_contents: _abc.Iterable[_builtins.str] | None = ...,
         restarted_revision: _builtins.int = ...,
+        skips_comparison: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "skips_comparison", b"skips_comparison", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

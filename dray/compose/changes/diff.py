@@ -38,8 +38,8 @@ from dray.model import (
 )
 from dray.units import format_bytes, format_cpus, format_duration
 from dray.utils.secret_text import HIDDEN, hide_command, hide_secrets, hide_value
+from dray.views.text import RESTART_PATH
 
-RESTART_PATH: Final = "x-dray restart"  # the same file, with new tasks
 CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
 _DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change
 _SECRETS_PER_VALUE_MAX: Final = 32  # a value with more is hidden as a whole

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
-from dray.compose.changes.diff import CONTENT_PATH_PATTERN, RESTART_PATH
+from dray.compose.changes.diff import CONTENT_PATH_PATTERN
 from dray.errors import AlreadyExists, DrayError, FailedPrecondition, InvalidRequest, Unimplemented
 from dray.model import (
     JOB_KINDS,
@@ -76,6 +76,7 @@ from dray.views import (
     ScaleServicesResponse,
     SpecChange,
 )
+from dray.views.text import RESTART_PATH
 
 _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 # Marks a secret that was set before a file declared it. Applies keep it, since it cannot be read.
@@ -100,6 +101,7 @@ class ApplyRequest:
         source: The files that `spec` was loaded from; None: the stored source stays.
         orphans: The deployed services that those files do not have; empty if unknown.
         warnings: About requested values that `spec` no longer has; a sync stores them.
+        skip_comparison: Its updates are not compared with the old revisions' requests.
     """
 
     spec: ProjectSpec
@@ -112,6 +114,7 @@ class ApplyRequest:
     source: ProjectSource | None = None
     orphans: frozenset[str] = frozenset()
     warnings: tuple[str, ...] = ()
+    skip_comparison: bool = False
 
 
 # --- apply ---
@@ -424,17 +427,33 @@ def _edit_applied_services(
     in_place = {
         name for name in retried - forced - replaced if _can_retry_in_place(snapshot, before[name])
     }
-    forced |= retried - in_place
+    accepted = {
+        name
+        for name in retried - forced - replaced
+        if wanted.skip_comparison and _has_failed_only_comparison(snapshot, before[name], call)
+    }
+    forced |= retried - in_place - accepted
     edits = {
         name: _service_edit(before.get(name), service, effects.get(name), is_forced=name in forced)
         for name, service in prepared.items()
     }
-    for name in in_place:
+    for name in in_place | accepted:
         edit = ServiceEdit(ChangeKind.UPDATED, prepared[name], is_restart=True)
         edits[name] = dataclasses.replace(
-            edits[name] if name in effects else edit, is_in_place=True
+            edits[name] if name in effects else edit, is_in_place=name in in_place
         )
-    return edits
+    skips = wanted.skip_comparison
+    return {name: dataclasses.replace(edit, skips_comparison=skips) for name, edit in edits.items()}
+
+
+def _has_failed_only_comparison(
+    snapshot: Snapshot, record: ServiceRecord, call: WriteContext
+) -> bool:
+    """Return whether an update is paused for its requests, and can go on with its tasks."""
+    key = ServiceKey(record.project, record.spec.name)
+    rollout = snapshot.rollouts.get(key)
+    has_exited = call.has_service_failed is not None and call.has_service_failed(key)
+    return rollout is not None and rollout.has_failed_requests and not has_exited
 
 
 def _needs_retry(

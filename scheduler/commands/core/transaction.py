@@ -101,6 +101,7 @@ class ServiceEdit:
         stopped_replicas: As in `ServiceRecord`; a service that was stopped keeps its own.
         stays_stopped: Likewise; read only if the edit removes the last replica.
         is_in_place: Its tasks stop, and start again in their containers.
+        skips_comparison: As in `ServiceRecord`.
     """
 
     kind: ChangeKind
@@ -111,6 +112,7 @@ class ServiceEdit:
     stopped_replicas: int = 0
     stays_stopped: bool = True
     is_in_place: bool = False
+    skips_comparison: bool = False
 
 
 def project_draft(
@@ -197,8 +199,10 @@ class _ProjectWrite:
         number = self._last_revision_by_service[key.service] = ServiceRevision(last + 1)
         restored = self._snapshot.service_revision(key, ServiceRevision(edit.reverted_from))
         stop = old if old and old.spec.is_stopped and spec.is_stopped else edit
-        # A restart in place goes on through later revisions that leave the tasks as they are.
-        restarted = old.restarted_revision if old and spec.keeps_tasks_of(old.spec) else 0
+        # A restart or an update goes on through later revisions that leave the tasks as they are.
+        continued = old if old and spec.keeps_tasks_of(old.spec) else None
+        restarted = continued.restarted_revision if continued else 0
+        has_skipped = continued is not None and continued.skips_comparison
         record = ServiceRecord(
             self._project,
             spec,
@@ -217,6 +221,7 @@ class _ProjectWrite:
             stays_stopped=old is not None and spec.is_stopped and stop.stays_stopped,
             changed_contents=list_changed_contents(edit.changes),
             restarted_revision=number if edit.is_in_place else restarted,
+            skips_comparison=edit.skips_comparison or has_skipped,
         )
         record = assign_socket_users(
             self._snapshot, record, (old, restored), self._write_context.task_id

@@ -200,6 +200,7 @@ class ProjectWriteHandlers(Handlers):
             source=_parse_source(request),
             orphans=frozenset(request.orphans),
             warnings=values.warnings,
+            skip_comparison=request.skip_comparison,
         )
         stored = {} if request.write.dry_run else await self._contents.write_all(contents.puts)
 

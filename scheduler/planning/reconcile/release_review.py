@@ -19,12 +19,13 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.members import has_elapsed
 from dray.scheduler.planning.reconcile.update_order import get_listening_ports
 from dray.scheduler.planning.rollout import RolloutStep, SlotRolloutStatus
-from dray.scheduler.planning.rollout.canary import POLL_INTERVAL_S, split_request_counts
+from dray.scheduler.planning.rollout.canary import POLL_INTERVAL_S
 from dray.scheduler.planning.rollout.error_rates import (
     RevisionTraffic,
     advance_comparison,
     advance_hang_check,
     begin_comparison,
+    split_request_counts,
 )
 from dray.scheduler.planning.wall_clock import ObservedAttempt
 from dray.scheduler.store.core.planner_time import PlannerTime
@@ -48,12 +49,14 @@ class ReleaseReview:
     Attributes:
         is_pending: The new revision must not count as proven yet.
         awaits: Why no more tasks may be replaced; empty: they may.
+        has_failed_requests: The comparison has failed the new revision.
     """
 
     verdict: RolloutVerdict | None
     slots: Mapping[int, SlotRolloutStatus]
     is_pending: bool = False
     awaits: str = ""
+    has_failed_requests: bool = False
 
 
 def record_old_release(
@@ -70,6 +73,7 @@ def record_old_release(
         for attempt in _list_attempts(context, key)
     )
     is_compared = was_steady or _has_routes(context, key)
+    is_compared &= not context.snapshot.services[key].skips_comparison
     comparison = begin_comparison(_count_requests(context, verdict)) if is_compared else None
     return replace(step, verdict=replace(verdict, was_steady=was_steady, comparison=comparison))
 
@@ -104,12 +108,16 @@ def review_release(
     if not has_old_traffic and _has_dependency_failed(context, verdict.service, since_unix_s):
         return ReleaseReview(replace(verdict, comparison=None), slots)
     updated = [number for number, view in slots.items() if view.has_new_task]
-    return _fail_release(verdict, slots, updated, step.failure)
+    return replace(_fail_release(verdict, slots, updated, step.failure), has_failed_requests=True)
 
 
-def has_failed_requests(verdict: RolloutVerdict) -> bool:
-    """Return whether a failed update's requests went wrong, which no running task disproves."""
-    return verdict.comparison is not None and bool(verdict.comparison.suspected_unix_s)
+def drop_unproven_suspicion(review: ReleaseReview, step: RolloutStep) -> RolloutStep:
+    """Return a step; if it pauses an update for another cause, without the comparison."""
+    before, after = review.verdict, step.verdict
+    if before is None or after is None or review.has_failed_requests:
+        return step
+    is_pausing = after.state is RolloutState.PAUSED and before.state is RolloutState.RUNNING
+    return replace(step, verdict=replace(after, comparison=None)) if is_pausing else step
 
 
 def has_slow_successor(context: PlanningContext, key: ServiceKey) -> bool:

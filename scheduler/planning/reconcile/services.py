@@ -74,8 +74,13 @@ from dray.scheduler.planning.reconcile.global_slots import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.listening_ports import update_ports_verdict
+from dray.scheduler.planning.reconcile.paused_updates import (
+    has_paused_update_recovered,
+    is_fully_rolled_out,
+    is_retry_of_server,
+)
 from dray.scheduler.planning.reconcile.release_review import (
-    has_failed_requests,
+    drop_unproven_suspicion,
     record_old_release,
     review_release,
 )
@@ -93,7 +98,11 @@ from dray.scheduler.planning.reconcile.task_limits import (
     surplus_tasks_to_keep,
     task_capacity_bound,
 )
-from dray.scheduler.planning.reconcile.update_order import get_listening_ports, with_update_order
+from dray.scheduler.planning.reconcile.update_order import (
+    get_listening_ports,
+    with_stop_first_reason,
+    with_update_order,
+)
 from dray.scheduler.planning.reconcile.updates import (
     UNFINISHED_ROLLOUT_STATES,
     confirm_reports,
@@ -114,7 +123,6 @@ from dray.views import RolloutState
 
 _ACTIVE_ROLLOUT_STATES: Final = (RolloutState.RUNNING, RolloutState.ROLLING_BACK)
 NO_REVISION: Final = ServiceRevision(0)
-PAUSED_ROLLOUT_RECOVERY_S: Final = 60.0  # a paused update is over once its tasks have run this long
 
 
 @dataclass(slots=True)
@@ -348,21 +356,22 @@ def _plan_long_running_service(
     key = base.key.service_key
     held = context.assigned_tasks.get(key, {})
     views = rollout_status_by_slot(context, key, target_revision(record, stored), wanted, stored)
-    if stored and stored.state is RolloutState.PAUSED and not has_failed_requests(stored):
-        stored = None if _has_paused_update_recovered(context, record, views, held) else stored
+    stored = None if has_paused_update_recovered(context, record, stored, views) else stored
     is_update = _has_outdated_tasks(context, key, target_revision(record, stored), views)
     awaits = unmet_dependency_for_update(context, record) if is_update else None
     step = _advance_service_rollout(context, record, stored, views, awaits, plan)
     plan.has_unfinished_rollout = (
         step.verdict is not None and step.verdict.state in UNFINISHED_ROLLOUT_STATES
     )
-    _record_rollout_change(plan, key, step.verdict, context.snapshot.rollouts.get(key))
     if step.wake_at_unix_s is not None:
         context.request_wakeup_at(step.wake_at_unix_s)
     is_back = step.verdict is not None and step.verdict.state is RolloutState.ROLLING_BACK
-    base = with_update_order(context, record, base, step, partial(plan.add_note, key))
+    base, reason = with_update_order(context, record, base, step, partial(plan.add_note, key))
     if find_set(context.snapshot, key):  # a member has one identity, so never two tasks
         base = replace(base, update_order=UpdateOrder.STOP_FIRST, has_shared_data=True)
+        reason = "it is a member of a set"
+    verdict = with_stop_first_reason(step, reason)
+    _record_rollout_change(plan, key, verdict, context.snapshot.rollouts.get(key))
     if step.canary_slots is not None:
         _plan_canary_slots(context, record, base, wanted, plan, step)
         return
@@ -416,8 +425,9 @@ def _advance_service_rollout(
         begins_by_degrees=traffic is not None
         and _needs_canary(context, record, stored)
         and _are_old_revisions_stored(context, key, views),
+        is_retry=is_retry_of_server(context, stored, views),
     )
-    return record_old_release(context, stored, step)
+    return record_old_release(context, stored, drop_unproven_suspicion(review, step))
 
 
 def _plan_canary_slots(
@@ -757,7 +767,7 @@ def _revision_before_pause(
     if rollout.state is not RolloutState.PAUSED or rollout.to_revision != record.revision:
         return None
     key = ServiceKey(record.project, record.spec.name)
-    if _rollback_blocker(context, key, rollout) or _is_fully_rolled_out(context, record):
+    if _rollback_blocker(context, key, rollout) or is_fully_rolled_out(context, record):
         return None
     before = _latest_equivalent_revision(context, key, rollout.from_revision, record.revision)
     return before if before and before.spec.mode.kind is ServiceModeKind.GLOBAL else None
@@ -777,30 +787,6 @@ def _latest_equivalent_revision(
     return None
 
 
-def _is_fully_rolled_out(context: PlanningContext, record: ServiceRecord) -> bool:
-    """Return whether all tasks of a service run a revision, and one has done so for long."""
-    key = ServiceKey(record.project, record.spec.name)
-    live = [
-        item
-        for items in context.assigned_tasks.get(key, {}).values()
-        for item in items
-        if not item.task.stop and not context.has_reported_final_exit(item)
-    ]
-    return any(
-        context.is_task_serving(item) and _has_run_stably(context, record, item) for item in live
-    ) and all(
-        context.are_revisions_equivalent(key, item.task.service_revision, record.revision)
-        for item in live
-    )
-
-
-def _has_run_stably(context: PlanningContext, record: ServiceRecord, item: AssignedTask) -> bool:
-    """Return whether a task has run for long, unlike one that fails again and again."""
-    since_unix_s = context.now_unix_s - max(record.spec.update.monitor_s, PAUSED_ROLLOUT_RECOVERY_S)
-    attempt = context.latest_attempt(item)
-    return attempt is not None and attempt.started_unix_s <= since_unix_s
-
-
 def _pinned_node(
     context: PlanningContext,
     key: ServiceKey,
@@ -818,7 +804,7 @@ def _carry_over_rollout(
 
     A running rollout continues if the tasks are the same, whatever else is new. A stopped one stays
     stopped only if nothing but the number of replicas changed: a corrected policy or placement is
-    tried.
+    tried, and so is `--no-compare`.
     """
     if known is None:
         return None
@@ -832,25 +818,8 @@ def _carry_over_rollout(
         return known
     mode = replace(before.spec.mode, replicas=record.spec.mode.replicas)
     is_scaled = replace(before.spec, mode=mode) == record.spec
+    is_scaled &= before.skips_comparison == record.skips_comparison
     return replace(known, to_revision=record.revision) if is_scaled else known
-
-
-def _has_paused_update_recovered(
-    context: PlanningContext,
-    record: ServiceRecord,
-    views: Mapping[int, SlotRolloutStatus],
-    held: Mapping[int, list[AssignedTask]],
-) -> bool:
-    """Return whether all tasks of a paused update have long been healthy, or have completed."""
-    if not views or any(
-        view.old_revision is not None or not view.is_new_task_healthy for view in views.values()
-    ):
-        return False
-    return all(
-        context.has_reported_final_exit(item) or _has_run_stably(context, record, item)
-        for items in held.values()
-        for item in items
-    )
 
 
 def _rollback_blocker(context: PlanningContext, key: ServiceKey, rollout: RolloutVerdict) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from typing import Final
 
 from dray.cluster.stop_first import stop_first_reason
 from dray.data.databases import is_store
@@ -25,8 +26,11 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.slots import DesiredSlot
 from dray.scheduler.planning.reconcile.updates import UNFINISHED_ROLLOUT_STATES
 from dray.scheduler.planning.rollout import RolloutStep
+from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
+
+_NO_MEMORY: Final = "no node has memory for both"
 
 
 def with_update_order(
@@ -35,8 +39,11 @@ def with_update_order(
     slot: DesiredSlot,
     step: RolloutStep,
     add_note: Callable[[Reason], None],
-) -> DesiredSlot:
-    """Return the slot with the order and reason of this step; note if it must be stop-first."""
+) -> tuple[DesiredSlot, str]:
+    """Return the slot with the order of this step, and the reason from `choose_update_order`.
+
+    A cause that users would not expect from their file also gets a note, which a dry run shows.
+    """
     key, verdict = slot.key.service_key, step.verdict
     # In the step that decides on a rollback, the failed revision is still the target: a stop-first
     # order would then end the healthy task that a start-first update has kept.
@@ -45,13 +52,14 @@ def with_update_order(
         # The failed task must not stay until the old one serves, since it prevents just that.
         return replace(
             slot, update_order=UpdateOrder.STOP_FIRST, replacement_reason=ActionReason.ROLLED_BACK
-        )
+        ), ""
     if verdict is None or verdict.state not in UNFINISHED_ROLLOUT_STATES:
-        return slot
+        return slot, ""
     order, reason = choose_update_order(
         context, key, slot.spec or record.spec, is_rollback=is_restoring
     )
-    if reason:
+    policy = record.spec.rollback if is_restoring else record.spec.update
+    if reason == _NO_MEMORY or (reason and policy.order is UpdateOrder.START_FIRST):
         add_note(StopFirstRequired(reason))
     is_rollback = verdict.state is RolloutState.ROLLING_BACK
     is_only_replica = len(context.assigned_tasks.get(key, {})) == 1
@@ -61,13 +69,22 @@ def with_update_order(
         update_order=order,
         replacement_reason=ActionReason.ROLLED_BACK if is_rollback else ActionReason.NEW_REVISION,
         keeps_old_task=is_only_replica and record.spec.update.has_default_order and is_unproven,
-    )
+    ), reason
+
+
+def with_stop_first_reason(step: RolloutStep, reason: str) -> RolloutVerdict | None:
+    """Return the rollout of a step; while it runs, with its first reason for stop-first."""
+    verdict = step.verdict
+    is_canary = step.canary_slots is not None  # its old tasks stay, whatever the order
+    if verdict is None or verdict.state is not RolloutState.RUNNING or is_canary:
+        return verdict
+    return replace(verdict, stop_first_reason=verdict.stop_first_reason or reason)
 
 
 def choose_update_order(
     context: PlanningContext, key: ServiceKey, target: ServiceSpec, *, is_rollback: bool
 ) -> tuple[UpdateOrder, str]:
-    """Return the order, and why it is stop-first if a user would expect otherwise.
+    """Return the order, and why it is stop-first unless the file says so.
 
     Args:
         target: What the new tasks run.
@@ -83,10 +100,12 @@ def choose_update_order(
         not given.has_default_order and given.order is UpdateOrder.STOP_FIRST
         for given in (policy, spec.update)  # a rollback follows the update
     )
-    if asks_for_stop_first or not _is_overlap_safe(context, key, target):
+    if asks_for_stop_first:
         return UpdateOrder.STOP_FIRST, ""
+    if obstacle := _find_overlap_obstacle(context, key, target):
+        return UpdateOrder.STOP_FIRST, obstacle
     if not _has_memory_for_both(context, key, target):
-        return UpdateOrder.STOP_FIRST, "no node has memory for both"
+        return UpdateOrder.STOP_FIRST, _NO_MEMORY
     return UpdateOrder.START_FIRST, ""
 
 
@@ -96,11 +115,11 @@ def get_listening_ports(snapshot: Snapshot, key: ServiceKey) -> Iterable[int]:
     return verdict.expected.listening if verdict else ()
 
 
-def _is_overlap_safe(context: PlanningContext, key: ServiceKey, target: ServiceSpec) -> bool:
-    """Return whether all replicas serve a port, and two tasks of one would share nothing."""
+def _find_overlap_obstacle(context: PlanningContext, key: ServiceKey, target: ServiceSpec) -> str:
+    """Return why a replica must not have two tasks; empty: they serve a port and share nothing."""
     snapshot, verdict = context.snapshot, context.snapshot.port_verdicts.get(key)
     if verdict is None:  # a worker gains nothing from an overlap
-        return False
+        return _find_reason_to_run_alone(snapshot, key, target) or "it serves no declared port"
     tasks = [item for items in context.assigned_tasks.get(key, {}).values() for item in items]
     revisions = {item.task.service_revision for item in tasks}
     records = filter(None, (snapshot.service_revision(key, revision) for revision in revisions))
@@ -111,19 +130,17 @@ def _is_overlap_safe(context: PlanningContext, key: ServiceKey, target: ServiceS
         "a running revision is no longer stored": len(specs) < len(revisions),
         # A published port has one target for all tasks, and the stop gate checks that it is free.
         "its ports change": any(spec.ports != target.ports for spec in specs.values()),
-        "a revision must run alone": any(
-            _must_run_alone(snapshot, key, spec) for spec in (target, *specs.values())
-        ),
         "the new task inherits a volume": any(
             _has_anonymous_volume(context, item)
             for item in tasks
             if item.task.service_revision in replaced
         ),
     }
-    return not any(obstacles.values())
+    alone = (_find_reason_to_run_alone(snapshot, key, spec) for spec in (target, *specs.values()))
+    return next(filter(None, alone), "") or next(filter(obstacles.get, obstacles), "")
 
 
-def _must_run_alone(snapshot: Snapshot, key: ServiceKey, spec: ServiceSpec) -> bool:
+def _find_reason_to_run_alone(snapshot: Snapshot, key: ServiceKey, spec: ServiceSpec) -> str:
     container, options = spec.task.container, spec.dray
     volumes = (m for m in container.mounts if m.kind in (MountKind.VOLUME, MountKind.CLUSTER))
     obstacles = {
@@ -131,14 +148,13 @@ def _must_run_alone(snapshot: Snapshot, key: ServiceKey, spec: ServiceSpec) -> b
         "it is a store or broker": is_store(
             spec.task.container, get_listening_ports(snapshot, key)
         ),
-        "nothing shows when it serves": options.skips_port_check,
+        "x-dray.wait_for_ports is false": options.skips_port_check,
         "a second task would displace another service": options.preempt,
         "it shares a namespace": spec.task.lenders,
-        "it has data": has_data(container),
+        "it writes to a volume or directory": has_data(container),
         "it writes to a volume": any(not mount.read_only for mount in volumes),
-        "it needs an exclusive resource": stop_first_reason(spec),
     }
-    return any(obstacles.values())
+    return next(filter(obstacles.get, obstacles), "") or stop_first_reason(spec)
 
 
 def _has_anonymous_volume(context: PlanningContext, item: AssignedTask) -> bool:

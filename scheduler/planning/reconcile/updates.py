@@ -47,7 +47,8 @@ from dray.scheduler.planning.rollout import (
     SlotRolloutStatus,
     is_update_paused,
 )
-from dray.scheduler.planning.rollout.canary import CanaryTaskHealth, split_request_counts
+from dray.scheduler.planning.rollout.canary import CanaryTaskHealth
+from dray.scheduler.planning.rollout.error_rates import split_request_counts
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -138,6 +138,7 @@ def advance_rollout(
     awaits: str = "",
     traffic: CanaryInputs | None = None,
     begins_by_degrees: bool = False,
+    is_retry: bool = False,
     confirm: _Confirm = lambda *_: True,
 ) -> RolloutStep:
     """Return the next step of a service's rollout.
@@ -153,6 +154,7 @@ def advance_rollout(
         traffic: What is known of the requests to a service with canary updates; None: it is
             updated task by task.
         begins_by_degrees: A rollout that begins now moves shares of the traffic first.
+        is_retry: A rollout begins even without an old task, because the last one has failed.
         confirm: Returns whether the reports of some slots are known to be complete up to a time.
     """
     last, date_unix_s = verdict, wall_clock.to_date(now_unix_s)
@@ -161,9 +163,10 @@ def advance_rollout(
     target = target_revision(record, verdict)
     has_old = any(view.old_revision is not None for view in slots.values())
     if verdict is None:
-        if not has_old:
+        if not (has_old or is_retry):
             return RolloutStep(None, target)
-        verdict = _start_rollout(record, last, slots, date_unix_s, by_degrees=begins_by_degrees)
+        by_degrees = begins_by_degrees and has_old
+        verdict = _start_rollout(record, last, slots, date_unix_s, by_degrees=by_degrees)
     elif verdict.state is RolloutState.COMPLETED and any(
         view.old_revision is not None and not view.has_new_task for view in slots.values()
     ):  # with start-first an old task stays beside a failing new one
@@ -234,11 +237,10 @@ def _start_rollout(
     by_degrees: bool = False,
 ) -> RolloutVerdict:
     """Return a new rollout; it can return to the last revision that was rolled out completely."""
-    from_revision = max(
-        view.old_revision for view in slots.values() if view.old_revision is not None
-    )
     if last is not None and last.state is not RolloutState.COMPLETED:
         from_revision = last.from_revision
+    else:
+        from_revision = max(v.old_revision for v in slots.values() if v.old_revision is not None)
     service = ServiceKey(record.project, record.spec.name)
     return RolloutVerdict(
         service,
@@ -266,6 +268,8 @@ def _advance_canary(
     assert before is not None
     if canary is None or traffic is None or no_way_back:
         return replace(verdict, canary=replace(before, step=0))
+    if record.skips_comparison:
+        canary = replace(canary, error_percent=100.0)
     awaits = awaits or traffic.blocked_reason
     if awaits and not any(view.has_new_task for view in slots.values()):
         return RolloutStep(

@@ -7,7 +7,7 @@ only changes the share, and has to start nothing.
   When all of them serve and listen on their ports, the new revision gets the share.
 - The step ends when `pause_s` has passed and the new revision has shown that it works.
 - The update is rolled back when a new task fails or keeps a port closed, or when its error rate
-  exceeds the old revision's by more than `error_percent` and by more than chance explains.
+  exceeds the old revision's by `error_percent`. `error_rates` compares them, as for any update.
 - Blue-green has two steps: all new tasks without traffic, until a user promotes them; then all the
   traffic, while the old tasks stay for `BLUE_GREEN_RETENTION_S`.
 - After the last step the other tasks are replaced as in any update.
@@ -24,11 +24,18 @@ proxies. Without routes such a reply or a passing health check is the evidence.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
-from dray.model import Canary, RequestCounts, ServiceRevision
+from dray.model import Canary, RequestCounts
+from dray.scheduler.planning.rollout.error_rates import (
+    SAMPLE_REQUESTS_MIN,
+    describe_error_rates,
+    is_error_rate_suspicious,
+    is_error_rate_worse,
+    requests_since,
+)
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import CanaryVerdict
 
@@ -42,12 +49,9 @@ BASELINE_MIN_REQUESTS: Final = 1_000  # to the new revision
 CLOSED_PORT_TIMEOUT_MIN_S: Final = (
     60.0  # a port may stay closed for the pause of a step, and at least this long
 )
-ROLLBACK_ERROR_COUNT_MIN: Final = 5
-ERROR_TOLERANCE_STDDEVS: Final = 2.5  # of a Poisson distribution: what chance explains
+ROLLBACK_ERROR_COUNT_MIN: Final = 5  # in a small share of the traffic, one error looks significant
 OLD_TASK_LOAD_FACTOR_MAX: Final = 1.25  # load factor allowed on old tasks while new ones do not fit
 NO_REQUESTS: Final = RequestCounts()
-
-ERROR_RATE_REQUESTS_MIN: Final = 20  # below this, an error rate is not meaningful
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,9 +98,8 @@ def missing_canary_success_signal(
     if not successes:
         is_uncounted = not old.requests and not new.requests
         return "" if is_uncounted and tasks.has_replied_over_tcp else "a successful request"
-    allowed = (old.errors / old.requests if old.requests else 0.0) + error_percent / 100
-    if new.requests < ERROR_RATE_REQUESTS_MIN and new.errors > allowed * new.requests:
-        return f"{ERROR_RATE_REQUESTS_MIN} requests, as some of the first ones failed"
+    if error_percent < 100 and is_error_rate_suspicious(old, new, error_percent / 100):
+        return "more requests, as some of the first ones failed"
     return ""
 
 
@@ -172,19 +175,6 @@ class CanaryProgress:
     rollback_reason: str = ""
     wake_at_unix_s: PlannerTime | None = None
     waiting_for: str = ""
-
-
-def split_request_counts(
-    requests: Mapping[ServiceRevision, RequestCounts], is_new: Callable[[ServiceRevision], bool]
-) -> tuple[RequestCounts, RequestCounts]:
-    """Return the requests to the old and to the new revision of a service.
-
-    Several numbers may stand for the same tasks, such as after scaling.
-    """
-    sums = {False: NO_REQUESTS, True: NO_REQUESTS}
-    for revision, counts in requests.items():
-        sums[is_new(revision)] = sums[is_new(revision)].plus(counts)
-    return sums[False], sums[True]
 
 
 def canary_stages(canary: Canary) -> tuple[CanaryStage, ...]:
@@ -323,7 +313,7 @@ def _refresh_request_baseline(
     new = requests_since(verdict.new_baseline_counts, traffic.new_requests)
     if new is not None and new.requests < BASELINE_MIN_REQUESTS:
         return verdict
-    has_old = old is None or old.requests >= ERROR_RATE_REQUESTS_MIN
+    has_old = old is None or old.requests >= SAMPLE_REQUESTS_MIN
     return verdict.with_new_baseline(
         traffic.old_requests if has_old else verdict.old_baseline_counts,
         traffic.new_requests,
@@ -331,40 +321,14 @@ def _refresh_request_baseline(
     )
 
 
-def requests_since(base: RequestCounts, now: RequestCounts) -> RequestCounts | None:
-    """Return the requests since a baseline.
-
-    None: a proxy has restarted and counts from zero, or a new leader lacks some proxies' reports.
-    """
-    if now.requests < base.requests or now.errors < base.errors:
-        return None
-    return RequestCounts(now.requests - base.requests, now.errors - base.errors)
-
-
 def _error_rate_failure(canary: Canary, verdict: CanaryVerdict, traffic: CanaryInputs) -> str:
     """Describe the new revision's excess errors; empty if there are none, or too few requests."""
     old = requests_since(verdict.old_baseline_counts, traffic.old_requests)
     new = requests_since(verdict.new_baseline_counts, traffic.new_requests)
-    if not verdict.percent or old is None or new is None:
+    if not verdict.percent or old is None or new is None or canary.error_percent >= 100:
         return ""
-    if not is_error_rate_worse(old, new, canary.error_percent):
-        return ""
-    new_rate, old_rate = format_error_rate(new), format_error_rate(old)
-    return f"{new_rate} of its requests failed, {old_rate} of the old revision's"
-
-
-def is_error_rate_worse(old: RequestCounts, new: RequestCounts, error_percent: float) -> bool:
-    """Return whether the new error rate exceeds the allowed one by more than chance explains."""
-    if new.errors < ROLLBACK_ERROR_COUNT_MIN or (
-        new.requests < ERROR_RATE_REQUESTS_MIN and new.errors < new.requests
-    ):
-        return False
-    rate = (old.errors / old.requests if old.requests else 0.0) + error_percent / 100
-    allowed = new.requests * min(1.0, rate)
-    return new.errors > allowed + ERROR_TOLERANCE_STDDEVS * math.sqrt(allowed)
-
-
-def format_error_rate(counts: RequestCounts) -> str:
-    """Format an error rate for users: "5.1 % (11 of 214)"."""
-    percent = 100 * counts.errors / counts.requests if counts.requests else 0.0
-    return f"{percent:.1f} % ({counts.errors} of {counts.requests})"
+    # An old revision without errors counts as well tested: it may get no more traffic to prove it.
+    measure = old if old.errors else RequestCounts(max(old.requests, BASELINE_MIN_REQUESTS))
+    is_worse = is_error_rate_worse(measure, new, canary.error_percent / 100)
+    has_enough_errors = new.errors >= ROLLBACK_ERROR_COUNT_MIN
+    return describe_error_rates(old, new) if is_worse and has_enough_errors else ""

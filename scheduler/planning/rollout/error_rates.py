@@ -3,16 +3,18 @@
 A few errors only raise a *suspicion*, which holds the update. Fresh samples then decide, from both
 revisions at once if the old one still runs. So a dependency that fails both proves nothing, and
 neither do the errors of a server that is still warming up.
+
+A canary update samples in its own steps, but its counts are judged by the same functions.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.model import RequestCounts
-from dray.scheduler.planning.rollout.canary import format_error_rate, requests_since
+from dray.model import RequestCounts, ServiceRevision
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import ErrorComparison
 
@@ -22,13 +24,14 @@ SILENCE_TIMEOUT_S: Final = 15.0  # without requests, there is nothing to wait fo
 _QUIET_SITE_TIMEOUT_S: Final = 10.0  # for the first requests, if the old revision just had some
 _HANG_TIMEOUT_S: Final = 60.0  # longer than a warm-up, since no request tests the old revision
 _SAMPLE_MIN_S: Final = 6.0  # the counts arrive up to 3 s late
-_SAMPLE_REQUESTS_MIN: Final = 10
+SAMPLE_REQUESTS_MIN: Final = 10
 _TOTAL_FAILURE_REQUESTS_MIN: Final = 5  # of each revision; by chance once in 1,000 at most
 _STEADY_TRAFFIC_MIN: Final = 3  # requests since the update began
 _UNANSWERED_MIN: Final = 3  # fewer may be long polls or exports
 _UNANSWERED_RATIO_MIN: Final = 4  # of the new revision's to the old one's
 _EXCESS_MIN: Final = 0.15  # of the error rate
 _CHANCE_STDDEVS: Final = 3.5
+_OVERRIDE_HINT: Final = "if that is expected, deploy it with `dray up --no-compare`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +69,50 @@ class ComparisonStep:
     failure: str = ""
 
 
+def split_request_counts(
+    requests: Mapping[ServiceRevision, RequestCounts], is_new: Callable[[ServiceRevision], bool]
+) -> tuple[RequestCounts, RequestCounts]:
+    """Return the requests to the old and to the new revision of a service.
+
+    Several numbers may stand for the same tasks, such as after scaling.
+    """
+    sums = {False: RequestCounts(), True: RequestCounts()}
+    for revision, counts in requests.items():
+        sums[is_new(revision)] = sums[is_new(revision)].plus(counts)
+    return sums[False], sums[True]
+
+
+def requests_since(base: RequestCounts, now: RequestCounts) -> RequestCounts | None:
+    """Return the requests since a baseline.
+
+    None: a proxy has restarted and counts from zero, or a new leader lacks some proxies' reports.
+    """
+    if now.requests < base.requests or now.errors < base.errors:
+        return None
+    return RequestCounts(now.requests - base.requests, now.errors - base.errors)
+
+
+def is_error_rate_suspicious(
+    old: RequestCounts, new: RequestCounts, tolerance: float = 0.0
+) -> bool:
+    """Return whether an update must wait for more requests; `tolerance` is a share, 0 to 1."""
+    return _compute_rate(new) - _compute_rate(old) >= max(_EXCESS_MIN, tolerance)
+
+
+def is_error_rate_worse(old: RequestCounts, new: RequestCounts, excess_min: float) -> bool:
+    """Return whether the new rate is higher by `excess_min`, and chance does not explain that."""
+    has_excess = _compute_rate(new) - _compute_rate(old) >= excess_min
+    return new.requests >= SAMPLE_REQUESTS_MIN and has_excess and _exceeds_chance(old, new)
+
+
+def describe_error_rates(old: RequestCounts, new: RequestCounts) -> str:
+    """Return the reason why a revision with a worse error rate has failed."""
+    return (
+        f"{_format_rate(new)} of its requests failed, but only {_format_rate(old)} of the old "
+        f"revision's; {_OVERRIDE_HINT}"
+    )
+
+
 def begin_comparison(traffic: RevisionTraffic) -> ErrorComparison:
     """Return a comparison that counts the requests from now on."""
     old, new = traffic.old, traffic.new
@@ -88,14 +135,14 @@ def advance_comparison(
         return ComparisonStep(replace(state, suspected_unix_s=NO_TIME))
     if state.suspected_unix_s:
         return _judge_sample(state, traffic, old, new, now_unix_s)
-    if _compute_rate(new) - _compute_rate(old) >= _EXCESS_MIN:
+    if is_error_rate_suspicious(old, new):
         return _begin_sample(replace(state, suspected_unix_s=now_unix_s), traffic, now_unix_s)
     may_hang = (has_visitors or traffic.new_unanswered > 0) and not new.requests
     if may_hang and traffic.served_s >= SILENCE_TIMEOUT_S:
         # The sample will show whether the visitors are waiting or have left.
         return _begin_sample(replace(state, suspected_unix_s=now_unix_s), traffic, now_unix_s)
     # The first counts may hold only a request or two, which a half-failing revision often passes.
-    is_untried = old.requests > 0 and new.requests < (_SAMPLE_REQUESTS_MIN if has_visitors else 1)
+    is_untried = old.requests > 0 and new.requests < (SAMPLE_REQUESTS_MIN if has_visitors else 1)
     awaits_visitor = is_untried and traffic.served_s < _QUIET_SITE_TIMEOUT_S
     return ComparisonStep(state, is_pending=may_hang or awaits_visitor)
 
@@ -116,8 +163,9 @@ def advance_hang_check(
         return ComparisonStep(ErrorComparison(is_cleared=True))
     if not may_hang:
         return ComparisonStep(state)
-    failure = f"its requests hang, and {waiting} are waiting" if has_lasted else ""
-    return ComparisonStep(replace(state, suspected_unix_s=suspected_unix_s), True, failure)
+    failure = f"its requests hang, and {waiting} are waiting; {_OVERRIDE_HINT}"
+    state = replace(state, suspected_unix_s=suspected_unix_s)
+    return ComparisonStep(state, True, failure if has_lasted else "")
 
 
 def _judge_sample(
@@ -128,9 +176,9 @@ def _judge_sample(
     now_unix_s: PlannerTime,
 ) -> ComparisonStep:
     suspected_s, sampled_s = now_unix_s - state.suspected_unix_s, now_unix_s - state.sampled_unix_s
-    is_complete = sampled_s >= _SAMPLE_MIN_S and new.requests >= _SAMPLE_REQUESTS_MIN
+    is_complete = sampled_s >= _SAMPLE_MIN_S and new.requests >= SAMPLE_REQUESTS_MIN
     excess = _compute_rate(new) - _compute_rate(old)
-    is_worse = is_complete and excess >= _EXCESS_MIN and _exceeds_chance(old, new)
+    is_worse = is_complete and is_error_rate_worse(old, new, _EXCESS_MIN)
     is_alike = is_complete and excess < _EXCESS_MIN / 3
     does_only_old_respond = traffic.is_old_serving and old.requests > 0 and not new.requests
     may_hang = does_only_old_respond or (traffic.new_unanswered > 0 and not new.requests)
@@ -142,15 +190,12 @@ def _judge_sample(
     has_small_samples = min(old.requests, new.requests) >= _TOTAL_FAILURE_REQUESTS_MIN
     is_total_failure = has_small_samples and has_only_failed and not old.errors
     if is_lastingly_worse or (is_total_failure and has_timed_out and traffic.is_old_serving):
-        failure = f"{format_error_rate(new)} of its requests failed, but only "
-        return ComparisonStep(
-            state, True, f"{failure}{format_error_rate(old)} of the old revision's"
-        )
-    is_old_proven = traffic.is_old_serving and old.requests >= _SAMPLE_REQUESTS_MIN
+        return ComparisonStep(state, True, describe_error_rates(old, new))
+    is_old_proven = traffic.is_old_serving and old.requests >= SAMPLE_REQUESTS_MIN
     has_lasted = has_timed_out or (is_old_proven and sampled_s >= WARM_UP_S)
     if has_only_failed and has_lasted and _does_only_new_hang(traffic, old):
         failure = f"it answers no requests, and {traffic.new_unanswered} are waiting"
-        return ComparisonStep(state, True, failure)
+        return ComparisonStep(state, True, f"{failure}; {_OVERRIDE_HINT}")
     if is_worse:
         return _begin_sample(state, traffic, now_unix_s)
     if is_alike or has_no_errors or has_timed_out:
@@ -174,6 +219,10 @@ def _begin_sample(
 
 def _compute_rate(counts: RequestCounts) -> float:
     return counts.errors / counts.requests if counts.requests else 0.0
+
+
+def _format_rate(counts: RequestCounts) -> str:
+    return f"{100 * _compute_rate(counts):.1f} % ({counts.errors} of {counts.requests})"
 
 
 def _exceeds_chance(old: RequestCounts, new: RequestCounts) -> bool:

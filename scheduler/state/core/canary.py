@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dray.model import RequestCounts, ServiceKey, ServiceRevision
 from dray.scheduler.planning.reconcile import ObservedState
-from dray.scheduler.planning.rollout.canary import (
-    canary_stages,
+from dray.scheduler.planning.rollout.canary import canary_stages
+from dray.scheduler.planning.rollout.error_rates import (
     requests_since,
     split_request_counts,
 )

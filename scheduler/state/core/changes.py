@@ -8,7 +8,6 @@ from typing import Final
 
 from dray.compose.changes.diff import (
     CONTENT_PATH_PATTERN,
-    RESTART_PATH,
     Change,
     ServiceEffect,
     build_content_change,
@@ -16,6 +15,7 @@ from dray.compose.changes.diff import (
 )
 from dray.model import ProjectSpec, ServiceRecord
 from dray.views import ChangeKind, SpecChange
+from dray.views.text import RESTART_PATH
 
 _CHANGES_PER_SERVICE_MAX: Final = 100  # differences reported per service
 _CHANGED_CONTENTS_MAX: Final = 20  # stored with a revision

@@ -45,6 +45,7 @@ from dray.scheduler.planning.reason_text import describe, describe_all
 from dray.scheduler.planning.reasons import (
     ConfirmationPending,
     FailoverDelay,
+    OverlapDoesNotFit,
     Reason,
     needs_volume_recovery,
 )
@@ -625,6 +626,11 @@ class ClusterState:
         )
         observed = self.leader_state.observed if self.leader_state else None
         canary = canary_status(self.snapshot, verdict, observed)
+        misfits = (
+            f"both do not fit ({note.refusal.value})"
+            for note in self._get_planning_notes(key)
+            if isinstance(note, OverlapDoesNotFit)
+        )
         return Rollout(
             verdict.state,
             verdict.from_revision,
@@ -635,6 +641,7 @@ class ClusterState:
             verdict.started_unix_s,
             verdict.message or (canary_message(verdict, canary) if canary else ""),
             canary,
+            verdict.stop_first_reason or next(misfits, ""),
         )
 
     def _desired_count(self, key: ServiceKey, tasks: list[Task]) -> int:

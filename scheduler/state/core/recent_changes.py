@@ -14,7 +14,7 @@ from dray.scheduler.state.core.outcomes import RevisionOutcomes, observed_outcom
 from dray.scheduler.state.core.symptoms import suggest_for_service
 from dray.utils.secret_text import PUBLIC_PATHS
 from dray.views import NextAction, Problem, RecentChange, RolloutState
-from dray.views.text import format_difference
+from dray.views.text import RESTART_PATH, format_difference
 
 RECENT_S: Final = 900.0  # before the problem began; an older revision counts if it never served
 DIFFERENCES_MAX: Final = 3
@@ -51,7 +51,9 @@ def _describe_change(before: ServiceRecord, history: list[ServiceRecord]) -> Rec
     changes = list_revision_changes(before, after, history)
     # Only the client knew which values came from an encrypted file; this goes to chats and CI logs.
     differences = tuple(
-        format_difference(item) if item.path.startswith(PUBLIC_PATHS) else item.path
+        format_difference(item)
+        if item.path.startswith((*PUBLIC_PATHS, RESTART_PATH))
+        else item.path
         for item in changes[:DIFFERENCES_MAX]
     )
     omitted = len(changes) - len(differences)

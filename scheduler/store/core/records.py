@@ -550,6 +550,8 @@ class RolloutVerdict:
         comparison: How the requests to the two revisions compare; None: they are not compared.
         was_steady: The old tasks had been running without failures when it began.
         has_conflict: It failed because an old task did not tolerate a new one beside it.
+        stop_first_reason: Why old tasks stop before their successors start; empty: they do not, or
+            the file says so.
     """
 
     service: ServiceKey
@@ -566,6 +568,13 @@ class RolloutVerdict:
     comparison: ErrorComparison | None = None
     was_steady: bool = False
     has_conflict: bool = False
+    stop_first_reason: str = ""
+
+    @property
+    def has_failed_requests(self) -> bool:
+        """Whether it is paused because its requests went wrong, which no running task disproves."""
+        is_suspected = self.comparison is not None and bool(self.comparison.suspected_unix_s)
+        return is_suspected and self.state is RolloutState.PAUSED
 
     @property
     def traffic_percent(self) -> int | None:

@@ -1307,6 +1307,7 @@ class RolloutVerdict(_message.Message):
     COMPARISON_FIELD_NUMBER: _builtins.int
     WAS_STEADY_FIELD_NUMBER: _builtins.int
     HAS_CONFLICT_FIELD_NUMBER: _builtins.int
+    STOP_FIRST_REASON_FIELD_NUMBER: _builtins.int
     state: _cluster_pb2.RolloutState.ValueType
     """How far it is."""
     from_revision: _builtins.int
@@ -1323,6 +1324,8 @@ class RolloutVerdict(_message.Message):
     """Whether the old tasks had been running without failures when it began."""
     has_conflict: _builtins.bool
     """Whether it failed because an old task did not tolerate a new one beside it."""
+    stop_first_reason: _builtins.str
+    """Why old tasks stop before their successors start; empty: they do not, or the file says so."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service."""
@@ -1364,10 +1367,11 @@ class RolloutVerdict(_message.Message):
         comparison: Global___ErrorComparison | None = ...,
         was_steady: _builtins.bool = ...,
         has_conflict: _builtins.bool = ...,
+        stop_first_reason: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "comparison", b"comparison", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "broken_slots", b"broken_slots", "canary", b"canary", "comparison", b"comparison", "failed_slots", b"failed_slots", "from_revision", b"from_revision", "has_conflict", b"has_conflict", "is_proven", b"is_proven", "message", b"message", "service", b"service", "started_unix_s", b"started_unix_s", "state", b"state", "to_revision", b"to_revision", "was_steady", b"was_steady"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "broken_slots", b"broken_slots", "canary", b"canary", "comparison", b"comparison", "failed_slots", b"failed_slots", "from_revision", b"from_revision", "has_conflict", b"has_conflict", "is_proven", b"is_proven", "message", b"message", "service", b"service", "started_unix_s", b"started_unix_s", "state", b"state", "stop_first_reason", b"stop_first_reason", "to_revision", b"to_revision", "was_steady", b"was_steady"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

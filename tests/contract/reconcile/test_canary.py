@@ -95,6 +95,16 @@ def test_a_higher_error_rate_rolls_the_canary_back() -> None:
     assert "7.0 % (14 of 200)" in verdict(world).message
 
 
+def test_a_canary_without_the_comparison_keeps_its_share() -> None:
+    """Even if every request fails."""
+    world = an_update(STEPS)
+    world.services[a_key()] = replace(world.services[a_key()], skips_comparison=True)
+    go(world)
+    world.requests[a_key()] = {OLD: RequestCounts(1900), NEW: RequestCounts(100, 100)}
+    go(world)
+    assert (verdict(world).state, step(world)) == (RolloutState.RUNNING, (1, 5))
+
+
 def test_an_equal_error_rate_in_both_revisions_causes_no_rollback() -> None:
     """A broken database makes both fail alike."""
     world = an_update(STEPS)

@@ -82,7 +82,11 @@ def test_a_canary_gets_traffic_once_its_slow_starting_port_opens():
         (RequestCounts(900), RequestCounts(), "a successful request"),
         (RequestCounts(900), RequestCounts(50, 0, 50), "a successful request"),
         (RequestCounts(900, 900), RequestCounts(50, 50), "a successful request"),
-        (RequestCounts(900), RequestCounts(4, 3), "20 requests, as some of the first ones failed"),
+        (
+            RequestCounts(900),
+            RequestCounts(4, 3),
+            "more requests, as some of the first ones failed",
+        ),
     ],
     ids=["no traffic", "hangs", "only 4xx", "both fail", "doubtful"],
 )

@@ -175,6 +175,24 @@ def test_the_waiting_retry_of_a_servers_paused_update_starts_no_earlier_revision
     assert world.snapshot().rollouts[SEED].to_revision == 3
 
 
+def test_the_retry_of_a_servers_paused_update_is_monitored_although_its_task_is_gone(monkeypatch):
+    """Otherwise its exit with 0 would be a success."""
+    update = {"failure_action": "pause", "order": "stop-first"}
+    world = updated_while_running(deploy={"update_config": update}, restart="no")
+    ports, read = {SEED: PortsVerdict(SEED, ExpectedPorts((80,)))}, World.snapshot
+    monkeypatch.setattr(World, "snapshot", lambda self: replace(read(self), port_verdicts=ports))
+    run(world, {1: RUNNING, 2: COMPLETED})
+    drain_node(world)
+    run(world, {2: COMPLETED})
+    assert not world.all_tasks()
+    failed = world.revisions[SEED, 2] = world.services[SEED]
+    retry = replace(failed.spec, task=replace(failed.spec.task, force=1))
+    world.services[SEED] = a_record(retry, revision=3)
+    assert run(world, {3: COMPLETED}) == [3]
+    rollout = world.snapshot().rollouts[SEED]
+    assert (rollout.state, rollout.to_revision) == (RolloutState.PAUSED, 3)
+
+
 def test_a_paused_update_keeps_an_old_result_whatever_the_new_restart_policy_is():
     """The slot is not updated, so the policy of its own revision applies."""
     world = updated_while_running(restart="on-failure")

@@ -23,9 +23,15 @@ from dray.scheduler.commands.core.projects import (
     apply_project,
     has_failed_rollout_or_job,
     revert_service,
+    scale_services,
 )
 from dray.scheduler.commands.core.rules.checks import check_project, check_replica_capacity
-from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, RolloutVerdict
+from dray.scheduler.store.core.records import (
+    ErrorComparison,
+    JobVerdict,
+    ProjectRecord,
+    RolloutVerdict,
+)
 from dray.views import RolloutState
 from tests.support.builders import a_key, a_node, a_record, a_service, a_slot, a_snapshot, an_id
 
@@ -123,3 +129,25 @@ def test_an_apply_starts_the_container_of_a_failed_service_again(action, replica
     newest = apply_project(snapshot, wanted, call).snapshot_after.services[a_key()]
     is_kept = action is None
     assert (newest.spec.task == spec.task, newest.awaits_restart(1)) == (is_kept, is_kept)
+
+
+@pytest.mark.parametrize("state", [RolloutState.PAUSED, RolloutState.ROLLED_BACK])
+def test_skipping_the_comparison_keeps_paused_tasks_and_lasts_for_one_release(state):
+    """Scaling does not end it, since the update goes on."""
+    spec, call = a_service(), WriteContext(RequestId(an_id(9)), 1.0)
+    rollout = RolloutVerdict(a_key(), state, 1, 2, comparison=ErrorComparison(suspected_unix_s=1.0))
+    snapshot = replace(
+        a_snapshot([a_record(spec, revision=2)]),
+        projects={"shop": ProjectRecord(ProjectSpec("shop"))},
+        rollouts={a_key(): rollout},
+    )
+    request = ApplyRequest(ProjectSpec("shop", (spec,)), skip_comparison=True)
+    snapshot = apply_project(snapshot, request, call).snapshot_after
+    snapshot = scale_services(snapshot, "shop", {"web": 5}, call).snapshot_after
+    record = snapshot.services[a_key()]
+    assert record.skips_comparison
+    assert record.spec.keeps_tasks_of(spec) is (state is RolloutState.PAUSED)
+    request = ApplyRequest(ProjectSpec("shop", (a_service(image="web:9"),)))
+    assert (
+        not apply_project(snapshot, request, call).snapshot_after.services[a_key()].skips_comparison
+    )

@@ -12,7 +12,6 @@ from dray.scheduler.planning.rollout.canary import (
     CanaryInputs,
     CanaryProgress,
     advance_canary,
-    is_error_rate_worse,
 )
 from dray.scheduler.store.core.records import CanaryVerdict
 
@@ -26,7 +25,9 @@ WELL = {
     ("old", "new", "expected"),
     [
         ((0, 0), (3, 3), False),
-        ((0, 0), (5, 5), True),
+        ((0, 0), (10, 10), True),
+        ((1_000, 0), (50, 1), False),
+        ((2, 0), (100, 50), True),
         ((100, 90), (5, 5), False),
         ((0, 0), (20, 4), False),
         ((0, 0), (20, 5), True),
@@ -41,7 +42,8 @@ def test_only_a_significantly_higher_error_rate_is_worse(
     old: tuple[int, int], new: tuple[int, int], *, expected: bool
 ) -> None:
     """Few requests say little; what fails with both revisions is not the new one's fault."""
-    assert is_error_rate_worse(RequestCounts(*old), RequestCounts(*new), 1.0) is expected
+    traffic = CanaryInputs(RequestCounts(*old), RequestCounts(*new), has_ingress_routes=True)
+    assert bool(at(CanaryVerdict(1, 5, 990.0, 990.0), traffic).rollback_reason) is expected
 
 
 def at(verdict: CanaryVerdict, traffic: CanaryInputs, now_s: float = 1_000.0) -> CanaryProgress:

@@ -62,15 +62,12 @@ class PlainService(Leader):
         self.random, self.unanswered, self.queued = random.Random(1), None, 0
         self.deploy(program, 40)
 
-    def deploy(self, program, duration_s):
+    def deploy(self, program, duration_s, **record):
         """Run a new release for a while, and return the state of its rollout."""
         revision = len(self.programs) + 1
         self.programs[revision], self.server_counts, self.task_counts = program, [], []
-        self.ask(
-            a_record(
-                replace(self.spec, task=replace(self.spec.task, force=revision)), revision=revision
-            )
-        )
+        spec = replace(self.spec, task=replace(self.spec.task, force=revision))
+        self.ask(replace(a_record(spec, revision=revision), **record))
         return self.run(duration_s)
 
     def run(self, duration_s):
@@ -284,10 +281,11 @@ def with_mount(mount):
     ],
 )
 def test_an_update_is_stop_first_for_portless_workers_and_other_exceptions(options):
-    """No two tasks are ever assigned."""
+    """No two tasks are ever assigned, and the rollout says why unless the file does."""
     service = PlainService(**{"program": listen_after(0), **options})
     assert service.deploy(service.programs[1], 15) is RolloutState.COMPLETED
     assert max(service.task_counts) == 1
+    assert bool(service.rollout.stop_first_reason) is ("update" not in options)
 
 
 @pytest.mark.parametrize(("loss", "stays"), [(VolumeLoss.WAIT, True), (VolumeLoss.ACCEPT, False)])
@@ -365,6 +363,17 @@ def test_a_release_whose_requests_fail_more_often_is_rolled_back(replicas, rate)
     before = set(service.tasks())
     assert service.deploy(listen_after(1), 70) is RolloutState.ROLLED_BACK
     assert len(before.intersection(service.tasks())) == max(1, replicas - 1)
+    assert "dray up --no-compare" in service.rollout.message
+
+
+@pytest.mark.parametrize(("exit_s", "state"), [(99, "COMPLETED"), (3, "ROLLED_BACK")])
+def test_without_the_comparison_only_a_crash_fails_a_release(exit_s, state):
+    """It is a maintenance page."""
+    service = visited_service(lambda revision, _: revision == 2)
+    result = service.deploy(
+        lambda _, age_s: {80} if age_s < exit_s else None, 12, skips_comparison=True
+    )
+    assert result is RolloutState[state]
 
 
 @pytest.mark.parametrize(
@@ -397,6 +406,24 @@ def test_after_the_old_task_has_stopped_only_a_standing_queue_is_a_hang(queued, 
     service.queued = queued
     service.unanswered = lambda revision, age_s: 9 * (revision == 2 and age_s > 4)
     assert service.deploy(listen_after(1), 85) is RolloutState[state]
+    tasks, record = service.tasks(), service.snapshot.services[a_key()]
+    service.programs[3] = service.programs[2]
+    service.ask(replace(record, revision=3, skips_comparison=True))
+    assert service.run(1) is None
+    assert [task.task_id for task in service.tasks()] == [task.task_id for task in tasks]
+
+
+def test_an_update_that_crashed_under_suspicion_ends_once_its_task_has_stayed_up():
+    """Clients queue up at a database that recovers its files."""
+    service = PlainService(listen_after(0), update=UpdatePolicy(order=UpdateOrder.STOP_FIRST))
+    service.queued, service.unanswered = 8, lambda revision, age_s: 9 * (revision == 2)
+    assert service.deploy(lambda _, age_s: {80} if age_s < 8 else None, 12) is RolloutState.PAUSED
+    (task,) = service.tasks()
+    service.programs[2], service.unanswered = listen_after(0), None
+    del service.states[task.task_id]  # its node starts it again
+    assert service.run(4) is RolloutState.PAUSED
+    assert service.run(2) is None
+    assert service.tasks() == [task]
 
 
 @pytest.mark.parametrize(
