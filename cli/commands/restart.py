@@ -109,6 +109,8 @@ async def _restart_services(
                 )
         note_discarded_files(context, specs, is_replacement=not args.in_place)
         view = ChangesView(project, revision, tuple(changes.values()))
-        status = await report_changes_and_wait(client, context, args, project, view)
+        status = await report_changes_and_wait(
+            client, context, args, project, view, action="restarting"
+        )
         hook_status = await hooks.report(context, changes)
         return status or hook_status

@@ -91,7 +91,7 @@ async def _start_services(
         view = await _write_starts(client, context, project, replicas, exited)
         if view.changes:
             status = await report_changes_and_wait(
-                client, context, args, project, view, is_scaling=not exited
+                client, context, args, project, view, is_scaling=not exited, action="starting"
             )
         else:
             context.warn("nothing to start")

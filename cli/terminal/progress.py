@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import math
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 
 PROGRESS_BAR_WIDTH: Final = 10
 REDRAWS_PER_S: Final = 8
+REASON_DELAY_S: Final = 5.0  # most reasons for a wait pass sooner
 NOTE_LINES_MAX: Final = 2  # per service while live; the final frame shows all
 TERMINAL_ROWS_RESERVED: Final = 4  # the footer, the "and N more" line, and two lines for the shell
 _MARKS_BY_OUTCOME: Final = {
@@ -37,8 +39,8 @@ def progress_display(
 ) -> Iterator[Callable[[list[str]], None]]:
     """Yield the callback that receives the lines of every change.
 
-    On a terminal each service has a line that is redrawn in place, with its problems below, and the
-    final frame stays on screen. Otherwise the lines are written one after the other.
+    On a terminal each service has a line that is redrawn in place, with a failure or the reason for
+    a long wait below, and the final frame stays. Otherwise the lines are written one by one.
     """
     if hides_progress(context.err):
         yield lambda _: None
@@ -59,9 +61,10 @@ def progress_display(
     def draw() -> RenderableType:
         elapsed_s = None if is_final else clock.monotonic_s() - started_s
         size = (console.width, console.height)
-        return _render_progress_block(
-            progress.service_progress(), spinner, size, clock.unix_s(), elapsed_s
-        )
+        statuses = progress.service_progress()
+        if not is_final:
+            statuses = [hide_passing_reasons(status, clock.monotonic_s()) for status in statuses]
+        return _render_progress_block(statuses, spinner, size, clock.unix_s(), elapsed_s)
 
     with Live(console=console, get_renderable=draw, refresh_per_second=REDRAWS_PER_S) as live:
         try:
@@ -70,15 +73,20 @@ def progress_display(
             is_final = True
 
 
+def hide_passing_reasons(status: ServiceProgress, now_s: float) -> ServiceProgress:
+    """Return a status without its problems, unless it fails or has stood still for a while."""
+    is_shown = status.is_notable or now_s - status.changed_s >= REASON_DELAY_S
+    return status if is_shown else dataclasses.replace(status, problems=())
+
+
 def format_progress_cells(status: ServiceProgress, now_unix_s: float) -> tuple[str, str, str, str]:
     """Return a service's name, bar, count and text; `now_unix_s` is the wall clock."""
     share = status.ready_slots / status.desired_slots if status.desired_slots else 0.0
     filled = int(share * PROGRESS_BAR_WIDTH)  # full only when all are
     bar = "█" * filled + "░" * (PROGRESS_BAR_WIDTH - filled)
-    text = escape_line(status.status_text)
+    text, separator, details = escape_line(status.status_text).partition("; ")
     left_s = math.ceil(status.monitored_until_unix_s - now_unix_s)
-    if left_s > 0:
-        text += f": {left_s} s left"
+    text += (f": {left_s} s left" if left_s > 0 else "") + separator + details
     return status.service, bar, f"{status.ready_slots}/{status.desired_slots}", text
 
 

@@ -210,8 +210,7 @@ def _stale_copy_note(volume: StoredVolume) -> tuple[str, ...]:
         return ("no files: lost with the storage pool",)
     if volume.is_stale and volume.operation:
         return ("incoming copy",)
-    generation = f" (generation {volume.generation})" if volume.generation else ""
-    return (f"stale copy{generation}",) if volume.is_stale else ()
+    return ("stale copy",) if volume.is_stale else ()
 
 
 def prune_lines(prune: NodePrunePlan) -> list[str]:

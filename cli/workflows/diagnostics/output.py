@@ -62,6 +62,7 @@ def print_failures(
         commands: What else helps, with its purpose; they are added to the first problem.
         is_first_named: The line before has said what is wrong with the first one.
     """
+    problems = [_drop_repeated_cause(problem) for problem in problems]
     known = {action.command for action in problems[0].actions}
     more = (
         NextAction(command=text, purpose=commands[text]) for text in commands if text not in known
@@ -71,6 +72,19 @@ def print_failures(
     lines = format_problem(first, now_s, width, with_headline=not is_first_named)
     lines += (line for problem in problems[1:] for line in format_problem(problem, now_s, width))
     context.err.writelines(f"{line}\n" for line in lines)
+
+
+def _drop_repeated_cause(problem: Problem) -> Problem:
+    """Return a problem whose output has its error once; each restart has printed it again."""
+    from dray.deploy.rollout.status_lines import strip_volatile
+
+    cause, keys = strip_volatile(problem.cause), list(map(strip_volatile, problem.log_lines))
+    lines = (
+        line
+        for index, (line, key) in enumerate(zip(problem.log_lines, keys, strict=True))
+        if not (key and key in cause and key in keys[index + 1 :])
+    )
+    return replace(problem, log_lines=tuple(lines))
 
 
 def _find_width(context: Context, stream: TextIO) -> int:

@@ -64,7 +64,9 @@ async def stop_services(
         await _stop_runs(client, context, project, runs)
         status = ExitCode.CONVERGED
         if view is not None:
-            status = await report_changes_and_wait(client, context, args, project, view)
+            status = await report_changes_and_wait(
+                client, context, args, project, view, action="stopping"
+            )
         elif not runs:
             context.warn("nothing to stop")
             if tasks and write.stop_grace_s is not None:

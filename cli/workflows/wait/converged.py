@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import OutputFormat
 from dray.cli.views.changes import ChangesView, change_lines, change_summary_lines
-from dray.clock import SystemClock
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.rollout.releases import describe_releases
 from dray.deploy.waiting import (
@@ -19,14 +18,12 @@ from dray.deploy.waiting import (
     wait_with_timeout,
 )
 from dray.utils.terminal_text import can_redraw, hides_progress
-from dray.utils.timeouts import cancel_and_wait
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
     from dray.client import Client
 
 
-EARLY_REPORT_INTERVAL_S: Final = 20.0
 _STATUS_BY_OUTCOME: Final = {
     WaitOutcome.ROLLED_BACK: ExitCode.ROLLED_BACK,
     WaitOutcome.PENDING: ExitCode.TIMED_OUT,
@@ -43,6 +40,7 @@ async def report_changes_and_wait(
     is_promotion: bool = False,
     is_scaling: bool = False,
     is_release: bool = False,
+    action: str = "",
 ) -> ExitCode:
     """Print the changes of a write, and wait for them unless `--detach` is given.
 
@@ -52,17 +50,21 @@ async def report_changes_and_wait(
         is_promotion: The write promoted a canary update.
         is_scaling: The write only set replica counts.
         is_release: The write deployed a file, so `dray revert -p` undoes it.
+        action: What the write does to each service, such as "stopping"; printed for its changes.
     """
     is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
+    # On a terminal a block follows with every service.
+    is_shown = context.out.isatty() and can_redraw(context.err) and not args.detach
     if is_plain:
         context.print_result(view)
+    elif action:
+        names = [] if is_shown else [change.service for change in view.changes]
+        context.out.writelines(f"{project}/{name} {action}\n" for name in names)
     else:
-        # On a terminal a block follows with every service.
-        is_shown = context.out.isatty() and can_redraw(context.err) and not args.detach
         lines = change_summary_lines if is_shown else change_lines
         texts = lines(project, view.changes, show_values=getattr(args, "show_values", False))
         context.out.writelines(f"{line}\n" for line in texts)
-        context.out.flush()
+    context.out.flush()
     wanted = select_awaited_revisions(view.changes)
     if args.detach or not wanted:
         return ExitCode.CONVERGED
@@ -84,11 +86,7 @@ async def wait_and_report_outcome(
 
     try:
         with progress_display(context, progress) as show:
-            early_report = asyncio.create_task(_report_early(client, context, project, progress))
-            try:
-                outcome = await wait_with_timeout(client, project, progress, show, timeout_s)
-            finally:
-                await cancel_and_wait(early_report)
+            outcome = await wait_with_timeout(client, project, progress, show, timeout_s)
         if outcome is WaitOutcome.CONVERGED:
             for line in progress.warning_lines():
                 context.warn(f"warning: {line}")
@@ -97,8 +95,9 @@ async def wait_and_report_outcome(
         problems = await fetch_failures(client, project, blocked)
         if not can_redraw(context.err):  # a terminal's progress block shows them
             diagnosed = {f"{problem.service}: {problem.cause}" for problem in problems}
+            may_skip = bool(problems) and not hides_progress(context.err)
             for line in list_failure_reasons(progress, outcome):
-                if line not in diagnosed:
+                if line not in diagnosed and not (may_skip and progress.has_logged(line)):
                     context.warn(line)
         lines = [] if problems else await fetch_log_tails(client, project, blocked)
         context.err.writelines(f"{line}\n" for line in lines)
@@ -117,21 +116,3 @@ async def wait_and_report_outcome(
         for command, when in next_commands.items():
             print(f"    {command:<{width}}   {when}", file=context.err)
     return _STATUS_BY_OUTCOME.get(outcome, ExitCode.REFUSED)
-
-
-async def _report_early(
-    client: Client, context: Context, project: str, progress: RolloutTracker
-) -> None:
-    """Print the first diagnosis of a long wait into a log; a terminal shows the cause live."""
-    from dray.cli.workflows.diagnostics.output import fetch_failures, print_failures
-
-    if can_redraw(context.err) or hides_progress(context.err):
-        return
-    clock = SystemClock()
-    while True:
-        await clock.sleep(EARLY_REPORT_INTERVAL_S)
-        failing = [status.service for status in progress.service_progress() if status.problems]
-        if problems := await fetch_failures(client, project, failing):
-            print_failures(context, problems, {}, is_first_named=False)
-            context.warn("still waiting, in case it recovers; Ctrl-C leaves the cluster as it is")
-            return

@@ -3,31 +3,28 @@
 from __future__ import annotations
 
 import enum
-import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from dray.cluster import older_wording
 from dray.deploy.rollout.stability import CrashTracker, TaskStabilityTracker
-from dray.model import JOB_KINDS, DependencyCondition, PublishedPort
+from dray.deploy.rollout.status_lines import (
+    ServiceLog,
+    describe_brief_status,
+    describe_status,
+    find_running_update,
+    is_failing,
+    list_problems,
+    list_reasons,
+)
+from dray.model import JOB_KINDS, DependencyCondition
 from dray.views import (
     ObjectChange,
-    Rollout,
     RolloutState,
     Service,
     SlotState,
 )
-from dray.views.text import (
-    format_canary_requests,
-    format_ports,
-    format_replica_counts,
-    format_slot_counts,
-)
-
-PORTS_SHOWN_MAX: Final = 5  # of one service in its line
-PROBLEMS_SHOWN_MAX: Final = 3  # of one service when the wait is over
-_LINES_REMEMBERED_MAX: Final = 100  # of one failing service
 
 
 class WaitOutcome(enum.Enum):
@@ -64,8 +61,10 @@ class ServiceProgress:
         desired_slots: The number of desired slots.
         status_text: The slot counts by state, and the published ports once it has converged.
         monitored_until_unix_s: When the monitor period ends, if only that remains; otherwise 0.
-        problems: What blocks it, the most frequent first.
+        problems: The message of its update, then what blocks it, the most frequent first.
         outcome: Its result so far.
+        changed_s: When its state last changed, monotonic.
+        is_notable: `problems` are about a failure or a canary's steps, and no ordinary wait.
     """
 
     service: str
@@ -75,11 +74,10 @@ class ServiceProgress:
     problems: tuple[str, ...]
     outcome: WaitOutcome
     monitored_until_unix_s: float = 0.0
+    changed_s: float = 0.0
+    is_notable: bool = False
 
 
-# Parts of a line that change without any progress: the source port of a connection attempt, the
-# bytes of an image pulled so far, and whether a crashing container is running right now.
-_VOLATILE_TEXT_PATTERN: Final = re.compile(r":\d+->|: (\d+ of )?\d+ MB$|it keeps crashing: ")
 _CONDITION_COMPLETED: Final = DependencyCondition.COMPLETED
 _RUNNING_OR_COMPLETED: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 
@@ -108,14 +106,13 @@ class RolloutTracker:
         self._is_scaling = is_scaling
         self._ignores_ports = ignores_ports
         self._services: dict[str, Service] = {}
-        self._last_line_by_service: dict[str, str] = {}
-        self._lines_since_problem: dict[str, set[str]] = {}
+        self._logs: dict[str, ServiceLog] = {}
         self._crash_tracker = CrashTracker()
         self._stability = TaskStabilityTracker()
         self._last_response_s = 0.0  # monotonic
 
     def apply_changes(self, changes: Iterable[ObjectChange], now_s: float = 0.0) -> list[str]:
-        """Apply changes seen at a monotonic time; return a line for each service that changed."""
+        """Apply changes seen at a monotonic time; return the lines that a log gets."""
         lines: list[str] = []
         self._last_response_s = now_s
         for change in changes:
@@ -129,25 +126,17 @@ class RolloutTracker:
             if name not in self._requested_revisions:
                 continue
             self._crash_tracker.observe(service, now_s)
-            line = _progress_line(service)
-            if self._record_line(service, _VOLATILE_TEXT_PATTERN.sub("", line)):
-                lines.append(line)
+            if service.record.revision < self._requested_revisions[name]:
+                continue  # this scheduler has yet to see the write
+            log = self._logs.get(name) or self._logs.setdefault(name, ServiceLog(service, now_s))
+            lines += log.observe(service, now_s, has_crashed=self._crash_tracker.has_crashed(name))
         self._awaited_revisions = {**self._find_failed_jobs(), **self._requested_revisions}
-        return lines
+        return lines + [line for log in self._logs.values() for line in log.report_long_wait(now_s)]
 
-    def _record_line(self, service: Service, line: str) -> bool:
-        """Return whether a line is new. A failing service repeats its states with each retry."""
-        name = service.record.spec.name
-        is_new = self._last_line_by_service.get(name) != line
-        self._last_line_by_service[name] = line
-        if service.is_converged:
-            self._lines_since_problem.pop(name, None)
-        elif service.problems or name in self._lines_since_problem:
-            printed = self._lines_since_problem.setdefault(name, set())
-            is_new &= line not in printed
-            if len(printed) < _LINES_REMEMBERED_MAX:
-                printed.add(line)
-        return is_new
+    def has_logged(self, line: str) -> bool:
+        """Return whether the progress has already had the reason of a "service: reason" line."""
+        name, _, reason = line.partition(": ")
+        return name in self._logs and self._logs[name].has_printed(reason)
 
     def _find_failed_jobs(self) -> dict[str, int]:
         """Return the revisions of failed jobs, such as migrations, that hold up the request."""
@@ -275,7 +264,7 @@ class RolloutTracker:
             return WaitOutcome.CONVERGED
         if (
             self._crash_tracker.has_crash_looped_too_long(name)
-            and _rollout_in_progress(service) is None
+            and find_running_update(service) is None
         ):
             return WaitOutcome.CRASH_LOOP  # an update has its own failure action
         if is_job_finished(service):
@@ -325,21 +314,24 @@ class RolloutTracker:
     ) -> ServiceProgress:
         if service is None:
             return ServiceProgress(name, 0, 0, "waits", (), WaitOutcome.PENDING)
-        rollout = _rollout_in_progress(service)
+        rollout = find_running_update(service)
         looping = sum(
             count.crash_looping for count in service.slots if count.state in _RUNNING_OR_COMPLETED
         )
         done, desired = _running_or_completed_count(service) - looping, service.desired
         if rollout is not None:
             done, desired = rollout.updated, rollout.total
+        log = self._logs.get(name)
         return ServiceProgress(
             name,
             min(done, desired),
             desired,
-            _brief_status(service),
-            _problems_not_in_status(service),
+            describe_brief_status(service, log.stop_first_reason if log else ""),
+            list_reasons(service),
             self._outcome_of(name, revision),
             service.watched_until_unix_s,
+            log.changed_s if log else 0.0,
+            is_failing(service) or (rollout is not None and rollout.canary is not None),
         )
 
     def warning_lines(self) -> list[str]:
@@ -392,8 +384,8 @@ class RolloutTracker:
             service = self._services.get(name)
             if service is None or service.is_converged:
                 continue
-            problems = _list_problems(service)
-            problems = problems or (_restart_loop_hint(service) or _status_text(service),)
+            problems = list_problems(service) or list_reasons(service)
+            problems = problems or (describe_status(service),)
             lines += [f"{name}: {problem}" for problem in problems]
         return lines
 
@@ -406,7 +398,7 @@ def is_job_finished(service: Service) -> bool:
 
 
 def _lacks_only_ports(service: Service) -> bool:
-    if service.watched_until_unix_s or _rollout_in_progress(service) is not None:
+    if service.watched_until_unix_s or find_running_update(service) is not None:
         return False
     is_up = _running_or_completed_count(service) == _slot_count(service) == service.desired
     if service.has_only_port_problems is None:
@@ -421,19 +413,12 @@ def _awaited_jobs(service: Service, revision: int) -> list[str]:
     )
     if service.record.revision < revision or is_busy:
         return []
-    update = _rollout_in_progress(service)
+    update = find_running_update(service)
     if service.has_only_port_problems is not None:  # the scheduler sends `awaited_jobs`
         is_earlier_update = update is not None and update.to_revision < revision
         return [] if is_earlier_update else list(service.awaited_jobs)
     message = update.message if update is not None and update.to_revision >= revision else ""
     return older_wording.parse_awaited_jobs((message, *service.problems))
-
-
-def _rollout_in_progress(service: Service) -> Rollout | None:
-    """Return the update that replaces a service's tasks now; None: none does."""
-    rollout = service.rollout
-    is_running = rollout is not None and rollout.state is RolloutState.RUNNING
-    return rollout if is_running and not service.is_converged else None
 
 
 def _running_or_completed_count(service: Service) -> int:
@@ -442,76 +427,3 @@ def _running_or_completed_count(service: Service) -> int:
 
 def _slot_count(service: Service) -> int:
     return sum(slots.count for slots in service.slots)
-
-
-def _progress_line(service: Service) -> str:
-    status = "; ".join((_status_text(service), *_problems_not_in_status(service)[:1]))
-    return f"{service.record.spec.name}: {status}"
-
-
-def _brief_status(service: Service) -> str:
-    """Return a service's status for a line that already shows its bar and counts."""
-    if not service.is_converged:
-        requests = format_canary_requests(service.rollout) if service.rollout is not None else ""
-        return "; ".join(filter(None, (_status_text(service, with_total=False), requests)))
-    counts = format_slot_counts(service.slots)
-    return "  ".join(
-        filter(None, (counts or _describe_idle(service), format_ports(_ports_to_show(service))))
-    )
-
-
-def _describe_idle(service: Service) -> str:
-    spec = service.record.spec
-    if spec.is_stopped:
-        return "stopped"
-    return "waits for its schedule" if spec.dray.schedule else "nothing to run"
-
-
-def _ports_to_show(service: Service) -> tuple[PublishedPort, ...]:
-    return service.record.spec.ports[:PORTS_SHOWN_MAX]
-
-
-def _status_text(service: Service, *, with_total: bool = True) -> str:
-    counts = format_slot_counts(service.slots)
-    rollout = service.rollout
-    note = f"; {rollout.message}" if rollout is not None and rollout.message else ""
-    if rollout is not None and rollout.to_revision < service.record.revision:
-        note = ""  # an earlier update's failure would read as this change's
-    if service.is_converged and note and rollout and rollout.state is RolloutState.PAUSED:
-        return f"{counts}{note}"
-    if service.is_converged:
-        return f"done, {counts or _describe_idle(service)}{note}"
-    if service.watched_until_unix_s and not any(count.restarts for count in service.slots):
-        # Only the monitor period remains; say so, or the wait looks like a hang.
-        return f"{counts}, watched for up to {service.record.spec.update.monitor_s:g} s{note}"
-    if (update := _rollout_in_progress(service)) is not None and update.total:
-        return f"{update.updated} of {update.total} updated, {counts or 'none running'}{note}"
-    if not with_total or not service.desired:  # 0: a global service that has no nodes yet
-        return f"{counts or 'waiting'}{note}"
-    return f"{format_replica_counts(service.slots, service.desired)}{note}"
-
-
-def _restart_loop_hint(service: Service) -> str:
-    """Return a hint if a service exits successfully and is restarted forever; else ""."""
-    spec = service.record.spec
-    is_restarted = spec.task.restart.always_restarts(is_success=True)
-    is_restarted &= spec.mode.kind not in JOB_KINDS
-    is_over = any(slots.state is SlotState.COMPLETED for slots in service.slots)
-    if service.is_converged or not (is_over and is_restarted):
-        return ""
-    return 'it exits with 0 and is restarted; if it should run once, write restart: "no"'
-
-
-def _problems_not_in_status(service: Service) -> tuple[str, ...]:
-    """Return the problems of an unconverged service, the most frequent first.
-
-    The reason for a failed rollout is part of its status, and is not repeated.
-    """
-    if not (problems := _list_problems(service)):
-        return tuple(filter(None, (_restart_loop_hint(service),)))
-    return () if service.is_converged or problems[0] in _status_text(service) else problems
-
-
-def _list_problems(service: Service) -> tuple[str, ...]:
-    problems = dict.fromkeys(filter(None, (service.blocked_reason, *service.problems)))
-    return tuple(problems)[:PROBLEMS_SHOWN_MAX]

@@ -145,6 +145,10 @@ class CrashTracker:
         elif added and now_s - history.looping_since_s >= CRASH_LOOP_TIMEOUT_S:
             history.has_crash_looped_too_long = True
 
+    def has_crashed(self, name: str) -> bool:
+        """Return whether a task of a service has restarted since the wait began."""
+        return name in self._histories and self._histories[name].new_restarts > 0
+
     def has_crash_looped_too_long(self, name: str) -> bool:
         """Return whether a service has been in a crash loop for too long to wait any longer."""
         return name in self._histories and self._histories[name].has_crash_looped_too_long

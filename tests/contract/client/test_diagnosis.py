@@ -35,7 +35,8 @@ async def test_a_failed_up_prints_the_cause_the_next_commands_and_plain_output()
         made.report(build_crash(task))
         made.lead()
         line = LogLine(task.task_id, task.slot, line=b"\x1b[31mgiving up\x1b[0m\n")
-        made.first.relays.scripts[node_id(1)] = [LogLines((line,))]
+        errors = [replace(line, line=b"no such table\n")] * 3  # one from each start
+        made.first.relays.scripts[node_id(1)] = [LogLines((*errors, line))]
         context, progress = Context(CliSettings(), err, err), RolloutTracker({"web": 1})
         status = await wait_and_report_outcome(client, context, "shop", progress, 200.0)
     lines = err.getvalue().splitlines()
@@ -47,6 +48,7 @@ async def test_a_failed_up_prints_the_cause_the_next_commands_and_plain_output()
         "  Or:      dray restart --in-place shop/web  # start it again unchanged",
         "  Or:      dray up  # once the cause is fixed",
         "  Last output:",
+        "    no such table",
         "    giving up",
     ]
 

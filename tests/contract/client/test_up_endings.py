@@ -1,21 +1,17 @@
-"""What `dray up` prints once a plain file runs, and while it does not."""
+"""What `dray up` prints once a plain file runs."""
 
 from __future__ import annotations
 
-import asyncio
 import io
 from dataclasses import replace
 
 from dray.cli.base.context import Context
 from dray.cli.base.settings import CliSettings
-from dray.cli.workflows.wait import converged
 from dray.cli.workflows.wait.urls import print_urls, warn_of_port_problems
-from dray.deploy.rollout.progress import RolloutTracker
-from dray.model import AttemptState, PublishedPort, TaskUsage
+from dray.model import PublishedPort, TaskUsage
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.contract.sync.rig import FENCE, run_in_background
 from tests.support.builders import a_service, a_slot, a_task, node_id
-from tests.support.deadlines import HANG_TIMEOUT_S
 
 
 async def test_published_ports_are_printed_with_the_address_of_the_containers_node():
@@ -53,34 +49,3 @@ async def test_a_published_port_that_is_known_to_be_wrong_gets_a_warning():
         "dray: warning: shop/web does not listen on its port: no container listens on port 80; "
         "the service listens on 8000\n"
     )
-
-
-async def test_a_log_gets_the_diagnosis_while_up_still_waits(monkeypatch):
-    """The wait goes on for a minute or more, in case the service recovers."""
-    monkeypatch.setattr(converged, "EARLY_REPORT_INTERVAL_S", 0.01)
-    task, reported = a_task(1), asyncio.Event()
-
-    class Log(io.StringIO):
-        def write(self, text):
-            if "still waiting" in text:
-                reported.set()
-            return super().write(text)
-
-    err = Log()
-    async with cluster() as made, made.client() as client:
-        await with_nodes(made, 1)
-        await client.apply_project(project_of(a_service(replicas=1)))
-        await made.assign({1: [task]})
-        failure = {"exit_code": 127, "reason": "htpd is not found", "next_attempt_unix_s": 4e9}
-        made.report(replace(running(task), state=AttemptState.FAILED, **failure))
-        made.lead()
-        made.first.relays.scripts[node_id(1)] = []
-        context, progress = Context(CliSettings(), err, err), RolloutTracker({"web": 1})
-        wait = asyncio.create_task(
-            converged.wait_and_report_outcome(client, context, "shop", progress, 200.0)
-        )
-        await asyncio.wait_for(reported.wait(), HANG_TIMEOUT_S)
-        assert not wait.done()
-        wait.cancel()
-        await asyncio.wait({wait})
-    assert "  Cause:   htpd is not found\n" in err.getvalue()

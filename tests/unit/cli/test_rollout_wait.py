@@ -6,8 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.terminal.progress import fit_to_screen, format_progress_cells
+from dray.cli.terminal.progress import (
+    REASON_DELAY_S,
+    fit_to_screen,
+    format_progress_cells,
+    hide_passing_reasons,
+)
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
+from dray.deploy.rollout.status_lines import LOG_QUIET_S
 from dray.model import (
     Canary,
     Dependency,
@@ -19,6 +25,16 @@ from dray.model import (
 from dray.views import CanaryStatus, ObjectChange, Rollout, RolloutState, Service, SlotState
 from tests.support.builders import a_record, a_service
 from tests.unit.cli.views.builders import NOW_S, a_service_view
+
+
+def _log(*timeline: tuple[float, Service | None], revision: int = 1) -> list[str]:
+    """Return the lines for a service's states at these times; None: a heartbeat."""
+    progress = RolloutTracker({"web": revision})
+    return [
+        line
+        for now_s, service in timeline
+        for line in progress.apply_changes([ObjectChange(service=service)], now_s)
+    ]
 
 
 def _outcome(*services: Service, wanted: dict[str, int] | None = None) -> WaitOutcome:
@@ -175,29 +191,55 @@ def test_a_canary_step_at_100_percent_is_still_pending() -> None:
     )
 
 
-def test_unchanged_progress_is_printed_once() -> None:
-    """A service that stands as before gives no line."""
-    progress = RolloutTracker({"web": 1})
-    change = ObjectChange(service=a_service_view())
-    assert progress.apply_changes([change]) == ["web: 0 of 1 running, 1 starting"]
-    assert progress.apply_changes([change]) == []
-    done = ObjectChange(service=a_service_view(is_converged=True))
-    assert progress.apply_changes([done]) == ["web: done, 1 starting"]
-
-
-def test_the_retries_of_a_failing_service_print_no_further_lines() -> None:
-    """A CI log would otherwise fill with the same two lines."""
-    progress = RolloutTracker({"web": 1})
-    starting = a_service_view()
-    failing = replace(starting, problems=("htpd is not found",))
-    states = (*(failing, starting) * 5, a_service_view(is_converged=True))
-    lines = [
-        line for state in states for line in progress.apply_changes([ObjectChange(service=state)])
+def test_the_passing_states_of_a_healthy_start_are_not_logged() -> None:
+    """Their reasons would read as faults."""
+    pending = a_service_view(state=SlotState.PENDING, problems=("waits for a node",))
+    done = a_service_view(state=SlotState.RUNNING, is_converged=True)
+    assert _log((0, pending), (1, a_service_view()), (2, done), (3, done), (99, None)) == [
+        "web: done, 1 running"
     ]
-    assert lines == [
-        "web: 0 of 1 running, 1 starting; htpd is not found",
-        "web: 0 of 1 running, 1 starting",
-        "web: done, 1 starting",
+
+
+def test_a_repeated_error_is_logged_at_once_and_only_once() -> None:
+    """Its time and process id differ with each attempt."""
+    states = []
+    for pid in range(20):
+        error = f"12:00:{pid:02} [{pid}] FATAL: no password"
+        states += [a_service_view(state=SlotState.FAILED, problems=(error,)), a_service_view()]
+    assert _log(*enumerate(states)) == [
+        "web: 0 of 1 running, 1 failed; 12:00:00 [0] FATAL: no password"
+    ]
+
+
+def test_a_stop_is_called_a_stop_even_after_a_failed_update() -> None:
+    """That update's message is no news about the stop."""
+    rollout = Rollout(RolloutState.ROLLED_BACK, 1, 3, message="revision 2 failed")
+    stopped = Service(a_record(a_service(replicas=0), revision=3), (), 0, True, rollout)
+    assert _log((0, stopped), revision=3) == ["web: stopped"]
+
+
+def test_only_an_update_of_this_wait_says_why_it_stopped_first() -> None:
+    """An unchanged service still has its last rollout."""
+    rollout = Rollout(RolloutState.RUNNING, 1, 2, total=1, stop_first_reason="it is a singleton")
+    updating = replace(a_service_view(revision=2, state=SlotState.RUNNING), rollout=rollout)
+    done = replace(
+        updating, is_converged=True, rollout=replace(rollout, state=RolloutState.COMPLETED)
+    )
+    assert _log((0, updating), (1, done)) == [
+        "web: done, 1 running; stopped first: it is a singleton"
+    ]
+    assert _log((0, done)) == ["web: done, 1 running"]
+
+
+def test_a_failed_update_is_logged_once_while_its_rollback_goes_on() -> None:
+    """Another line follows only if the rollback is stuck."""
+    rollout = Rollout(RolloutState.ROLLING_BACK, 1, 2, message="revision 2 failed: exit code 3")
+    failed = a_service_view(revision=2, state=SlotState.FAILED, problems=("exit code 3",))
+    stuck = a_service_view(revision=2, state=SlotState.PENDING, problems=("no node fits",))
+    failed, stuck = replace(failed, rollout=rollout), replace(stuck, rollout=rollout)
+    assert _log((0, failed), (1, stuck), (1 + LOG_QUIET_S, None), (99, None)) == [
+        "web: 0 of 1 running, 1 failed; revision 2 failed: exit code 3",
+        "web: 0 of 1 running, 1 pending; no node fits",
     ]
 
 
@@ -215,14 +257,18 @@ def test_problems_are_listed_for_unconverged_services() -> None:
     assert progress.problem_lines() == []
 
 
-def test_a_progress_line_shows_what_blocks_the_service() -> None:
-    """What blocks a service is in its line at once, not only when the wait is over."""
+def test_the_reason_for_a_wait_appears_once_it_is_long() -> None:
+    """A log gets it once, even if nothing else changes."""
     progress = RolloutTracker({"web": 1, "db": 1})
     blocked = a_service_view(problems=("no node has a GPU",))
-    assert progress.apply_changes([ObjectChange(service=blocked)]) == [
+    assert progress.apply_changes([ObjectChange(service=blocked)]) == []
+    assert progress.apply_changes([], LOG_QUIET_S) == [
         "web: 0 of 1 running, 1 starting; no node has a GPU"
     ]
+    assert progress.apply_changes([], 2 * LOG_QUIET_S) == []
     unknown, web = progress.service_progress()
+    assert not hide_passing_reasons(web, REASON_DELAY_S - 1).problems
+    assert hide_passing_reasons(web, REASON_DELAY_S) == web
     assert (unknown.service, unknown.ready_slots, unknown.status_text) == ("db", 0, "waits")
     assert (web.ready_slots, web.desired_slots, web.problems) == (0, 1, ("no node has a GPU",))
     assert format_progress_cells(web, NOW_S) == (
@@ -248,16 +294,16 @@ def test_a_failed_rollout_is_reported_with_its_reason() -> None:
 
 def test_an_error_that_differs_only_by_source_port_is_not_reprinted() -> None:
     """Each try of a pull comes from another port of the node."""
-    progress = RolloutTracker({"web": 1})
     tries = [
         a_service_view(problems=(f"read udp 10.0.0.1:{port}->10.0.0.2:53: refused",))
         for port in (40_001, 40_002)
     ]
-    assert [len(progress.apply_changes([ObjectChange(service=each)])) for each in tries] == [1, 0]
+    timeline = enumerate(tries * 3)
+    assert len(_log(*((number * LOG_QUIET_S / 2, each) for number, each in timeline))) == 1
 
 
 def test_pull_progress_updates_live_only_on_a_terminal() -> None:
-    """A pipe gets a line when it begins and when it is over; a terminal sees the amount grow."""
+    """A pipe gets one line if it takes long; a terminal sees the amount grow."""
     progress = RolloutTracker({"web": 1})
     pulls = [
         "nginx:1.29",
@@ -267,24 +313,20 @@ def test_pull_progress_updates_live_only_on_a_terminal() -> None:
     ]
     lines: list[str] = []
     drawn: list[str] = []
-    for problems in [*((f"pulling {pull}",) for pull in pulls), ()]:
-        lines += progress.apply_changes([ObjectChange(service=a_service_view(problems=problems))])
+    for number, problems in enumerate([*((f"pulling {pull}",) for pull in pulls), ()]):
+        change = ObjectChange(service=a_service_view(problems=problems))
+        lines += progress.apply_changes([change], number * LOG_QUIET_S)
         [web] = progress.service_progress()
         drawn += web.problems
-    assert lines == [
-        "web: 0 of 1 running, 1 starting; pulling nginx:1.29",
-        "web: 0 of 1 running, 1 starting",
-    ]
+    assert lines == ["web: 0 of 1 running, 1 starting; pulling nginx:1.29: 3 MB"]
     assert drawn == [f"pulling {pull}" for pull in pulls]
 
 
 def test_the_remaining_monitor_time_is_shown_in_the_progress_row() -> None:
-    """All run and only time is missing: the line says so, and on a terminal how much is left."""
+    """All run and only time is missing: a terminal says so, and how much is left."""
     progress = RolloutTracker({"web": 1})
     watched = replace(a_service_view(), watched_until_unix_s=NOW_S + 2.3)
-    assert progress.apply_changes([ObjectChange(service=watched)]) == [
-        "web: 1 starting, watched for up to 5 s"
-    ]
+    assert progress.apply_changes([ObjectChange(service=watched)]) == []
     [web] = progress.service_progress()
     assert web.outcome is WaitOutcome.PENDING
     assert format_progress_cells(web, NOW_S)[-1] == "1 starting, watched for up to 5 s: 3 s left"
@@ -339,9 +381,10 @@ def test_update_progress_counts_updated_replicas() -> None:
     service = a_service_view(revision=2, state=SlotState.RUNNING)
     rollout = Rollout(RolloutState.RUNNING, 1, 2, updated=2, total=4)
     progress = RolloutTracker({"web": 2})
-    lines = progress.apply_changes(
-        [ObjectChange(service=replace(service, rollout=rollout, desired=4))]
-    )
+    lines = []
+    for updated in range(3):  # a log gets the count only now and then
+        view = replace(service, rollout=replace(rollout, updated=updated), desired=4)
+        lines += progress.apply_changes([ObjectChange(service=view)], updated * LOG_QUIET_S / 2)
     assert lines == ["web: 2 of 4 updated, 1 running"]
     (standing,) = progress.service_progress()
     assert (standing.ready_slots, standing.desired_slots) == (2, 4)
@@ -356,7 +399,7 @@ def test_a_completed_task_of_a_non_job_service_gets_a_note_that_it_is_restarted(
     assert "restarted" in progress.problem_lines()[0]
     job = replace(service.record.spec, mode=ServiceMode(ServiceModeKind.REPLICATED_JOB))
     working = replace(service, record=replace(service.record, spec=job))
-    assert progress.apply_changes([ObjectChange(service=working)]) == ["web: 1 of 1 completed"]
+    assert progress.apply_changes([ObjectChange(service=working)]) == []
 
 
 def test_a_small_terminal_hides_finished_services_first() -> None:

@@ -243,7 +243,11 @@ def test_up_stops_waiting_with_a_crash_loop_outcome_after_the_timeout() -> None:
     progress.apply_changes([ObjectChange(service=worker.service())], worker.now_s)
     assert progress.outcome() is WaitOutcome.CRASH_LOOP
     assert lines == [
-        "web: 0 of 1 running, 1 in a crash loop; it keeps crashing: it failed with exit code 1"
+        "web: 0 of 1 running, 1 in a crash loop; it keeps crashing: it failed with exit code 1",
+        (
+            "web: keeps crashing; still waiting, in case it recovers. Ctrl-C is safe, and "
+            "`dray logs shop/web` shows its output"
+        ),
     ]
 
 
