@@ -24,6 +24,7 @@ from tests.tools.manual import (
     settings,
     thresholds,
     tui_keys,
+    updates,
     xdray,
 )
 
@@ -56,6 +57,7 @@ TABLES: Final[Mapping[str, Callable[[], str]]] = {
     "thresholds.nodes": thresholds.render_nodes,
     "thresholds.placement": thresholds.render_placement,
     "thresholds.replication": thresholds.render_replication,
+    "updates.thresholds": updates.list_thresholds,
     "x-dray.backup": xdray.of_backup,
     "x-dray.replication": xdray.of_replication,
     "x-dray.project": xdray.of_project,
