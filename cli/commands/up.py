@@ -101,6 +101,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         ("--quiet-build", "hide the output of builds, unless they fail"),
     ):
         parser.add_argument(flag, action="store_true", help=text)
+    _add_local_path_flags(parser)
+    parser.add_argument(
+        "-w",
+        "--watch",
+        action="store_true",
+        help="keep running, and apply file changes as `develop.watch` says, until Ctrl-C",
+    )
+    add_attach_flags(parser)
+    _add_reporting_flags(parser)
+
+
+def _add_local_path_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--overwrite",
         action="append",
@@ -117,14 +129,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="PATH=PLACE",
         help="change where a read-only directory is: `copy`, or `server` for this node's own",
     )
-    parser.add_argument(
-        "-w",
-        "--watch",
-        action="store_true",
-        help="keep running, and apply file changes as `develop.watch` says, until Ctrl-C",
-    )
-    add_attach_flags(parser)
-    _add_reporting_flags(parser)
 
 
 def _add_reporting_flags(parser: argparse.ArgumentParser) -> None:

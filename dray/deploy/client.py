@@ -71,8 +71,7 @@ class ComposeClient(Client):
 
         Raises:
             InvalidCompose: The files have errors. Nothing was changed.
-            DeployFailed: A service failed, was rolled back (`DeployRolledBack`), or did not
-                converge in time (`DeployTimedOut`).
+            DeployFailed: A service failed; its subclasses: `DeployRolledBack`, `DeployTimedOut`.
             DrayError: A build failed, or the cluster refused or did not respond.
         """
         await asyncio.to_thread(importlib.import_module, "dray.deploy.up")  # too slow for the loop
@@ -80,11 +79,10 @@ class ComposeClient(Client):
         from dray.deploy.options import DeployOptions
         from dray.deploy.up import deploy_project
 
-        directory = None if project_directory is None else os.fspath(project_directory)
+        root = None if project_directory is None else os.fspath(project_directory)
         selection = FileSelection(
-            _to_list(files), project, directory, _to_list(env_files), _to_list(profiles),
-            allow_ignored,
-        )  # fmt: skip
+            _to_list(files), project, root, _to_list(env_files), _to_list(profiles), allow_ignored
+        )
         options = DeployOptions(
             services=_to_list(services), no_deps=no_deps, scale=scale or {}, build=bool(build),
             no_build=build is False, pull=pull or "", dry_run=dry_run, timeout_s=timeout_s,
