@@ -44,6 +44,7 @@ MODULE_BY_NAME: Final = {
     "StringMap": "dray.model.values",
 }
 PUBLIC_NAME: Final = re.compile(r"^(?:class |def )?([A-Za-z]\w*)(?:[:(]| =)", re.MULTILINE)
+REEXPORT: Final = re.compile(r"import (\w+) as \1$", re.MULTILINE)
 OTHER_EXPORTS: Final = {"LogPositions": "dray.views.log_positions"}
 IMPORTS: Final = """
 from __future__ import annotations
@@ -100,8 +101,10 @@ def _render_module(contract: Contract, module: str, module_by_name: dict[str, st
         if module_by_name.get(name, module) != module
     ]
     docstring = _render_docstring(contract.docstring_by_module[module], "")
-    public_names = sorted(PUBLIC_NAME.findall(body))
-    return "\n".join([*docstring, IMPORTS, *imports, f"__all__ = {public_names}", "", body])
+    import_text = "\n".join(imports)
+    public_names = sorted(PUBLIC_NAME.findall(body) + REEXPORT.findall(import_text))
+    import_text = REEXPORT.sub(r"import \1", import_text)
+    return "\n".join([*docstring, IMPORTS, import_text, f"__all__ = {public_names}", "", body])
 
 
 def _read_additions(module: str) -> tuple[list[str], dict[str, list[str]], list[str]]:

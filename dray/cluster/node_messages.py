@@ -8,10 +8,18 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from dray.addresses import HostPort
-from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory, TunnelConnection
-from dray.cluster.port_reports import PortQuery, PortReport
-from dray.cluster.replication import ReplicaSession
-from dray.cluster.transfers import TransferGrant
+from dray.cluster.port_reports import PortReport
+from dray.cluster.relay_messages import (
+    BundleArchive,
+    DaemonLogsQuery,
+    LayerQuery,
+    MembersQuery,
+    MetricsQuery,
+    OpenRelay,
+    ProjectImageRequest,
+    RebootOrder,
+    TaskImageTarget,
+)
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport
 from dray.model import (
     Assignment,
@@ -40,14 +48,10 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId, TaskId
 from dray.views.changed_files import ChangedFiles
-from dray.views.directories import DirectoryCommand, HostPathReport
-from dray.views.entry import EntryConfig, EntryReport, FloatingAddress, FloatingReport
-from dray.views.images import ImageFetch, ImageIdentity, ImageLookup, ImageQuery
+from dray.views.directories import HostPathReport
+from dray.views.entry import EntryConfig, EntryReport, FloatingReport
 from dray.views.nodes import Orphan
-from dray.views.storage import DataQuery, SecondServer, StorageQuery, StorageRemoval
-from dray.views.streams import CopyOptions, DnsQuery, ExecStart, LogQuery, PortTarget
-from dray.views.takeovers import ComposeCommand
-from dray.views.usage import UsageQuery
+from dray.views.storage import SecondServer
 
 __all__ = [
     "GRANT_S",
@@ -565,20 +569,6 @@ Up: TypeAlias = (
 
 
 @dataclass(frozen=True, slots=True)
-class LayerQuery:
-    """Asks a node to read a task's writable layer now.
-
-    Attributes:
-        task_id: The task.
-        list_files_of: List changed files instead of databases: of the task or, if the node does not
-            know that, of the container that it keeps for this slot. None: look for databases.
-    """
-
-    task_id: TaskId
-    list_files_of: SlotKey | None = None
-
-
-@dataclass(frozen=True, slots=True)
 class NodeConfig:
     """What a node needs to know about itself and the cluster.
 
@@ -723,167 +713,6 @@ class Ping:
     """
 
     sequence: int
-
-
-@dataclass(frozen=True, slots=True)
-class MembersQuery:
-    """Asks for the node's view of all gossip members."""
-
-
-@dataclass(frozen=True, slots=True)
-class ProjectImageRequest:
-    """A tenant's request about the images of one project; exactly one of the three is set.
-
-    It is a separate purpose so that older nodes refuse it.
-
-    Attributes:
-        project: The project.
-        load: As `OpenRelay.load_image`.
-        fetch: As `OpenRelay.fetch_image`.
-        query: As `OpenRelay.inspect_images`.
-    """
-
-    project: str
-    load: ImageIdentity | None = None
-    fetch: ImageFetch | None = None
-    query: ImageQuery | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class MetricsQuery:
-    """Asks for the node's Prometheus metrics."""
-
-
-@dataclass(frozen=True, slots=True)
-class DaemonLogsQuery:
-    """Asks for the logs of the host's daemons, without secrets.
-
-    Attributes:
-        bytes_max: How much of the end of each log; at most, and if 0, 1 MiB.
-    """
-
-    bytes_max: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class TaskImageTarget:
-    """A task that waits for its image.
-
-    Attributes:
-        task_id: The task.
-    """
-
-    task_id: TaskId
-
-
-@dataclass(frozen=True, slots=True)
-class BundleArchive:
-    """The archive of a bundle.
-
-    Attributes:
-        sha256: In lower-case hexadecimal.
-        size_bytes: At most 1 GiB.
-    """
-
-    sha256: str = ""
-    size_bytes: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class RebootOrder:
-    """An order to reboot a host, which may be repeated.
-
-    Attributes:
-        boot_id: The host reboots only while it has this boot id. Empty: it only checks that it
-            could.
-    """
-
-    boot_id: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class OpenRelay:
-    """Asks the node to open a relay stream for one operation, within 30 s.
-
-    An unknown operation sets no field.
-
-    Attributes:
-        relay_id: Random, 16 bytes; names the relay and is the proof that it was asked for. Used
-            once.
-        logs: Send log lines.
-        exec: Run a command.
-        copy_from: Pack a path and send it.
-        copy_to: Unpack what is sent.
-        members: Say what the node's gossip holds of all members.
-        dns: Say what the node's DNS answers, and why.
-        load_image: Take an image that is sent as an archive, unless the engine has it.
-        fetch_image: Fetch an image from its registry, unless the engine has it.
-        connect: Connect to a port of a container, and carry what both sides send. The first piece
-            of the node's side is empty: the connection is open.
-        storage: Say which images and volumes the engine stores.
-        remove_storage: Remove some of that.
-        usage: Say what the machine and its slots have used in the last hour.
-        inspect_images: Look images up.
-        save_image: Send a local image as an archive without tags; NOT_FOUND: the engine lacks it.
-            Empty pieces show progress while held layers are skipped.
-        project_images: Load, fetch or look up images that only one project may use.
-        backup: Work on a restic repository.
-        serve_repository: Serve a restic repository to another node, and carry what both sides send.
-        replicas: Execute commands for replicated volumes.
-        metrics: Send the node's metrics as `archive`: Prometheus' text format, compressed with
-            gzip.
-        check_ports: End with ALREADY_EXISTS if another program holds one of some ports.
-        daemon_logs: Send the daemons' logs as `archive`, in the format of
-            `GetDaemonLogsResponse.compressed`.
-        task_image: Take the archive that a task has asked for with `CopyImage`.
-        store_bundle: Take a bundle and keep it for an `UpgradeOrder` and for other nodes, unless it
-            is here.
-        send_bundle: Send such a bundle; NOT_FOUND: it is not here.
-        tunnel_connection: Carry what both sides of a backup job's connection send.
-        transfer: The relay's `archive` pieces are for or from another node. None: they are the
-            leader's.
-        inspect_data: Report what some volumes and host paths contain.
-        directory: Work on a local directory of a project.
-        reboot_host: Reboot the host; FAILED_PRECONDITION: it cannot.
-        compose: Report, stop or start the containers of `docker compose`.
-        inspect_layer: Look for databases in a task's container, outside its mounts.
-        check_address: Check a new floating address; NOT_FOUND: it is on another network;
-            ALREADY_EXISTS: in use.
-    """
-
-    relay_id: bytes = b""
-    logs: LogQuery | None = None
-    exec: ExecStart | None = None
-    copy_from: CopyOptions | None = None
-    copy_to: CopyOptions | None = None
-    members: MembersQuery | None = None
-    dns: DnsQuery | None = None
-    load_image: ImageIdentity | None = None
-    fetch_image: ImageFetch | None = None
-    connect: PortTarget | None = None
-    storage: StorageQuery | None = None
-    remove_storage: StorageRemoval | None = None
-    usage: UsageQuery | None = None
-    inspect_images: ImageQuery | None = None
-    save_image: ImageLookup | None = None
-    project_images: ProjectImageRequest | None = None
-    backup: BackupJob | None = None
-    serve_repository: RepositoryDirectory | None = None
-    replicas: ReplicaSession | None = None
-    metrics: MetricsQuery | None = None
-    check_ports: PortQuery | None = None
-    daemon_logs: DaemonLogsQuery | None = None
-    task_image: TaskImageTarget | None = None
-    store_bundle: BundleArchive | None = None
-    send_bundle: BundleArchive | None = None
-    tunnel_connection: TunnelConnection | None = None
-    transfer: TransferGrant | None = None
-    inspect_data: DataQuery | None = None
-    directory: DirectoryCommand | None = None
-    reboot_host: RebootOrder | None = None
-    compose: ComposeCommand | None = None
-    inspect_layer: LayerQuery | None = None
-    check_address: FloatingAddress | None = None
 
 
 @dataclass(frozen=True, slots=True)

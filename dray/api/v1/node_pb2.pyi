@@ -1197,38 +1197,6 @@ class LayerReport(_message.Message):
 Global___LayerReport: _TypeAlias = LayerReport  # noqa: Y015
 
 @_typing.final
-class LayerQuery(_message.Message):
-    """Asks a node to read a task's writable layer now.
-    python: required=task_id
-    """
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    TASK_ID_FIELD_NUMBER: _builtins.int
-    LIST_FILES_OF_FIELD_NUMBER: _builtins.int
-    task_id: _builtins.bytes
-    """The task."""
-    @_builtins.property
-    def list_files_of(self) -> _state_pb2.SlotKey:
-        """List changed files instead of databases: of the task or, if the node does not know that, of the
-        container that it keeps for this slot. Absent: look for databases.
-        """
-
-    def __init__(
-        self,
-        *,
-        task_id: _builtins.bytes = ...,
-        list_files_of: _state_pb2.SlotKey | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["list_files_of", b"list_files_of"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["list_files_of", b"list_files_of", "task_id", b"task_id"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___LayerQuery: _TypeAlias = LayerQuery  # noqa: Y015
-
-@_typing.final
 class KeptVolumeReport(_message.Message):
     """The volumes that the node protects from `docker volume prune`, and those it has released. These
     are the cluster's volumes on the node, and the external ones that its tasks have had. Sent whole,
@@ -2590,7 +2558,11 @@ Global___ReadMetricsResponse: _TypeAlias = ReadMetricsResponse  # noqa: Y015
 
 @_typing.final
 class MetricsQuery(_message.Message):
-    """Asks for the node's Prometheus metrics."""
+    """python module: dray.cluster.relay_messages
+    Defines the operations that the leader asks of a node on a relay (`NodeService.Relay`).
+
+    Asks for the node's Prometheus metrics.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2604,6 +2576,38 @@ class MetricsQuery(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MetricsQuery: _TypeAlias = MetricsQuery  # noqa: Y015
+
+@_typing.final
+class LayerQuery(_message.Message):
+    """Asks a node to read a task's writable layer now.
+    python: required=task_id
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    LIST_FILES_OF_FIELD_NUMBER: _builtins.int
+    task_id: _builtins.bytes
+    """The task."""
+    @_builtins.property
+    def list_files_of(self) -> _state_pb2.SlotKey:
+        """List changed files instead of databases: of the task or, if the node does not know that, of the
+        container that it keeps for this slot. Absent: look for databases.
+        """
+
+    def __init__(
+        self,
+        *,
+        task_id: _builtins.bytes = ...,
+        list_files_of: _state_pb2.SlotKey | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["list_files_of", b"list_files_of"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["list_files_of", b"list_files_of", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LayerQuery: _TypeAlias = LayerQuery  # noqa: Y015
 
 @_typing.final
 class DaemonLogsQuery(_message.Message):
@@ -2863,7 +2867,7 @@ Global___OpenRelay: _TypeAlias = OpenRelay  # noqa: Y015
 
 @_typing.final
 class RebootOrder(_message.Message):
-    """python module: dray.cluster.node_messages
+    """python module: dray.cluster.relay_messages
 
     An order to reboot a host, which may be repeated.
     """
@@ -2915,7 +2919,7 @@ Global___PortQuery: _TypeAlias = PortQuery  # noqa: Y015
 
 @_typing.final
 class TaskImageTarget(_message.Message):
-    """python module: dray.cluster.node_messages
+    """python module: dray.cluster.relay_messages
 
     A task that waits for its image.
     python: required=task_id
@@ -3309,7 +3313,7 @@ Global___RelayResponse: _TypeAlias = RelayResponse  # noqa: Y015
 
 @_typing.final
 class MembersQuery(_message.Message):
-    """python module: dray.cluster.node_messages
+    """python module: dray.cluster.relay_messages
 
     Asks for the node's view of all gossip members.
     """
