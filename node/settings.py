@@ -132,6 +132,14 @@ class NodeSettings(DaemonSettings):
         "running for the next daemon; a longer time suits hosts that are switched "
         "off. Above 50 s, set TimeoutStopSec of the unit to 40 s more than this.",
     )
+    shutdown_timeout_s: DurationS = Field(
+        40.0,
+        ge=10.0,
+        le=3_600.0,
+        description="How long a shutdown of the host may take to hand over replicated volumes and "
+        "stop all containers. Keep it below the time after which the hypervisor cuts the power. "
+        "A container's longer stop_grace_period still counts.",
+    )
     filter_every_packet: bool = Field(
         False,
         description="Has no effect: every packet between containers passes this host's "

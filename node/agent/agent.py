@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from platform import machine
@@ -225,6 +226,7 @@ class Agent:
         self.has_adopted_containers = False
         self._has_host_rebooted = False
         self._is_shutting_down = False
+        self.drain_deadline_s = math.inf
         self._cluster_joined = ChangeSignal()
         self._assignment_confirmed = asyncio.Event()
         self._may_start_from_disk = asyncio.Event()
@@ -379,17 +381,24 @@ class Agent:
             self.tasks.apply_event(task_id, DesiredStateChanged(False))
             self._wake_runner(task_id)
 
-    async def stop_all_containers(self) -> None:
+    async def stop_all_containers(self, order_timeout_s: float) -> None:
         """Stop all containers gracefully for a host shutdown; they start again after the boot.
 
         Call it while `run` runs. No attempt begins afterwards.
+
+        Args:
+            order_timeout_s: How long containers wait for their clients and dependents.
 
         Raises:
             DrayError: Some do not stop, or the state cannot be written to the disk.
         """
         self._is_shutting_down = True
+        self.drain_deadline_s = self._clock.monotonic_s() + order_timeout_s
         await stop_all_containers(
-            self.tasks, lambda state: self.get_attempt_spec(state).spec_entry, self._wake_runner
+            self.tasks,
+            lambda state: self.get_attempt_spec(state).spec_entry,
+            self._wake_runner,
+            order_timeout_s,
         )
 
     # ---- called by the runners of tasks ----------------------------------------------------------

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Final
@@ -19,7 +20,7 @@ from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import Container, ContainerState, Runtime
 
 # Beyond the grace periods: for the engine, and for endpoints to be withdrawn.
-STOP_TIMEOUT_MARGIN_S: Final = 30.0
+STOP_TIMEOUT_MARGIN_S: Final = 15.0
 _STOPPABLE_STATES: Final = frozenset(
     {AttemptState.CREATING, AttemptState.STARTING, AttemptState.RUNNING}
 )
@@ -30,32 +31,42 @@ SpecEntryLookup = Callable[[TaskState], TaskSpecEntry]
 
 
 async def stop_all_containers(
-    tasks: TaskTable, entry_of: SpecEntryLookup, wake: Callable[[TaskId], None]
+    tasks: TaskTable,
+    entry_of: SpecEntryLookup,
+    wake: Callable[[TaskId], None],
+    order_timeout_s: float,
 ) -> None:
     """Stop all containers; their stored states make them start again after the boot.
 
     Args:
         tasks: The node's tasks, whose runners run.
         wake: Has a task's runner read its state again.
+        order_timeout_s: How long a container waits for those that depend on it. After that all
+            stop at once, each with its whole grace period.
 
     Raises:
         DeadlineExceeded: Some do not stop: Docker does not respond.
         DrayError: The states cannot be stored.
     """
-    while remaining := _list_tasks_with_container(tasks):
-        longest_s = max(entry_of(state).template.container.stop_grace_s for state in remaining)
-        try:
-            # The grace period counts twice: for connections to drain, and for the process to end.
-            async with asyncio.timeout(2 * longest_s + STOP_TIMEOUT_MARGIN_S):
-                while len(_list_tasks_with_container(tasks)) >= len(remaining):
-                    for task_id in list_tasks_without_dependents(tasks.states, entry_of):
-                        tasks.apply_event(task_id, HostShuttingDown())
-                        wake(task_id)
-                    await tasks.changed.wait(tasks.changed.version)
-        except TimeoutError:
-            raise DeadlineExceeded(
-                f"{len(remaining)} containers did not stop before the timeout"
-            ) from None
+
+    async def stop(list_due: Callable[[], Iterable[TaskId]]) -> None:
+        while _list_tasks_with_container(tasks):
+            for task_id in list_due():
+                tasks.apply_event(task_id, HostShuttingDown())
+                wake(task_id)
+            await tasks.changed.wait(tasks.changed.version)
+
+    with contextlib.suppress(TimeoutError):  # the rest is stopped below
+        async with asyncio.timeout(order_timeout_s):
+            await stop(lambda: list_tasks_without_dependents(tasks.states, entry_of))
+    remaining = _list_tasks_with_container(tasks)
+    graces_s = (entry_of(state).template.container.stop_grace_s for state in remaining)
+    try:
+        async with asyncio.timeout(max(graces_s, default=0.0) + STOP_TIMEOUT_MARGIN_S):
+            await stop(lambda: _list_stoppable_tasks(tasks))
+    except TimeoutError:
+        count = len(_list_tasks_with_container(tasks))
+        raise DeadlineExceeded(f"{count} containers did not stop before the timeout") from None
     await tasks.flush()
 
 
@@ -119,3 +130,7 @@ def list_tasks_without_dependents(
 
 def _list_tasks_with_container(tasks: TaskTable) -> list[TaskState]:
     return [state for state in tasks.states.values() if state.state in _STATES_WITH_CONTAINER]
+
+
+def _list_stoppable_tasks(tasks: TaskTable) -> list[TaskId]:
+    return [key for key, state in tasks.states.items() if state.state in _STOPPABLE_STATES]

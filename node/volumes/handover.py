@@ -10,7 +10,6 @@ from dray.cluster.replication import ReplicaAction, ReplicaCommand
 from dray.utils.polling import poll
 
 SILENCE_TIMEOUT_S: Final = 15.0  # there is no leader, or an older one; an election takes less
-TIMEOUT_S: Final = 180.0
 POLL_INTERVAL_S: Final = 0.1
 HANDOVER_ACTIONS: Final = (ReplicaAction.DELAY_SHUTDOWN, ReplicaAction.ALLOW_SHUTDOWN)
 
@@ -35,10 +34,10 @@ class Handover:
         self._is_finished = command.action is ReplicaAction.ALLOW_SHUTDOWN
         self._remaining = {volume.spec.name for volume in command.volumes}
 
-    async def wait(self) -> bool:
+    async def wait(self, timeout_s: float) -> bool:
         """Wait until the leader allows the shutdown; return False after a timeout."""
         self._heard_at_s = self._clock.monotonic_s()
-        async for _ in poll(self._clock, POLL_INTERVAL_S, TIMEOUT_S):
+        async for _ in poll(self._clock, POLL_INTERVAL_S, timeout_s):
             silent_s = self._clock.monotonic_s() - self._heard_at_s
             if self._is_finished or silent_s >= SILENCE_TIMEOUT_S:
                 break

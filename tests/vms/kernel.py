@@ -14,7 +14,7 @@ from typing import Any, Final
 from tests.vms.durability import CREATE, WAIT
 from tests.vms.machine import Machine
 from tests.vms.network import OUTSIDE, address
-from tests.vms.reboots import Reboots
+from tests.vms.reboots import REBOOT_TIME_FILE, Reboots
 from tests.vms.shared_steps import REFUSED, STILL_GOES_ON, WAYS, expect
 
 MEMORY: Final = Path(__file__).with_name("memory.yaml")
@@ -24,6 +24,7 @@ MIB: Final = 1 << 20
 STEADY_NEEDED_MIB: Final = range(195, 215)  # its buffer, and its page tables
 REPORT_DELAY_S: Final = 30.0  # of the machines' time, until the leader has a new measurement
 ELECTION_S: Final = 5.0  # of the machines' time, until one node holds the floating address
+SHUTDOWN_MAX_S: Final = 60.0  # of the machines' time
 STEADY_CGROUP: Final = (
     "/sys/fs/cgroup/system.slice/docker-$(docker ps -q --no-trunc -f label=dray.service=steady)"
     ".scope"
@@ -246,5 +247,14 @@ class Kernel(Reboots):
             lambda: self._read_replica_age_s("waiting") is not None,
         )
         self._reboot_with_commits()
+        self._expect_quick_shutdown()
         events = self._outside("dray events -p bank --tail 1000")
         expect(events.count("volume bank/waiting moved from") == 1, "it has not moved once")
+
+    def _expect_quick_shutdown(self) -> None:
+        """Both times are by the machine's own clock, in its previous boot."""
+        began_s = float(self._victim.run(f"cat {REBOOT_TIME_FILE}").stdout)
+        last_entry = self._type(self._victim, "journalctl -q -b -1 -n 1 -o short-unix")
+        took_s = float(last_entry.split()[0]) - began_s
+        self._out.say(f"the shutdown took {took_s:.0f} s")
+        expect(took_s <= SHUTDOWN_MAX_S, "a hypervisor would have cut the power")

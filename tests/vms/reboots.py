@@ -18,6 +18,7 @@ from tests.vms.slow_motion_clock import SLOWNESS
 PAUSE_S = 0.2  # between a client's requests
 REQUEST_TIMEOUT_S = 4  # a failure must show before its machine is back, which takes about 10 s
 COMMIT_TIMEOUT_S = 5
+REBOOT_TIME_FILE = "/root/reboot-time"
 
 
 class Reboots(Durability):
@@ -65,7 +66,7 @@ class Reboots(Durability):
         with ThreadPoolExecutor(1) as pool:
             commits = pool.submit(self._commit_until, done)
             try:
-                machine.run("systemctl reboot")
+                machine.run(f"date +%s >{REBOOT_TIME_FILE}; systemctl reboot")
                 self._wait("it is back", has_booted)
             finally:
                 done.set()

@@ -177,6 +177,7 @@ class StepContext(Protocol):
     """The services of this node: their containers, and their published endpoints."""
 
     volume_keeping: VolumeKeeping
+    drain_deadline_s: float  # monotonic; a host's shutdown ends all waits for clients then
 
     def list_running_container_ids(self, service: ServiceKey) -> list[str]:
         """Return the container ids of a service's running tasks on this node."""
@@ -814,6 +815,8 @@ class TaskStepExecutor:
             timeout_s = min(timeout_s, MEMBER_DRAIN_MAX_S)
         deadline_at_s = self._clock.monotonic_s() + timeout_s
         while (remaining_s := deadline_at_s - self._clock.monotonic_s()) > 0:
+            if self._clock.monotonic_s() >= self._context.drain_deadline_s:
+                return
             if has_others:
                 is_busy = await self._network.count_connections(pid) > 0
             else:

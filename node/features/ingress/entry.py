@@ -20,7 +20,6 @@ from dray.utils.polling import poll
 from dray.views import EntryConfig, EntryReport
 
 POLL_INTERVAL_S: Final = 0.5
-WITHDRAWAL_TIMEOUT_S: Final = 90.0  # covers a TTL of 60 s; the host may soon lose its power
 GOSSIP_TIMEOUT_S: Final = 15.0  # after that, a new daemon takes itself for the only node
 LEADER_TIMEOUT_S: Final = 15.0  # an election takes less, and so do a load balancer's checks
 
@@ -68,12 +67,12 @@ class EntryState:
             for report in filter(None, reports)
         )
 
-    async def withdraw(self) -> None:
+    async def withdraw(self, timeout_s: float) -> None:
         """Ask the leader to send visitors elsewhere, and wait for a limited time until it has."""
         node, clock = self._node, self._node.clock
         self._set_report(replace(self._report, is_stopping=True))
         connected_at_s = clock.monotonic_s()
-        async for _ in poll(clock, POLL_INTERVAL_S, WITHDRAWAL_TIMEOUT_S):
+        async for _ in poll(clock, POLL_INTERVAL_S, timeout_s):
             if not self._config.delays_shutdown:
                 return
             if node.session.connection is not None:

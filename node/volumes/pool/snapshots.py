@@ -46,7 +46,6 @@ REPLACEMENT_RESERVE_SHARE: Final = 0.5  # stays free while a replica's successor
 PAUSE_TIMEOUT_S: Final = 5.0
 
 IDLE_TIMEOUT_S: Final = 15.0  # without a round, as without a leader; an election takes less
-TIMEOUT_S: Final = 90.0
 POLL_INTERVAL_S: Final = 0.1
 
 
@@ -374,12 +373,12 @@ class LastSnapshots:
         self._clock = clock
         self._final_ids: dict[str, set[str]] = {}  # by volume, until a holder has one of them
         self._in_progress: Counter[str] = Counter()
-        self._began_at_s = self._active_at_s = 0.0
+        self._active_at_s = 0.0
 
     def begin(self, names: Iterable[str]) -> None:
         """Record that nothing writes to these volumes any more."""
         self._final_ids = {name: set() for name in names}
-        self._began_at_s = self._active_at_s = self._clock.monotonic_s()
+        self._active_at_s = self._clock.monotonic_s()
 
     @contextlib.contextmanager
     def observe(self, command: ReplicaCommand) -> Iterator[None]:
@@ -402,11 +401,10 @@ class LastSnapshots:
             if self._final_ids.keys() & names:
                 self._active_at_s = self._clock.monotonic_s()
 
-    async def wait(self) -> list[str]:
+    async def wait(self, timeout_s: float) -> list[str]:
         """Wait for the volumes' replicas, within the timeouts; return those that may be behind."""
-        while (
-            self._final_ids and (now_s := self._clock.monotonic_s()) < self._began_at_s + TIMEOUT_S
-        ):
+        deadline_s = self._clock.monotonic_s() + timeout_s
+        while self._final_ids and (now_s := self._clock.monotonic_s()) < deadline_s:
             is_busy = self._final_ids.keys() & self._in_progress.keys()
             if not is_busy and now_s >= self._active_at_s + IDLE_TIMEOUT_S:
                 break

@@ -81,7 +81,7 @@ class SimNode:
         if self.has_daemon and self.handover is None:
             self.handover = handover = Handover(LoopClock(self.world.loop, Gate()))
             self.leader = None  # it reconnects
-            is_allowed = await handover.wait()
+            is_allowed = await handover.wait(40.0)
             if self.handover is handover:
                 self.world.trace(self.name, "shuts down; allowed:", is_allowed)
                 self.power_off()

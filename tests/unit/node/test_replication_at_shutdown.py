@@ -6,7 +6,9 @@ import pytest
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaVolume
 from dray.model import VolumeSpec
-from dray.node.volumes.pool.snapshots import IDLE_TIMEOUT_S, TIMEOUT_S, LastSnapshots
+from dray.node.volumes.pool.snapshots import IDLE_TIMEOUT_S, LastSnapshots
+
+TIMEOUT_S = 30.0
 
 
 class SteppedClock:
@@ -44,10 +46,10 @@ async def test_the_wait_ends_when_a_replica_confirms_a_snapshot_from_after_the_s
     run_round(last, "db", "final", "early")
     run_round(last, "files", "final", "")
     run_round(last, "files", "proof", "final")
-    assert await last.wait() == ["db"]
+    assert await last.wait(TIMEOUT_S) == ["db"]
     run_round(last, "db", "proof", "final")
     before_s = clock.now_s
-    assert await last.wait() == []
+    assert await last.wait(TIMEOUT_S) == []
     assert clock.now_s == before_s
 
 
@@ -57,5 +59,5 @@ async def test_the_wait_for_last_snapshots_times_out(sent, waited_s):
     last = LastSnapshots(clock := SteppedClock())
     with last.observe(command("SEND", sent, "early")):
         last.begin(["db"])
-        assert await last.wait() == ["db"]
+        assert await last.wait(TIMEOUT_S) == ["db"]
     assert clock.now_s == pytest.approx(waited_s, abs=0.2)

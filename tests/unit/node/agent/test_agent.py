@@ -810,7 +810,8 @@ async def test_a_restarting_container_is_published_as_starting(rig: FakeRig) -> 
         await rig.published(2)
 
 
-async def test_containers_stop_at_shutdown_and_return_after_boot(rig: FakeRig) -> None:
+@pytest.mark.parametrize("order_timeout_s", [30.0, 0.0], ids=["in order", "all at once"])
+async def test_containers_stop_at_shutdown_and_return_after_boot(rig, order_timeout_s) -> None:
     """Nothing starts before the machine's next start, then everything does, without a failure."""
     needs_db = (Dependency("db"),)
     entries = (an_entry(depends_on=needs_db), an_entry("db"))
@@ -818,7 +819,7 @@ async def test_containers_stop_at_shutdown_and_return_after_boot(rig: FakeRig) -
         await rig.assign(a_task(1), a_task(2, "db"), entries=entries)
         await rig.reached(S.RUNNING)
         await rig.reached(S.RUNNING, 2)
-        await agent.stop_all_containers()
+        await agent.stop_all_containers(order_timeout_s)
         assert running(rig) == []
         report = await rig.reached(S.PENDING, attempt=2)
         assert report.restarts == 0

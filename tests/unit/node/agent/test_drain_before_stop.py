@@ -39,6 +39,7 @@ class TaskContext(SingleDockerNetwork):
         self._has_others = has_others
         self._busy_until_s = busy_until_s
         self.is_blind = False
+        self.drain_deadline_s = float("inf")
         self.told: list[str] = []
 
     async def wait_for_endpoint_withdrawal(self, state: TaskState) -> bool:

@@ -30,6 +30,6 @@ async def test_a_shutdown_waits_for_its_release_for_a_limited_time(
     node.clock.sleep, node.clock.monotonic_s = sleep, lambda: sum(sleeps_s)
     node.session.connection = has_leader or None
     await sleep(0)
-    await entry.withdraw()
+    await entry.withdraw(90.0)
     assert sum(sleeps_s) == expected_s
     assert node.log.warning.called == (expected_s < released_at_s)
