@@ -57,6 +57,7 @@ from dray.node.network.linux.port_claims import PortClaim, PortClaims
 _PEERS_OWNER: Final = "peers"
 _MOVED_OWNER: Final = "moved"
 _HOST_PORTS_OWNER: Final = "host ports"
+_EGRESS_OWNER: Final = "egress"
 _HELD_OWNER: Final = "held"
 _WATCHED_OWNER: Final = "watched"
 _PREVIOUS_TABLE_OWNER: Final = "~previous"  # sorts after all other owners, which are served first
@@ -210,6 +211,10 @@ class LoadBalancerTable:
             NftEntry("held", address): "" for address, is_held in watched.items() if is_held
         }
         self._table.set_owner_entries(_WATCHED_OWNER, entries)
+
+    def set_egress_sources(self, entries: NftEntries) -> None:
+        """Replace the result of `build_egress_entries`; not written yet."""
+        self._table.set_owner_entries(_EGRESS_OWNER, entries)
 
     def set_held_addresses(self, absent: Iterable[str], starting: Iterable[str]) -> None:
         """Replace the addresses of `NodeNetwork.hold_connections`; not written yet."""

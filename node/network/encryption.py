@@ -23,10 +23,10 @@ from dray.node.network.core.ipam import gateway_address_of
 from dray.node.network.core.mesh.layout import limit_mtu
 from dray.node.network.core.mesh.selector import list_probed_peers
 from dray.node.network.core.observed import read_underlay_mtu
+from dray.node.network.core.routing_rules import PLAIN_PROBE_MARK
 from dray.node.network.core.steps import ENCAPSULATION_BYTES
 from dray.node.network.core.tunnel_probe import encapsulate_ping
 from dray.node.network.core.wireguard import (
-    PLAIN_PROBE_MARK,
     WIREGUARD_BYTES,
     describe_tunnel_ports,
     get_interface_name,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -23,9 +23,12 @@ from dray.names import TaskId
 from dray.node.interfaces import Discovery, NetworkConfig, NetworkPeer
 from dray.node.network.balancer import LoadBalancerTable
 from dray.node.network.core.attachments import AttachedTask
+from dray.node.network.core.observed import Link, Route
 from dray.node.network.core.plan import build_address_layout
+from dray.node.network.core.table.egress import build_egress_entries
 from dray.node.network.core.table.handover import TableHandover
 from dray.node.network.core.table.moved_members import MovedMembers
+from dray.node.network.core.table.state import NftEntries
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.ipv6.node_ipv6 import NodeIpv6
 from dray.node.network.linux.firewall import Firewall
@@ -84,6 +87,7 @@ class TableWriter:
         self._handover: TableHandover | None = None
         # Not written yet.
         self._pending_changes: deque[Callable[[LoadBalancerTable], None]] = deque()
+        self._egress_entries: NftEntries = {}
         self._scan_worker = SerialThreadWorker("network-conntrack")
         self._scan_lock = asyncio.Lock()
         self._write_lock = asyncio.Lock()
@@ -129,6 +133,7 @@ class TableWriter:
             has_lists=has_lists,
             has_return_path=has_return_path,
         )
+        balancer.set_egress_sources(self._egress_entries)
         for task_id, task in tasks.items():
             balancer.set_task(task_id, task)
         if existing:
@@ -173,6 +178,10 @@ class TableWriter:
         if change is not None:
             self._pending_changes.append(change)
         await self._coalesced_write.run_and_wait()
+
+    def set_egress_sources(self, links: Mapping[str, Link], routes: Iterable[Route]) -> None:
+        """Follow the host's source addresses from the next write on."""
+        self._egress_entries = build_egress_entries(links, routes)
 
     async def set_task(self, task_id: TaskId, task: AttachedTask | None) -> None:
         """Write the entries of one of this node's tasks, or remove them; see `write`."""
@@ -270,6 +279,7 @@ class TableWriter:
         def write() -> tuple[tuple[str, ...], tuple[ServicePorts, ...]]:
             while self._pending_changes:
                 self._pending_changes.popleft()(balancer)
+            balancer.set_egress_sources(self._egress_entries)
             balancer.write_changes()
             if self._moved_routes is not None and self._config is not None:
                 layout = build_address_layout(self._config)

@@ -12,7 +12,8 @@ from typing import Final
 
 from dray.node.network.core.mesh.routing import MESH_ROUTING_TABLE
 from dray.node.network.core.netlink import get_attribute_value, iter_messages, parse_attributes
-from dray.node.network.core.wireguard import INTERFACE_PREFIX, ROUTING_TABLE
+from dray.node.network.core.routing_rules import ROUTING_TABLE
+from dray.node.network.core.wireguard import INTERFACE_PREFIX
 from dray.utils.backoff import Backoff
 
 # A container's interface has joined the bridge by then, or has gone.

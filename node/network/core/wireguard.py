@@ -36,14 +36,18 @@ from dray.node.network.core.mesh.routing import (
     render_probe_table,
 )
 from dray.node.network.core.observed import Link, Route
+from dray.node.network.core.routing_rules import (
+    ROUTING_TABLE,
+    TUNNEL_RULES,
+    ObservedRules,
+    plan_rules,
+)
 from dray.node.network.core.table.ruleset import TUNNEL_NAME
 
 WIREGUARD_BYTES: Final = 60  # IPv4 20, UDP 8, WireGuard 32
 INTERFACE_PREFIX: Final = "dray-wg"
 INTERFACE_NAMES: Final = (f"{INTERFACE_PREFIX}0", f"{INTERFACE_PREFIX}1")
 GUARD_TABLE_NAME: Final = "dray_wireguard"
-ROUTING_TABLE: Final = 7_777
-PLAIN_PROBE_MARK: Final = 7_777  # of test packets that bypass WireGuard before it is switched off
 # A node that has lost its sessions calls first; its peers would notice only after 15 s.
 KEEPALIVE_INTERVAL_S: Final = 25
 # Packets arrive with a source that is routed through another interface. Loose reverse path
@@ -51,12 +55,6 @@ KEEPALIVE_INTERVAL_S: Final = 25
 _UNUSED_ADDRESS: Final = "169.254.77.77/32"
 _LOOSE_RP_FILTER: Final = "2"
 _GUARD_ROUTE_METRIC: Final = 9_999
-_TUNNEL_PACKETS: Final = f"iif lo ipproto udp dport {TUNNEL_PORT}"
-# By priority, ahead of the rules of VPNs. systemd-networkd deletes rules of other protocols.
-_RULES: Final = {
-    76: f"{_TUNNEL_PACKETS} fwmark {PLAIN_PROBE_MARK} lookup main protocol kernel",
-    77: f"{_TUNNEL_PACKETS} lookup {ROUTING_TABLE} protocol kernel",
-}
 
 
 class WireGuardStepKind(enum.Enum):
@@ -102,7 +100,7 @@ class ObservedWireGuard:
         links: All interfaces, by name.
         interfaces: dray's WireGuard interfaces that respond to `wg`, by name.
         rp_filters: Their sysctl `rp_filter`, by name.
-        rule_priorities: Those of dray's routing rules.
+        rules: The routing rules.
         routes: Those of `ROUTING_TABLE`.
         mesh_routes: Those of `MESH_ROUTING_TABLE`.
     """
@@ -110,7 +108,7 @@ class ObservedWireGuard:
     links: Mapping[str, Link]
     interfaces: Mapping[str, WireGuardInterface] = field(default_factory=dict)
     rp_filters: Mapping[str, str] = field(default_factory=dict)
-    rule_priorities: frozenset[int] = frozenset()
+    rules: ObservedRules = field(default_factory=ObservedRules)
     routes: tuple[Route, ...] = ()
     mesh_routes: tuple[Route, ...] = ()
 
@@ -211,7 +209,7 @@ def plan_wireguard(
 
 def plan_wireguard_removal(observed: ObservedWireGuard) -> list[WireGuardStep]:
     """Return the steps that remove dray's rules, routes, addresses and WireGuard interfaces."""
-    steps = list(_delete_rules({**_RULES, **MESH_RULES}, observed))
+    steps = [_ip(*step) for step in plan_rules((), observed.rules)]
     for table, routes in (
         (ROUTING_TABLE, observed.routes),
         (MESH_ROUTING_TABLE, observed.mesh_routes),
@@ -220,12 +218,6 @@ def plan_wireguard_removal(observed: ObservedWireGuard) -> list[WireGuardStep]:
             steps.append(_ip(f"route flush table {table}", "routes for encryption are left"))
     steps += [_ip(*step) for step in plan_mesh_addresses(None, observed.links)]
     return [*steps, *(_delete_link(name) for name in INTERFACE_NAMES if name in observed.links)]
-
-
-def _delete_rules(rules: Mapping[int, str], observed: ObservedWireGuard) -> Iterator[WireGuardStep]:
-    for priority in sorted(rules.keys() & observed.rule_priorities):
-        command = f"rule delete priority {priority} {rules[priority]}"
-        yield _ip(command, "a routing rule for encryption is left")
 
 
 def _plan_mesh_routes(
@@ -271,11 +263,8 @@ def _plan_rules(
         yield _ip(f"route replace {guard}", "the route that stops plain traffic is missing")
     elif has_guard and not is_enforced:
         yield _ip(f"route delete {guard}", "a route stops plain traffic")
-    if not config.has_mesh:
-        yield from _delete_rules(MESH_RULES, observed)
-    for priority, rule in {**_RULES, **(MESH_RULES if config.has_mesh else {})}.items():
-        if priority not in observed.rule_priorities:
-            yield _ip(f"rule add priority {priority} {rule}", f"routing rule {priority} is missing")
+    wanted = (*TUNNEL_RULES, *(MESH_RULES if config.has_mesh else ()))
+    yield from (_ip(*step) for step in plan_rules(wanted, observed.rules))
 
 
 def _plan_default_route(observed: ObservedWireGuard, key_number: int) -> Iterator[WireGuardStep]:

@@ -51,7 +51,7 @@ def read_network_state() -> ObservedNetwork:
         DrayError: A tool is missing or failed.
     """
     rules = parse_iptables_rules(run_tool(*IPTABLES_COMMAND, "-S"))
-    links = parse_links(run_tool("ip", "-j", "-d", "address", "show"))
+    links = read_links()
     neighbours, ends = _read_tunnel_entries() if TUNNEL_NAME in links else ({}, {})
     return ObservedNetwork(
         links=links,
@@ -64,6 +64,15 @@ def read_network_state() -> ObservedNetwork:
         tunnel_neighbours=neighbours,
         tunnel_fdb=ends,
     )
+
+
+def read_links() -> dict[str, Link]:
+    """Return the interfaces by name.
+
+    Raises:
+        DrayError: The tool is missing or failed.
+    """
+    return parse_links(run_tool("ip", "-j", "-d", "address", "show"))
 
 
 def read_routes() -> tuple[Route, ...]:

@@ -13,17 +13,17 @@ from pathlib import Path
 from typing import Final
 
 from dray.addresses import HostPort
-from dray.cluster.ports import TUNNEL_PORT, WIREGUARD_PORTS
+from dray.cluster.ports import WIREGUARD_PORTS
 from dray.errors import FailedPrecondition
 from dray.machine.os_release import describe_remedy
 from dray.machine.tools import TOOL_SEARCH_PATH, CommandFailed, run_tool
 from dray.node.network.core.mesh.routing import MESH_ROUTING_TABLE, PROBE_TABLE_NAME
 from dray.node.network.core.observed import Link, Route, parse_links, parse_routes
+from dray.node.network.core.routing_rules import ROUTING_TABLE, parse_rules
 from dray.node.network.core.table.ruleset import TUNNEL_NAME
 from dray.node.network.core.wireguard import (
     GUARD_TABLE_NAME,
     INTERFACE_NAMES,
-    ROUTING_TABLE,
     ObservedWireGuard,
     WireGuardInterface,
     WireGuardStep,
@@ -51,16 +51,11 @@ def read_state(*, with_keys: bool = True) -> ObservedWireGuard:
     rules = []
     with contextlib.suppress(CommandFailed):  # the kernel has no policy routing
         rules = json.loads(run_tool("ip", "-j", "-4", "rule", "show") or "[]")
-    own_rules = frozenset(
-        rule["priority"]
-        for rule in rules
-        if rule.get("dport") == TUNNEL_PORT or rule.get("table") == str(MESH_ROUTING_TABLE)
-    )
     return ObservedWireGuard(
         links,
         {name: found for name in names if (found := _read_interface(links[name]))},
         {name: _read_rp_filter(name) for name in names},
-        own_rules,
+        parse_rules(rules),
         _read_routes(ROUTING_TABLE),
         _read_routes(MESH_ROUTING_TABLE),
     )

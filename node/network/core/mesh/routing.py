@@ -27,7 +27,7 @@ from dray.node.network.core.steps import ENCAPSULATION_BYTES
 
 MESH_ROUTING_TABLE: Final = 7_778
 PROBE_TABLE_NAME: Final = "dray_probes"
-# By priority. systemd-networkd deletes rules of other protocols.
+# By usual priority (`routing_rules.py`). systemd-networkd deletes rules of other protocols.
 MESH_RULES: Final = {
     78: f"iif lo from {MESH_RANGE} lookup {MESH_ROUTING_TABLE} protocol kernel",
     79: f"to {MESH_RANGE} lookup {MESH_ROUTING_TABLE} protocol kernel",

@@ -47,6 +47,7 @@ STATIC_ADDRESSES_SET: Final = "statics"  # the set of services' addresses from C
 SET_MEMBERS_SET: Final = "members"  # this node's containers that are members of a set
 CONNECTION_SEEN_SET: Final = "arrived"
 HOST_PORTS_SET: Final = "host_ports"  # ports in long ranges that the host's programs listen on
+EGRESS_SOURCES_MAP: Final = "egress_sources"  # see `egress.py`
 RANGES_CHAIN: Final = "ranges"  # see `ranges.py`; the only one of `BASE_CHAINS` whose rules change
 BASE_CHAINS: Final = frozenset(
     {
@@ -188,6 +189,7 @@ def _set_declarations() -> list[str]:
         f"set {HOST_PORTS_SET} {{ type inet_proto . inet_service; }}",
         "set sources { type ipv4_addr . ether_addr; }",
         "set selves { type ipv4_addr . ipv4_addr; }",
+        f"map {EGRESS_SOURCES_MAP} {{ type ifname . ipv4_addr : ipv4_addr; }}",
         "map locals { type ipv4_addr : verdict; }",
         "map askers { type ipv4_addr : verdict; }",
         *(
@@ -311,6 +313,7 @@ def _nat_chains(layout: AddressLayout) -> list[str]:
         f"fib daddr type local ip daddr != {layout.gateway} jump {RANGES_CHAIN}",
     ]
     devices = f'{{ "{BRIDGE_NAME}", "{TUNNEL_NAME}" }}'
+    egress = f"ip saddr {layout.subnet} oifname != {devices} ip daddr != {layout.range_cidr}"
     return [
         f"chain {RANGES_CHAIN} {{",
         "}",
@@ -357,7 +360,8 @@ def _nat_chains(layout: AddressLayout) -> list[str]:
         f'oifname "{TUNNEL_NAME}" ct status dnat {_published_match(layout)} '
         f"snat to {layout.gateway}",
         f"oifname {devices} ip saddr 127.0.0.0/8 snat to {layout.gateway}",
-        f"ip saddr {layout.subnet} oifname != {devices} ip daddr != {layout.range_cidr} masquerade",
+        f"{egress} snat to oifname . rt ip nexthop map @{EGRESS_SOURCES_MAP}",
+        f"{egress} masquerade",
         "}",
     ]
 

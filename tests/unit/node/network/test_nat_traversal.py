@@ -16,6 +16,7 @@ from dray.node.network.core.mesh.layout import derive_relayed_address, list_allo
 from dray.node.network.core.mesh.probes import Probe, decode_probe, encode_probe
 from dray.node.network.core.mesh.selector import PathSelector
 from dray.node.network.core.observed import Link
+from dray.node.network.core.routing_rules import ObservedRules
 from dray.node.network.core.wireguard import (
     ObservedWireGuard,
     WireGuardStepKind,
@@ -231,7 +232,9 @@ def test_a_new_host_gets_its_addresses_before_the_routes_that_use_them():
 def test_wireguard_removal_deletes_only_mesh_addresses_from_loopback():
     """The loopback interface is shared."""
     links = {"lo": Link("lo", addresses=("127.0.0.1/8", "248.0.0.3/32", "203.0.113.5/32"))}
-    steps = plan_wireguard_removal(ObservedWireGuard(links, rule_priorities=frozenset({79})))
+    steps = plan_wireguard_removal(
+        ObservedWireGuard(links, rules=ObservedRules(frozenset({(79, 79)})))
+    )
     assert [step.text.split()[:4] for step in steps] == [
         ["rule", "delete", "priority", "79"],
         ["address", "delete", "248.0.0.3/32", "dev"],

@@ -15,6 +15,7 @@ from dray.model import EncryptionPhase, NetworkEncryption
 from dray.node.agent.disk.disk_format import pack_network, unpack_network
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.observed import Link, Route
+from dray.node.network.core.routing_rules import ObservedRules
 from dray.node.network.core.wireguard import (
     ObservedWireGuard,
     WireGuardStepKind,
@@ -42,7 +43,7 @@ CORRECT = ObservedWireGuard(
     {"dray-wg1": Link("dray-wg1", "wireguard", 1440, addresses=("169.254.77.77/32",))},
     {"dray-wg1": parse_wireguard_dump(DUMP)},
     {"dray-wg1": "2"},
-    frozenset({76, 77}),
+    ObservedRules(frozenset({(76, 76), (77, 77)})),
     (Route("default", "dray-wg1"), Route("default", kind="unreachable", metric=9999)),
 )
 
