@@ -9,12 +9,14 @@ import itertools
 import socket
 import struct
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final
 
 from dray.addresses import HostPort
 from dray.host.core.proc import is_virtual_interface
 
 _SIOCGIFADDR: Final = 0x8915
+_IPV6_ADDRESSES: Final = Path("/proc/net/if_inet6")
 _ANY_IPV6_HOST: Final = HostPort("2001:db8::1", 9)  # selects the default route; nothing is sent
 
 
@@ -49,6 +51,15 @@ def read_interface_address(device: str) -> str:
         request = struct.pack("256s", device.encode()[:15])
         return socket.inet_ntoa(fcntl.ioctl(probe.fileno(), _SIOCGIFADDR, request)[20:24])
     return ""
+
+
+def find_interface(address: str) -> str:
+    """Return the interface with an IPv6 or a primary IPv4 address; empty if there is none."""
+    devices = {read_interface_address(device): device for _, device in socket.if_nameindex()}
+    with contextlib.suppress(FileNotFoundError):  # IPv6 is disabled
+        for digits, *_, device in map(str.split, _IPV6_ADDRESSES.read_text().splitlines()):
+            devices[str(ipaddress.IPv6Address(int(digits, 16)))] = device
+    return devices.get(address, "") if address else ""
 
 
 def list_interface_addresses() -> list[str]:

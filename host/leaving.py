@@ -3,7 +3,8 @@
     check ─▶ drain, remove the node ─▶ leave etcd ─▶ stop daemons ─▶ clean up ─▶ remove files
 
 Every step is idempotent, so the command can be retried after any failure. Files are removed last,
-because they record what is left to do.
+because they record what is left to do. With `--force` it is a local operation: nothing is checked
+or drained, and a call to the cluster that fails is only a warning.
 """
 
 from __future__ import annotations
@@ -16,12 +17,14 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition
+from dray.host.core.units import VPN_DROP_IN
 from dray.host.layout import HostLayout
 from dray.host.supervision.services import has_custom_docker_api_unit
 from dray.views.text import join_truncated, pluralize
 
 POLL_INTERVAL_S: Final = 1.0
 SERVICES_SHOWN_MAX: Final = 3
+FORCED_REMOVAL_TIMEOUT_S: Final = 20.0  # longer than an election
 _DAEMON_STOP_ORDER: Final = ("docker-api", "node", "scheduler", "etcd")
 _FORCE_HINT: Final = "--force leaves anyway"
 _REMOVE_HINT: Final = "If other managers remain, run `dray node rm` for it there"
@@ -101,7 +104,8 @@ class LeaveActions:
     """The operations that `leave_cluster` performs on the host and its cluster.
 
     Attributes:
-        node_registration: None if the cluster is unreachable or the host has no node.
+        node_registration: None if the cluster is unreachable or the host has no node. A forced
+            leave does not use it.
         etcd_membership: None if the host runs no etcd member.
         stop_daemon: Stops and disables a daemon, which may not exist.
         restore_engine_settings: Restores Docker's settings; returns why it could not, or "".
@@ -109,6 +113,9 @@ class LeaveActions:
         report_progress: Prints progress.
         list_local_data: Names the data on this host that the cluster may still need; None: it
             needs none, as on a clone.
+        remove_node_by_force: Removes the node without checks, and returns warnings; None: the host
+            has no node.
+        node_name: For the command that removes the node later.
     """
 
     node_registration: NodeRegistration | None
@@ -119,6 +126,8 @@ class LeaveActions:
     remove_files: Callable[[], None]
     report_progress: Callable[[str], None]
     list_local_data: Callable[[], Awaitable[Sequence[str]]] | None = None
+    remove_node_by_force: Callable[[], Awaitable[Sequence[str]]] | None = None
+    node_name: str = "NODE"
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,16 +182,9 @@ async def leave_cluster(actions: LeaveActions, options: LeaveOptions) -> Cleanup
         DeadlineExceeded: Tasks are still here; the node stays drained.
         DrayError: A step failed; the command can be retried.
     """
-    if not options.is_forced:
-        await check_can_leave(actions, options)
-    if actions.node_registration is not None:
-        if not options.is_forced:
-            await actions.node_registration.drain()
-            await wait_until_drained(
-                actions.node_registration, options.timeout_s, actions.report_progress
-            )
-        for warning in await _remove_node(actions.node_registration, options):
-            actions.report_progress(f"warning: {warning}")
+    remove = _remove_node_by_force(actions) if options.is_forced else _remove_node(actions, options)
+    for warning in await remove:
+        actions.report_progress(f"warning: {warning}")
     if actions.etcd_membership is not None:
         await _leave_etcd(
             actions.etcd_membership, actions.report_progress, is_forced=options.is_forced
@@ -197,14 +199,29 @@ async def leave_cluster(actions: LeaveActions, options: LeaveOptions) -> Cleanup
     return result
 
 
-async def _remove_node(registry: NodeRegistration, options: LeaveOptions) -> Sequence[str]:
-    """Remove the node, and return warnings. By force, a host also leaves a broken cluster."""
+async def _remove_node(actions: LeaveActions, options: LeaveOptions) -> Sequence[str]:
+    """Check, drain and remove the node; return warnings."""
+    await check_can_leave(actions, options)
+    if (registry := actions.node_registration) is None:
+        return ()
+    await registry.drain()
+    await wait_until_drained(registry, options.timeout_s, actions.report_progress)
+    return await registry.remove(keep_data=not options.removes_volumes)
+
+
+async def _remove_node_by_force(actions: LeaveActions) -> Sequence[str]:
+    """Try to remove the node; return warnings."""
+    if actions.remove_node_by_force is None:
+        return ()
     try:
-        return await registry.remove(keep_data=not (options.is_forced or options.removes_volumes))
+        async with asyncio.timeout(FORCED_REMOVAL_TIMEOUT_S):
+            return await actions.remove_node_by_force()
+    except TimeoutError:
+        reason = f"it did not respond within {FORCED_REMOVAL_TIMEOUT_S:g} s"
     except DrayError as error:
-        if not options.is_forced:
-            raise
-        return [f"the cluster may still list this node: {error.message}. {_REMOVE_HINT}"]
+        reason = error.message
+    hint = f"If other managers remain, run there: dray node rm {actions.node_name}"
+    return [f"the cluster may still list this node: {reason}. {hint}"]
 
 
 async def _leave_etcd(
@@ -278,6 +295,7 @@ def existing_dray_paths(layout: HostLayout) -> list[Path]:
         if name != "docker-api" or not has_custom_docker_api_unit(units)
     ]
     paths += [units / f"dray-{name}.{kind}" for name in names for kind in kinds]
+    paths.append((units / VPN_DROP_IN).parent)
     return [
         path for path in (*paths, layout.settings_directory) if path.exists() or path.is_symlink()
     ]

@@ -85,7 +85,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         return ExitCode.CONVERGED
     original = asyncio.run(find_original_node_address(layout))
     leaving = _LeavingNode(context, layout, node, args, is_copy=bool(original))
-    is_unreachable = not original and not asyncio.run(leaving.check_can_drain()) and node.node_id
+    is_drained = not (original or args.force)
+    is_unreachable = is_drained and not asyncio.run(leaving.check_can_drain()) and node.node_id
     if original:
         context.warn(
             f"this host is a copy of node {node.name}: the original at {original} stays in the "
@@ -101,7 +102,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         lost = " and volumes" if args.volumes else ""
         if not ask_yes_no(context, f"Stop dray's containers{lost} here, and leave the cluster?"):
             return ExitCode.REFUSED
-    facts = _record_volumes(context, layout, node, can_ask=not (original or is_unreachable))
+    can_ask = bool(node.node_id) and not (original or is_unreachable)
+    facts = _record_volumes(context, layout, node, can_ask=can_ask)
     result = asyncio.run(leaving.leave())
     volumes = asyncio.run(_list_left_volumes(node)) if result.volumes_kept else []
     _print_cleanup_result(context, result, volumes, facts)
@@ -148,8 +150,7 @@ class _LeavingNode:
         from dray.host.leaving import check_can_leave
 
         async with open_registered_node(self._context, self._node) as registration:
-            if not self._args.force:
-                await check_can_leave(self._build_leave_actions(registration), self._options)
+            await check_can_leave(self._build_leave_actions(registration), self._options)
             return registration is not None
 
     async def leave(self) -> CleanupResult:
@@ -157,13 +158,13 @@ class _LeavingNode:
         from dray.cli.workflows.nodes.deregistration import open_registered_node
         from dray.host.leaving import leave_cluster
 
-        if self._is_clone:
+        if self._is_clone or self._args.force:
             return await leave_cluster(self._build_leave_actions(None), self._options)
         async with open_registered_node(self._context, self._node) as registration:
             return await leave_cluster(self._build_leave_actions(registration), self._options)
 
     def _build_leave_actions(self, registry: NodeRegistration | None) -> LeaveActions:
-
+        from dray.cli.workflows.nodes.deregistration import remove_node_by_force
         from dray.host.leaving import LeaveActions, remove_dray_files
         from dray.host.live_restore import undo_live_restore
         from dray.host.supervision.services import detect_service_manager
@@ -171,6 +172,7 @@ class _LeavingNode:
         from dray.node.commands.local_data import list_local_data
 
         layout, former = self._layout, self._node
+        has_node = bool(former.node_id) and not self._is_clone
         may_have_data = not (self._is_clone or self._is_approved)
         return LeaveActions(
             node_registration=registry,
@@ -185,6 +187,10 @@ class _LeavingNode:
             ),
             report_progress=self._context.warn,
             list_local_data=partial(list_local_data, former) if may_have_data else None,
+            remove_node_by_force=(
+                partial(remove_node_by_force, self._context, former) if has_node else None
+            ),
+            node_name=former.name,
         )
 
 

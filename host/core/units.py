@@ -18,6 +18,9 @@ _OOM_SCORE_IN_UNIT: Final = re.compile(r"(?m)^OOMScoreAdjust=.*")
 # What the packaged units have gained since the first release that installed them.
 _LATER_SETTINGS: Final = {"OOMPolicy": "continue", "MemoryMin": "160M"}
 SLICE_DROP_IN: Final = "system.slice.d/10-dray.conf"  # below the directory of the units
+VPN_DROP_IN: Final = "dray-.service.d/10-vpn.conf"  # systemd applies it to each dray-*.service
+VPN_UNITS: Final = "tailscaled.service netbird.service zerotier-one.service nebula.service"
+_INTERFACE_IN_UNIT_NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
 _PROTECTED_BYTES_MAX: Final = 3 * 160 * 2**20  # the sum of a manager's units
 
 
@@ -60,6 +63,22 @@ def render_slice_drop_in(memory_bytes: int) -> str:
     protected_mib = min(_PROTECTED_BYTES_MAX, memory_bytes // 4) // 2**20
     comment = "# Written by dray: the MemoryMin of its daemons counts only within this one."
     return f"{comment}\n[Slice]\nMemoryMin={protected_mib}M\n"
+
+
+def render_vpn_drop_in(interface: str) -> str:
+    """Return the drop-in that stops dray before the VPN that may carry the cluster's traffic.
+
+    Only the cluster's own instance of `wg-quick` is named. Its start waits forever for its peer's
+    name, so another instance could keep dray from starting the DNS server that it needs.
+
+    Args:
+        interface: The one with the node's address; empty: unknown.
+    """
+    units = VPN_UNITS
+    if _INTERFACE_IN_UNIT_NAME.fullmatch(interface):
+        units += f" wg-quick@{interface}.service"
+    comment = "# Written by dray: a shutdown needs the cluster's link to hand over its data."
+    return f"{comment}\n[Unit]\nAfter={units}\n"
 
 
 def render_trial_drop_in(installed: str, python: str) -> str:

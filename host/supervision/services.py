@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import sys
 import time
@@ -10,17 +11,21 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final, Protocol
 
-from dray.errors import FailedPrecondition
+from dray.errors import DrayError, FailedPrecondition
+from dray.host.addresses import find_interface
 from dray.host.core.log_text import render_log
 from dray.host.core.units import (
     SLICE_DROP_IN,
     UNIT_STATE_PROPERTIES,
+    VPN_DROP_IN,
     is_unit_running,
     render_slice_drop_in,
     render_unit_file,
+    render_vpn_drop_in,
     retarget_unit_file,
 )
 from dray.host.layout import HostLayout
+from dray.host.settings_files import read_node_settings
 from dray.host.supervision.control import send_control_request
 from dray.host.supervision.daemons import Daemon, list_daemons
 from dray.utils.atomic_files import write_file
@@ -80,6 +85,7 @@ class SystemdServiceManager:
 
     def __init__(self, layout: HostLayout, call: CommandRunner = run_command) -> None:
         """Use `call` to run systemd's commands."""
+        self._layout = layout
         self._unit_directory = layout.root / "etc/systemd/system"
         self._daemons_by_name = {daemon.name: daemon for daemon in list_daemons(layout)}
         self._run_command = call
@@ -122,7 +128,7 @@ class SystemdServiceManager:
         if await asyncio.to_thread(files[0].exists):
             await self._run_systemctl("disable", units[0])
             if name == "node":
-                files.append(self._unit_directory / SLICE_DROP_IN)
+                files += [self._unit_directory / path for path in (SLICE_DROP_IN, VPN_DROP_IN)]
             for file in files:
                 await asyncio.to_thread(file.unlink, missing_ok=True)
             await self._run_systemctl("daemon-reload")
@@ -189,6 +195,7 @@ class SystemdServiceManager:
                     write_file(file, updated.encode(), 0o644)
                 if name == "node":
                     self._write_slice_drop_in()
+                    self._write_vpn_drop_in()
         return has_units
 
     def _write_slice_drop_in(self) -> None:
@@ -196,6 +203,14 @@ class SystemdServiceManager:
         file.parent.mkdir(exist_ok=True)
         memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         write_file(file, render_slice_drop_in(memory_bytes).encode(), 0o644)
+
+    def _write_vpn_drop_in(self) -> None:
+        file, interface = self._unit_directory / VPN_DROP_IN, ""
+        with contextlib.suppress(DrayError):  # the daemon reports its own settings
+            interface = find_interface(read_node_settings(self._layout).advertise)
+        if interface or not file.exists():  # the VPN may be down just now
+            file.parent.mkdir(exist_ok=True)
+            write_file(file, render_vpn_drop_in(interface).encode(), 0o644)
 
     def _install_units(self, daemon: Daemon) -> None:
         self._unit_directory.mkdir(parents=True, exist_ok=True)
@@ -210,6 +225,7 @@ class SystemdServiceManager:
         )
         if daemon.name == "node":
             self._write_slice_drop_in()
+            self._write_vpn_drop_in()
         for socket_unit in sockets:
             (packaged,) = PACKAGED_UNITS_DIRECTORY.rglob(socket_unit)
             (self._unit_directory / socket_unit).write_text(packaged.read_text("utf-8"), "utf-8")

@@ -16,7 +16,7 @@ import pytest
 from dray.daemon.settings import DaemonSettings
 from dray.daemon.tasks import SHUTDOWN_GRACE_PERIOD_S
 from dray.docker_api.serving import CONNECTIONS_MAX
-from dray.host.core.units import render_unit_file
+from dray.host.core.units import VPN_UNITS, render_unit_file
 from dray.host.layout import HostLayout
 from dray.host.supervision.daemons import list_daemons
 from dray.host.supervision.services import PACKAGED_UNITS_DIRECTORY
@@ -125,6 +125,12 @@ def test_the_etcd_and_scheduler_units_are_sandboxed(name: str) -> None:
     assert {"etcd": "dray/manager", "scheduler": "dray/scheduler"}[name] == (
         service["StateDirectory"]
     )
+
+
+@pytest.mark.parametrize("name", ["etcd", "scheduler", "node"])
+def test_a_unit_that_is_installed_by_hand_stops_before_vpns_too(name: str) -> None:
+    """It has no drop-in from `dray init`."""
+    assert parsed(installed(name))["Unit"]["After"].endswith(VPN_UNITS)
 
 
 def test_the_etcd_unit_always_restarts() -> None:

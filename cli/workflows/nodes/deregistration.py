@@ -14,7 +14,7 @@ from dray.cli.base.context import Context
 from dray.cli.base.settings import CliSettings
 from dray.cli.workflows.wait.drained import predict_drain_problems
 from dray.client import Client, Write
-from dray.errors import DrayError, NotFound, PermissionDenied
+from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied, Unavailable
 from dray.model import Availability
 from dray.tls import TlsFiles
 from dray.views import SlotState
@@ -132,6 +132,26 @@ async def open_registered_node(
     yield None
 
 
+async def remove_node_by_force(context: Context, node: LocalNodeIdentity) -> Sequence[str]:
+    """Remove the node with the first credentials that permit it; return the warnings.
+
+    Raises:
+        DrayError: None do; it is the failure with the daemon's credentials.
+    """
+    errors: list[DrayError] = []
+    for settings in _connection_settings_to_try(context.settings, node):
+        try:
+            async with open_client(replace(context, settings=settings)) as client:
+                if await _is_own_cluster(client, node):
+                    return await RegisteredNode(client, node.node_id).remove(keep_data=False)
+            errors.append(FailedPrecondition("its managers now belong to another cluster"))
+        except DrayError as error:
+            errors.append(error)
+        except OSError as error:
+            errors.append(Unavailable(str(error)))
+    raise errors[0]
+
+
 def _connection_settings_to_try(
     user_settings: CliSettings, node: LocalNodeIdentity
 ) -> Iterator[CliSettings]:
@@ -155,11 +175,17 @@ async def _is_permitted_to_drain(client: Client, node: LocalNodeIdentity) -> boo
     Raises:
         DrayError: It does not respond, or does not let us.
     """
+    if not await _is_own_cluster(client, node):
+        return False
     with _SuppressIfRemoved():
-        cluster = (await client.get_cluster_info()).cluster
-        if cluster is None or cluster.cluster_id != node.cluster_id:
-            return False
         await client.update_node(node.node_id, Write(dry_run=True), availability=Availability.DRAIN)
+    return True
+
+
+async def _is_own_cluster(client: Client, node: LocalNodeIdentity) -> bool:
+    with _SuppressIfRemoved():  # only its own cluster knows that the node was removed
+        cluster = (await client.get_cluster_info()).cluster
+        return cluster is not None and cluster.cluster_id == node.cluster_id
     return True
 
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -94,3 +95,25 @@ async def test_open_registered_node_tries_the_daemons_credentials_before_the_use
     assert seen == tried
     async with registry.open_registered_node(context, Node(node_id="")) as found:
         assert found is None
+
+
+@pytest.mark.parametrize("users_cluster", ["ours", "theirs"])
+async def test_a_forced_removal_probes_nothing_and_spares_other_clusters(
+    users_cluster, monkeypatch
+):
+    """Another cluster would not find the node, which must not count as its removal."""
+    client = FakeClient(users_cluster, refusal=AssertionError("a probe"))
+    client.remove_node = AsyncMock()
+
+    @contextlib.asynccontextmanager
+    async def connected(context):
+        if context.settings.hosts == (OWN,):
+            raise Unavailable("no quorum")
+        yield client
+
+    monkeypatch.setattr(registry, "open_client", connected)
+    context = Context(CliSettings(hosts=(PERSONS,)), io.StringIO(), io.StringIO())
+    is_ours = users_cluster == "ours"
+    with contextlib.nullcontext() if is_ours else pytest.raises(Unavailable, match="no quorum"):
+        await registry.remove_node_by_force(context, Node())
+    assert client.remove_node.called == is_ours

@@ -132,6 +132,7 @@ class Machine:
             self.restore_engine_settings,
             files,
             self.said.append,
+            remove_node_by_force=(lambda: self.remove(keep_data=False)) if is_reached else None,
         )
 
 
@@ -287,3 +288,13 @@ async def test_local_data_blocks_an_unforced_leave_only_if_the_cluster_is_unreac
     await leave_cluster(actions, LeaveOptions(**{consent: True}))
     await leave_cluster(replace(actions, node_registration=machine), LeaveOptions())
     assert machine.did == ALL[2:] + ALL
+
+
+async def test_a_forced_leave_does_not_wait_for_a_silent_cluster(monkeypatch):
+    """Without a quorum, a write gets no response at all."""
+    monkeypatch.setattr("dray.host.leaving.FORCED_REMOVAL_TIMEOUT_S", 0.0)
+    machine = Machine()
+    actions = replace(machine.parts(is_reached=False), remove_node_by_force=asyncio.Event().wait)
+    await leave_cluster(actions, LeaveOptions(is_forced=True))
+    assert machine.did == ALL[2:]
+    assert "may still list this node" in machine.said[0]

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from dray.errors import FailedPrecondition
 from dray.host import packaged
-from dray.host.core.units import SLICE_DROP_IN, render_slice_drop_in
+from dray.host.core.units import SLICE_DROP_IN, VPN_DROP_IN, render_slice_drop_in
 from dray.host.layout import HostLayout
 from dray.host.leaving import existing_dray_paths
 from dray.host.packaged import start_missing_docker_api
@@ -178,3 +179,18 @@ async def test_a_failed_unit_is_explained_by_its_journal_tail(tmp_path: Path) ->
     assert await services.describe_failure("node") == "no such port"
     calls.answers["systemctl show"] = (0, "ActiveState=active\nNRestarts=0")
     assert await services.describe_failure("node") == ""
+
+
+async def test_the_daemons_stop_before_the_vpn_with_the_nodes_address(tmp_path, monkeypatch):
+    """An upgrade keeps that while the VPN is down. `lo` stands in for its interface."""
+    settings = Mock(advertise="127.0.0.1")
+    monkeypatch.setattr("dray.host.supervision.services.read_node_settings", lambda _: settings)
+    services = SystemdServiceManager(HostLayout(tmp_path), Calls().call)
+    file = tmp_path / "etc/systemd/system" / VPN_DROP_IN
+    await services.start("node")
+    settings.advertise = "192.0.2.77"
+    await services.update_definitions()
+    after = (await asyncio.to_thread(file.read_text)).partition("\nAfter=")[2].split()
+    assert {"wg-quick@lo.service", "tailscaled.service"} <= set(after)
+    await services.stop("node")
+    assert not await asyncio.to_thread(file.exists)
