@@ -87,6 +87,10 @@ class EntryDecision:
             their withdrawal.
         commanded_node_id: The holder for which `on_entry_change` has last succeeded. None: none.
         command_error: Why its last call failed; empty: it did not.
+        checked_addresses: The addresses in `public-address` labels at which a leader has reached
+            this cluster, so that it can tell when they stop leading there.
+        lost_addresses: Those of them that no longer lead to the cluster. DNS records leave them
+            out.
     """
 
     nodes: tuple[EntryNode, ...] = ()
@@ -95,6 +99,8 @@ class EntryDecision:
     is_last_resort: bool = False
     commanded_node_id: NodeId | None = None
     command_error: str = ""
+    checked_addresses: tuple[str, ...] = ()
+    lost_addresses: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

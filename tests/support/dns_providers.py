@@ -23,12 +23,15 @@ class MockProvider:
     Attributes:
         failure: An HTTP status for all requests; its message repeats the token.
         history: The contents of all records after each write.
+        zone: The zone's name, as Cloudflare finds and lists it.
+        writes_awaited: Hetzner's actions run until there have been so many writes.
     """
 
     def __init__(self, provider):
         self.provider, self.url, self.failure = provider, "", 0
         self.credentials = f"KEYID:{TOKEN}" if provider == "route53" else TOKEN
         self.records, self.history = [], []
+        self.zone, self.writes_awaited = ZONE, 0
         self._ids = itertools.count(1)
 
     def add(self, name, kind, *contents, ttl=120, **settings):
@@ -70,7 +73,8 @@ class MockProvider:
         items = []
         match route:
             case ["GET", "zones"]:
-                items = [{"id": "z", "name": ZONE, "status": "active"}]
+                is_found = query["name"] == self.zone
+                items = [{"id": "z", "name": self.zone, "status": "active"}] if is_found else []
             case ["GET", "zones", "z", "dns_records"]:
                 items = [item for item in self.records if item["name"] == query["name.exact"]]
             case ["POST", "zones", "z", "dns_records"]:
@@ -102,7 +106,8 @@ class MockProvider:
                 pagination = {"page": number, "per_page": _PAGE_SIZE, "next_page": following}
                 return {"rrsets": page, "meta": {"pagination": pagination}}
             case ["GET", "actions", "1"]:
-                return {"action": {"id": 1, "status": "success"}}
+                is_done = len(self.history) >= self.writes_awaited
+                return {"action": {"id": 1, "status": "success" if is_done else "running"}}
             case ["POST", "zones", "1", "rrsets"]:
                 self.add(_qualify(fields["name"]), fields["type"], *contents, ttl=fields["ttl"])
             case ["POST", "zones", "1", "rrsets", name, kind, "actions", "set_records"]:

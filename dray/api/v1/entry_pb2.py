@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17\x64ray/api/v1/entry.proto\x12\x0b\x64ray.api.v1\"^\n\rEntrySettings\x12\x38\n\x12\x66loating_addresses\x18\x01 \x03(\x0b\x32\x1c.dray.api.v1.FloatingAddress\x12\x13\n\x0bhealth_port\x18\x02 \x01(\x05\"=\n\tEntryNode\x12\x0f\n\x07node_id\x18\x01 \x01(\x0c\x12\x11\n\taddresses\x18\x02 \x03(\t\x12\x0c\n\x04wait\x18\x03 \x01(\t\"1\n\x0cProjectEntry\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x10\n\x08node_ids\x18\x02 \x03(\x0c\"\xd6\x01\n\rEntryDecision\x12%\n\x05nodes\x18\x01 \x03(\x0b\x32\x16.dray.api.v1.EntryNode\x12\'\n\x07leaving\x18\x02 \x03(\x0b\x32\x16.dray.api.v1.EntryNode\x12+\n\x08projects\x18\x03 \x03(\x0b\x32\x19.dray.api.v1.ProjectEntry\x12\x16\n\x0eis_last_resort\x18\x04 \x01(\x08\x12\x19\n\x11\x63ommanded_node_id\x18\x05 \x01(\x0c\x12\x15\n\rcommand_error\x18\x06 \x01(\t\"|\n\x0f\x45ntryNodeStatus\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\r\n\x05state\x18\x02 \x01(\t\x12\x11\n\taddresses\x18\x03 \x03(\t\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x11\n\tis_holder\x18\x05 \x01(\x08\x12\x16\n\x0ehealth_problem\x18\x06 \x01(\t\"|\n\x0b\x45ntryConfig\x12\x10\n\x08is_entry\x18\x01 \x01(\x08\x12\x17\n\x0f\x64\x65lays_shutdown\x18\x02 \x01(\x08\x12\x13\n\x0bhealth_port\x18\x03 \x01(\x05\x12-\n\x08\x66loating\x18\x04 \x01(\x0b\x32\x1b.dray.api.v1.FloatingConfig\"a\n\x0b\x45ntryReport\x12\x13\n\x0bis_stopping\x18\x01 \x01(\x08\x12\x13\n\x0bhealth_port\x18\x02 \x01(\x05\x12\x12\n\nis_passing\x18\x03 \x01(\x08\x12\x14\n\x0chealth_error\x18\x04 \x01(\t\"\"\n\x0f\x46loatingAddress\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\"\x88\x01\n\x0e\x46loatingConfig\x12/\n\taddresses\x18\x01 \x03(\x0b\x32\x1c.dray.api.v1.FloatingAddress\x12\x14\n\x0cis_withdrawn\x18\x02 \x01(\x08\x12\x14\n\x0cis_preferred\x18\x03 \x01(\x08\x12\x19\n\x11\x63laimed_addresses\x18\x04 \x03(\t\"s\n\x0e\x46loatingReport\x12\x16\n\x0eheld_addresses\x18\x01 \x03(\t\x12\x19\n\x11standby_addresses\x18\x02 \x03(\t\x12.\n\x08problems\x18\x03 \x03(\x0b\x32\x1c.dray.api.v1.FloatingProblem\"3\n\x0f\x46loatingProblem\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\"V\n\x0e\x46loatingStatus\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0f\n\x07holders\x18\x02 \x03(\t\x12\x10\n\x08standbys\x18\x03 \x03(\t\x12\x10\n\x08problems\x18\x04 \x03(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17\x64ray/api/v1/entry.proto\x12\x0b\x64ray.api.v1\"^\n\rEntrySettings\x12\x38\n\x12\x66loating_addresses\x18\x01 \x03(\x0b\x32\x1c.dray.api.v1.FloatingAddress\x12\x13\n\x0bhealth_port\x18\x02 \x01(\x05\"=\n\tEntryNode\x12\x0f\n\x07node_id\x18\x01 \x01(\x0c\x12\x11\n\taddresses\x18\x02 \x03(\t\x12\x0c\n\x04wait\x18\x03 \x01(\t\"1\n\x0cProjectEntry\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x10\n\x08node_ids\x18\x02 \x03(\x0c\"\x89\x02\n\rEntryDecision\x12%\n\x05nodes\x18\x01 \x03(\x0b\x32\x16.dray.api.v1.EntryNode\x12\'\n\x07leaving\x18\x02 \x03(\x0b\x32\x16.dray.api.v1.EntryNode\x12+\n\x08projects\x18\x03 \x03(\x0b\x32\x19.dray.api.v1.ProjectEntry\x12\x16\n\x0eis_last_resort\x18\x04 \x01(\x08\x12\x19\n\x11\x63ommanded_node_id\x18\x05 \x01(\x0c\x12\x15\n\rcommand_error\x18\x06 \x01(\t\x12\x19\n\x11\x63hecked_addresses\x18\x07 \x03(\t\x12\x16\n\x0elost_addresses\x18\x08 \x03(\t\"|\n\x0f\x45ntryNodeStatus\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\r\n\x05state\x18\x02 \x01(\t\x12\x11\n\taddresses\x18\x03 \x03(\t\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x11\n\tis_holder\x18\x05 \x01(\x08\x12\x16\n\x0ehealth_problem\x18\x06 \x01(\t\"|\n\x0b\x45ntryConfig\x12\x10\n\x08is_entry\x18\x01 \x01(\x08\x12\x17\n\x0f\x64\x65lays_shutdown\x18\x02 \x01(\x08\x12\x13\n\x0bhealth_port\x18\x03 \x01(\x05\x12-\n\x08\x66loating\x18\x04 \x01(\x0b\x32\x1b.dray.api.v1.FloatingConfig\"a\n\x0b\x45ntryReport\x12\x13\n\x0bis_stopping\x18\x01 \x01(\x08\x12\x13\n\x0bhealth_port\x18\x02 \x01(\x05\x12\x12\n\nis_passing\x18\x03 \x01(\x08\x12\x14\n\x0chealth_error\x18\x04 \x01(\t\"\"\n\x0f\x46loatingAddress\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\"\x88\x01\n\x0e\x46loatingConfig\x12/\n\taddresses\x18\x01 \x03(\x0b\x32\x1c.dray.api.v1.FloatingAddress\x12\x14\n\x0cis_withdrawn\x18\x02 \x01(\x08\x12\x14\n\x0cis_preferred\x18\x03 \x01(\x08\x12\x19\n\x11\x63laimed_addresses\x18\x04 \x03(\t\"s\n\x0e\x46loatingReport\x12\x16\n\x0eheld_addresses\x18\x01 \x03(\t\x12\x19\n\x11standby_addresses\x18\x02 \x03(\t\x12.\n\x08problems\x18\x03 \x03(\x0b\x32\x1c.dray.api.v1.FloatingProblem\"3\n\x0f\x46loatingProblem\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\"V\n\x0e\x46loatingStatus\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0f\n\x07holders\x18\x02 \x03(\t\x12\x10\n\x08standbys\x18\x03 \x03(\t\x12\x10\n\x08problems\x18\x04 \x03(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,21 +38,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PROJECTENTRY']._serialized_start=199
   _globals['_PROJECTENTRY']._serialized_end=248
   _globals['_ENTRYDECISION']._serialized_start=251
-  _globals['_ENTRYDECISION']._serialized_end=465
-  _globals['_ENTRYNODESTATUS']._serialized_start=467
-  _globals['_ENTRYNODESTATUS']._serialized_end=591
-  _globals['_ENTRYCONFIG']._serialized_start=593
-  _globals['_ENTRYCONFIG']._serialized_end=717
-  _globals['_ENTRYREPORT']._serialized_start=719
-  _globals['_ENTRYREPORT']._serialized_end=816
-  _globals['_FLOATINGADDRESS']._serialized_start=818
-  _globals['_FLOATINGADDRESS']._serialized_end=852
-  _globals['_FLOATINGCONFIG']._serialized_start=855
-  _globals['_FLOATINGCONFIG']._serialized_end=991
-  _globals['_FLOATINGREPORT']._serialized_start=993
-  _globals['_FLOATINGREPORT']._serialized_end=1108
-  _globals['_FLOATINGPROBLEM']._serialized_start=1110
-  _globals['_FLOATINGPROBLEM']._serialized_end=1161
-  _globals['_FLOATINGSTATUS']._serialized_start=1163
-  _globals['_FLOATINGSTATUS']._serialized_end=1249
+  _globals['_ENTRYDECISION']._serialized_end=516
+  _globals['_ENTRYNODESTATUS']._serialized_start=518
+  _globals['_ENTRYNODESTATUS']._serialized_end=642
+  _globals['_ENTRYCONFIG']._serialized_start=644
+  _globals['_ENTRYCONFIG']._serialized_end=768
+  _globals['_ENTRYREPORT']._serialized_start=770
+  _globals['_ENTRYREPORT']._serialized_end=867
+  _globals['_FLOATINGADDRESS']._serialized_start=869
+  _globals['_FLOATINGADDRESS']._serialized_end=903
+  _globals['_FLOATINGCONFIG']._serialized_start=906
+  _globals['_FLOATINGCONFIG']._serialized_end=1042
+  _globals['_FLOATINGREPORT']._serialized_start=1044
+  _globals['_FLOATINGREPORT']._serialized_end=1159
+  _globals['_FLOATINGPROBLEM']._serialized_start=1161
+  _globals['_FLOATINGPROBLEM']._serialized_end=1212
+  _globals['_FLOATINGSTATUS']._serialized_start=1214
+  _globals['_FLOATINGSTATUS']._serialized_end=1300
 # @@protoc_insertion_point(module_scope)

@@ -127,6 +127,8 @@ class EntryDecision(_message.Message):
     IS_LAST_RESORT_FIELD_NUMBER: _builtins.int
     COMMANDED_NODE_ID_FIELD_NUMBER: _builtins.int
     COMMAND_ERROR_FIELD_NUMBER: _builtins.int
+    CHECKED_ADDRESSES_FIELD_NUMBER: _builtins.int
+    LOST_ADDRESSES_FIELD_NUMBER: _builtins.int
     is_last_resort: _builtins.bool
     """No node qualifies. The last ones stay in `nodes`, and nothing waits for their withdrawal."""
     commanded_node_id: _builtins.bytes
@@ -145,6 +147,16 @@ class EntryDecision(_message.Message):
     def projects(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProjectEntry]:
         """The preferred nodes of the projects whose DNS records dray keeps."""
 
+    @_builtins.property
+    def checked_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The addresses in `public-address` labels at which a leader has reached this cluster, so that
+        it can tell when they stop leading there.
+        """
+
+    @_builtins.property
+    def lost_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of them that no longer lead to the cluster. DNS records leave them out."""
+
     def __init__(
         self,
         *,
@@ -154,10 +166,12 @@ class EntryDecision(_message.Message):
         is_last_resort: _builtins.bool = ...,
         commanded_node_id: _builtins.bytes = ...,
         command_error: _builtins.str = ...,
+        checked_addresses: _abc.Iterable[_builtins.str] | None = ...,
+        lost_addresses: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command_error", b"command_error", "commanded_node_id", b"commanded_node_id", "is_last_resort", b"is_last_resort", "leaving", b"leaving", "nodes", b"nodes", "projects", b"projects"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checked_addresses", b"checked_addresses", "command_error", b"command_error", "commanded_node_id", b"commanded_node_id", "is_last_resort", b"is_last_resort", "leaving", b"leaving", "lost_addresses", b"lost_addresses", "nodes", b"nodes", "projects", b"projects"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -24,6 +24,7 @@ from dray.scheduler.features.ingress.entry.core.floating import (
     list_floating_statuses,
     list_floating_symptoms,
 )
+from dray.scheduler.features.ingress.entry.core.public_addresses import list_address_symptoms
 from dray.scheduler.features.ingress.entry.core.status import (
     list_entry_statuses,
     list_entry_symptoms,
@@ -152,6 +153,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
         "certificates": certificates,
         "floating addresses": partial(list_floating_symptoms, state.snapshot, _get_observed(state)),
         "entry nodes": partial(list_entry_symptoms, state),
+        "public addresses": partial(list_address_symptoms, state.snapshot),
         "DNS records": partial(list_dns_symptoms, state.snapshot),
         **routes,
     }

@@ -48,6 +48,7 @@ def select_addresses(snapshot: Snapshot, name: str) -> tuple[str, ...] | None:
     """Return the IPv4 and IPv6 addresses that a name should lead to; None: change nothing.
 
     They are those of the entry nodes that run the name's project, or else of any entry nodes.
+    An address that no longer leads to the cluster is left out.
     """
     if (decision := snapshot.entry_decision) is None:
         return None
@@ -62,6 +63,7 @@ def select_addresses(snapshot: Snapshot, name: str) -> tuple[str, ...] | None:
     }
     reachable = [node for node in decision.nodes if any(map(is_public_address, node.addresses))]
     pairs = [(node.node_id, ip) for node in reachable or decision.nodes for ip in node.addresses]
+    pairs = [(key, ip) for key, ip in pairs if ip not in decision.lost_addresses]
     addresses: set[str] = set()
     for is_ipv6 in (False, True):  # the project's nodes may have a public address of one kind only
         found = [(key, ip) for key, ip in pairs if (":" in ip) == is_ipv6]

@@ -130,3 +130,35 @@ async def test_a_restored_cluster_changes_only_the_names_that_are_handed_over_ag
         (symptom,) = list_dns_symptoms(made.first.mirror.snapshot)
         assert f"dns add {NAME}" in symptom.problem.message
     assert [item["content"] for item in provider.records if item["name"] == NAME] == ["10.0.0.9"]
+
+
+@pytest.mark.slow
+async def test_cloudflare_finds_a_zone_whose_name_is_not_ascii(provider):
+    """It knows the zone only in Unicode (cloudflare/cloudflare-go, issue 347)."""
+    provider.zone, name = "straße.example", "xn--strae-oqa.example"
+    zone = DnsZoneRecord(name, "cloudflare", provider.url, (), TOKEN.encode())
+    (outcome,) = await runner.run_jobs(zone, NO_SEALER, [Job(name, ["10.0.0.1"])])
+    assert (outcome.error, provider.resolve(name)) == ("", ["10.0.0.1"])
+
+
+@pytest.mark.slow
+async def test_names_at_hetzner_do_not_wait_for_each_others_actions():
+    """No action of the mock ends before all have begun."""
+    jobs = [Job(f"site{number}.{ZONE}", [f"10.0.0.{number}"]) for number in (1, 2, 3)]
+    with mock_provider("hetzner") as provider:
+        provider.writes_awaited = len(jobs)
+        zone = DnsZoneRecord(ZONE, "hetzner", provider.url, (), TOKEN.encode())
+        outcomes = await runner.run_jobs(zone, NO_SEALER, jobs)
+    assert [outcome.addresses for outcome in outcomes] == [job.addresses for job in jobs]
+
+
+@pytest.mark.slow
+async def test_an_address_that_cannot_be_checked_must_be_static(provider):
+    """The node is a worker, and no proxy runs."""
+    zone = DnsZoneRecord(ZONE, "cloudflare", provider.url, (DnsName(NAME),), TOKEN.encode())
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await made.write(Put(keys.dns_zone_key(ZONE), encode(zone)))
+        assert (await run_command(made, "node", "label", "n1", "public-address=127.0.0.9"))[0] == 0
+        (warning,) = (await client.add_dns_names(zone.names)).header.warnings
+    assert "127.0.0.9 leads to n1, so this address must be static" in warning

@@ -10,7 +10,9 @@ import json
 import resource
 import sys
 from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, replace
+from functools import partial
 from typing import Any, Final
 
 from dray.errors import FailedPrecondition
@@ -25,6 +27,10 @@ from dray.scheduler.features.ingress.dns.core.record_sets import (
 from dray.scheduler.features.ingress.dns.providers.interface import Provider
 
 ERROR_CHARS_MAX: Final = 300
+# Each change at Hetzner is an action of several seconds, and a failover would wait for their sum.
+# No source says whether a zone runs its actions side by side; one that is refused is retried.
+_PARALLEL_PROVIDERS: Final = frozenset({"hetzner"})
+_PARALLEL_JOBS_MAX: Final = 10  # as many connections as `requests` keeps
 
 
 def main() -> None:
@@ -41,11 +47,17 @@ def _serve(request: dict[str, Any]) -> Iterator[Outcome]:
     except Exception as error:  # noqa: BLE001 - the libraries' errors have no common base
         yield from [_describe_failure(error, credentials)] * len(jobs)
         return
-    for job in jobs:
-        try:
-            yield _run_job(provider, job)
-        except Exception as error:  # noqa: BLE001 - one name must not stop the others
-            yield _describe_failure(error, credentials)
+    is_parallel = request["provider"] in _PARALLEL_PROVIDERS
+    is_parallel &= len({job.name for job in jobs}) == len(jobs)
+    with ThreadPoolExecutor(_PARALLEL_JOBS_MAX if is_parallel else 1) as threads:
+        yield from threads.map(partial(_try_job, provider, credentials), jobs)
+
+
+def _try_job(provider: Provider, credentials: str, job: Job) -> Outcome:
+    try:
+        return _run_job(provider, job)
+    except Exception as error:  # noqa: BLE001 - one name must not stop the others
+        return _describe_failure(error, credentials)
 
 
 def _connect(provider: str, zone: str, server: str, credentials: str) -> Provider:

@@ -15,6 +15,7 @@ from dray.errors import DrayError
 from dray.model import NodeCondition
 from dray.scheduler.application.feature import LeadingDaemon
 from dray.scheduler.commands.event_commit import commit_with_events
+from dray.scheduler.features.ingress.entry.address_probe import AddressWatch
 from dray.scheduler.features.ingress.entry.command import HolderCommand
 from dray.scheduler.features.ingress.entry.core.candidates import assess_nodes
 from dray.scheduler.features.ingress.entry.core.decision import EntryPlanner
@@ -22,6 +23,7 @@ from dray.scheduler.features.ingress.entry.core.floating import (
     awaits_handover,
     build_floating_configs,
 )
+from dray.scheduler.features.ingress.entry.core.public_addresses import judge_addresses, list_probes
 from dray.scheduler.features.ingress.entry.core.status import list_entry_events
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.round.withdrawals import list_visited_nodes
@@ -47,6 +49,7 @@ class EntryLoop:
         self._daemon = daemon
         self._environment = daemon.app.environment
         self._planner = EntryPlanner()
+        self._addresses = AddressWatch(self._environment)
         self._command: HolderCommand | None = None
 
     async def run(self) -> None:
@@ -55,6 +58,7 @@ class EntryLoop:
         mirror, clock = environment.mirror, environment.clock
         await mirror.wait_revision(self._daemon.term.fence.revision)
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._addresses.run(), name="public addresses")
             if command := self._daemon.settings.on_entry_change.strip():
                 self._command = HolderCommand(command, mirror, clock, environment.log)
                 group.create_task(self._command.run(), name="on_entry_change")
@@ -88,6 +92,7 @@ class EntryLoop:
         balancer_s = BALANCER_DELAY_S if snapshot.entry and snapshot.entry.health_port else 0.0
         projects, grace_s = list_named_projects(snapshot), max(balancer_s, GRACE_S)
         decision = self._planner.decide(stored, candidates, projects, now_s, balancer_s)
+        decision = judge_addresses(decision, list_probes(snapshot), self._addresses.failures)
         describe_wait = partial(self._describe_wait, decision, observed)
         return replace(
             self._planner.release(decision, candidates, describe_wait, grace_s, now_s),

@@ -39,6 +39,8 @@ class ProviderRules:
     credentials_pattern: str = _SECRET
 
 
+# Each provider's module names its sources. Only Route 53 documents how long a change takes to reach
+# its name servers; the other times are estimates.
 RULES_BY_PROVIDER: Final = {
     "cloudflare": ProviderRules(60, 10.0),
     "hetzner": ProviderRules(60, 60.0),

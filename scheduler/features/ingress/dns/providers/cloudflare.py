@@ -1,10 +1,16 @@
 """Changes records through Cloudflare's API v4.
 
 Its SDK would add 60 MB for these five requests, and dns-lexicon drops a record's settings.
+
+Sources: the API's schema (developers.cloudflare.com/api/resources/dns) for the fields of a record
+and its TTLs. It leaves names outside ASCII open. Zones are found and listed in Unicode
+(cloudflare/cloudflare-go, issue 347), and records are found only in their ASCII form
+(cloudflare/cloudflare-docs, issue 1991).
 """
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any, Final
 
 import requests  # noqa: TID251 - this process blocks, like the other providers' libraries
@@ -18,6 +24,7 @@ from dray.scheduler.features.ingress.dns.core.record_sets import (
 from dray.scheduler.features.ingress.dns.providers.interface import REQUEST_TIMEOUT_S
 
 _API_URL: Final = "https://api.cloudflare.com/client/v4"
+_ASCII_PREFIX: Final = "xn--"
 _PAGE_SIZE: Final = 50
 _PAGES_MAX: Final = 20
 _AUTOMATIC_TTL: Final = 1
@@ -33,7 +40,9 @@ class Cloudflare:
         self._session = requests.Session()
         self._session.headers["Authorization"] = f"Bearer {credentials}"
         self._records: list[dict[str, Any]] = []
-        zones = [item for item in self._list("/zones", {"name": zone}) if item["name"] == zone]
+        zones = self._list_zones(zone, _to_unicode(zone))
+        if not zones and zone != _to_unicode(zone):
+            zones = self._list_zones(zone, zone)
         zones = [item for item in zones if item["status"] == "active"] or zones
         if len(zones) != 1:
             raise FailedPrecondition(f"the token has access to {len(zones)} zones named {zone}")
@@ -42,8 +51,7 @@ class Cloudflare:
     def read(self, name: str) -> dict[str, RecordSet]:
         """Return a name's records by type."""
         listed = self._list(self._path, {"name.exact": name})
-        # Names in responses may be in Unicode.
-        self._records = [item for item in listed if item["name"].encode("idna").decode() == name]
+        self._records = [item for item in listed if _is_named(item, name)]
         return {
             kind: RecordSet(
                 frozenset(normalize_value(kind, item["content"]) for item in items),
@@ -75,6 +83,9 @@ class Cloudflare:
                 change = {"name": name, "type": record_type, "ttl": records.ttl_s}
                 self._request("PATCH", f"{self._path}/{record_id}", json=change)
 
+    def _list_zones(self, zone: str, spelling: str) -> list[dict[str, Any]]:
+        return [item for item in self._list("/zones", {"name": spelling}) if _is_named(item, zone)]
+
     def _select(self, *types: str) -> list[dict[str, Any]]:
         return [item for item in self._records if item["type"] in types]
 
@@ -99,6 +110,20 @@ class Cloudflare:
             reasons = [error["message"] for error in body.get("errors") or ()]
             raise FailedPrecondition(": ".join([f"HTTP status {response.status_code}", *reasons]))
         return body
+
+
+def _is_named(item: dict[str, Any], name: str) -> bool:
+    return _to_unicode(item["name"]) == _to_unicode(name)
+
+
+def _to_unicode(name: str) -> str:
+    """Decode a name's labels. The codec `idna` follows the standard of 2003, and refuses "ß"."""
+    labels = name.split(".")
+    for index, label in enumerate(labels):
+        if label.startswith(_ASCII_PREFIX):
+            with contextlib.suppress(UnicodeError):  # it only looks encoded
+                labels[index] = label.removeprefix(_ASCII_PREFIX).encode().decode("punycode")
+    return ".".join(labels)
 
 
 def _get_ttl_s(record: dict[str, Any]) -> int:

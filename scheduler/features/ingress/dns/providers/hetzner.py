@@ -1,4 +1,9 @@
-"""Changes records through the Hetzner Cloud API, which has replaced that of dns.hetzner.com."""
+"""Changes records through the Hetzner Cloud API, which has replaced that of dns.hetzner.com.
+
+Sources: the client `hcloud` and its reference (docs.hetzner.cloud/reference/cloud) for the
+requests. Its maintainer states that names are accepted only in ASCII, and that a change counts only
+once its action has succeeded (dns-lexicon/dns-lexicon, pull request 60).
+"""
 
 from __future__ import annotations
 
@@ -17,27 +22,30 @@ _API_URL: Final = "https://api.hetzner.cloud/v1"
 
 
 class Hetzner:
-    """A zone at Hetzner. Its library follows pages, and retries after a rate limit."""
+    """A zone at Hetzner. Its library follows pages, and retries after a rate limit.
+
+    Several threads may use it, each for another name.
+    """
 
     def __init__(self, zone: str, server: str, credentials: str) -> None:
         client = Client(credentials, server or _API_URL, "dray", timeout=REQUEST_TIMEOUT_S)
         self._zone_name = zone
         self._zone = client.zones.get(zone)
-        self._rrsets: dict[str, BoundZoneRRSet] = {}
+        self._rrsets: dict[str, dict[str, BoundZoneRRSet]] = {}  # by name and type
 
     def read(self, name: str) -> dict[str, RecordSet]:
         """Return a name's records by type."""
         relative = self._make_relative(name)
         listed = self._zone.get_rrset_all(name=relative)
-        self._rrsets = {str(rrset.type): rrset for rrset in listed if rrset.name == relative}
+        self._rrsets[name] = {str(rrset.type): rrset for rrset in listed if rrset.name == relative}
         return {
             kind: RecordSet(frozenset(_index_records(rrset)), self._get_ttl_s(rrset))
-            for kind, rrset in self._rrsets.items()
+            for kind, rrset in self._rrsets[name].items()
         }
 
     def write(self, name: str, record_type: str, records: RecordSet) -> None:
         """Replace a set atomically, and wait until Hetzner has carried that out."""
-        rrset = self._rrsets.get(record_type)
+        rrset = self._rrsets[name].get(record_type)
         old = {} if rrset is None else _index_records(rrset)
         new = [old.get(value, ZoneRecord(value)) for value in sorted(records.values)]
         if rrset is None:

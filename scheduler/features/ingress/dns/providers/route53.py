@@ -1,4 +1,9 @@
-"""Changes records through Amazon Route 53."""
+"""Changes records through Amazon Route 53.
+
+Source: the API's description that `botocore` ships. `ChangeResourceRecordSets` is atomic, reaches
+all name servers within about 60 s, and deletes only a set that is given with all of its values.
+`ListHostedZonesByName` and `ListResourceRecordSets` begin at a name, and go on beyond it.
+"""
 
 from __future__ import annotations
 
