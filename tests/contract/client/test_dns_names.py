@@ -37,6 +37,12 @@ def _provider(tmp_path):
         yield provider
 
 
+@pytest.fixture(name="hetzner")
+def _hetzner():
+    with mock_provider("hetzner") as provider:
+        yield provider
+
+
 @pytest.fixture(name="silent_zone")
 def _silent_zone():
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -142,13 +148,12 @@ async def test_cloudflare_finds_a_zone_whose_name_is_not_ascii(provider):
 
 
 @pytest.mark.slow
-async def test_names_at_hetzner_do_not_wait_for_each_others_actions():
+async def test_names_at_hetzner_do_not_wait_for_each_others_actions(hetzner):
     """No action of the mock ends before all have begun."""
     jobs = [Job(f"site{number}.{ZONE}", [f"10.0.0.{number}"]) for number in (1, 2, 3)]
-    with mock_provider("hetzner") as provider:
-        provider.writes_awaited = len(jobs)
-        zone = DnsZoneRecord(ZONE, "hetzner", provider.url, (), TOKEN.encode())
-        outcomes = await runner.run_jobs(zone, NO_SEALER, jobs)
+    hetzner.writes_awaited = len(jobs)
+    zone = DnsZoneRecord(ZONE, "hetzner", hetzner.url, (), TOKEN.encode())
+    outcomes = await runner.run_jobs(zone, NO_SEALER, jobs)
     assert [outcome.addresses for outcome in outcomes] == [job.addresses for job in jobs]
 
 
