@@ -18,7 +18,7 @@ from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_service_arguments, parse_services
 from dray.cli.workflows.compose.deployed_comparison import (
     list_unselected,
-    load_local_project,
+    load_if_different,
     warn_about_unselected,
 )
 from dray.cli.workflows.services.selection import (
@@ -32,7 +32,6 @@ from dray.errors import Unimplemented
 if TYPE_CHECKING:
     from dray.cli.views.changes import ChangesView
     from dray.client import Client
-    from dray.compose import Loaded
     from dray.views import Service
 
 
@@ -63,12 +62,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     args.detach &= not args.wait
     project, names = parse_services(args.services, args, context)
-    local = None if names else load_local_project(args, context, project)
-    return asyncio.run(_start_services(args, context, project, names, local))
+    return asyncio.run(_start_services(args, context, project, names))
 
 
 async def _start_services(
-    args: argparse.Namespace, context: Context, project: str, names: list[str], local: Loaded | None
+    args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
     from dray.cli.base.connection import open_client
     from dray.cli.workflows.wait.converged import report_changes_and_wait, wait_and_report_outcome
@@ -77,6 +75,7 @@ async def _start_services(
 
     async with open_client(context) as client:
         deployed = await fetch_services(client, project)
+        local = None if names else await load_if_different(args, context, project, deployed)
         services = select_services(project, deployed, names)
         replicas = await _choose_replicas(client, context, services, is_named=bool(names))
         dependencies = find_dependencies(deployed, names)

@@ -8,9 +8,6 @@ from dray.cli.base.arguments import add_format_flag, add_stop_flags
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_service_arguments, parse_services
-from dray.cli.workflows.compose.deployed_comparison import (
-    load_local_project,
-)
 from dray.cli.workflows.services.stop import stop_services
 
 EXAMPLES = {"dray stop shop/worker": "stop one service"}
@@ -28,5 +25,4 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     project, names = parse_services(args.services, args, context)
-    local = load_local_project(args, context, project)
-    return asyncio.run(stop_services(args, context, project, names, local, may_ask=True))
+    return asyncio.run(stop_services(args, context, project, names, is_command=True))

@@ -7,17 +7,19 @@ services that the file and its active profiles do not have, so those are named.
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from dray.cli.base.targets import get_declared_services
 from dray.errors import DrayError, FailedPrecondition
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
     from dray.compose import Loaded
     from dray.model import ServiceSpec
+    from dray.views import Service
 
 NAMES_SHOWN_MAX: Final = 10
 
@@ -56,6 +58,27 @@ def load_local_project(
     if must_be_valid and isinstance(loaded, Rejected):
         raise FailedPrecondition(f"the Compose file cannot be loaded: {loaded.problems[0]}")
     return None if isinstance(loaded, Rejected) or loaded.project.name != project else loaded
+
+
+async def load_if_different(
+    args: argparse.Namespace,
+    context: Context,
+    project: str,
+    deployed: Mapping[str, Service],
+    names: Iterable[str] = (),
+) -> Loaded | None:
+    """Return `load_local_project`, unless the file plainly selects what is deployed and named.
+
+    The file was read for the project's name, but converting it takes a fifth of a command's start.
+    """
+    import asyncio
+
+    declared = get_declared_services(args)
+    selected = {name for name, service in declared.items() if not service.get("profiles")}
+    services = {name for name, item in deployed.items() if item.record.spec.dray.run is None}
+    if services and set(names) <= services <= selected:
+        return None
+    return await asyncio.to_thread(load_local_project, args, context, project)
 
 
 def list_unselected(local: Loaded | None, deployed: Iterable[ServiceSpec]) -> list[ServiceSpec]:

@@ -10,7 +10,11 @@ from typing import TYPE_CHECKING
 from dray.cli.base.arguments import read_stop_grace_s
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.cli.workflows.compose.deployed_comparison import list_unselected, warn_about_unselected
+from dray.cli.workflows.compose.deployed_comparison import (
+    list_unselected,
+    load_if_different,
+    warn_about_unselected,
+)
 from dray.cli.workflows.services.selection import (
     fetch_services,
     note_discarded_files,
@@ -22,7 +26,6 @@ from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 if TYPE_CHECKING:
     from dray.cli.views.changes import ChangesView
     from dray.client import Client, Write
-    from dray.compose import Loaded
     from dray.model import ServiceSpec
     from dray.views import Job, Run, Service
 
@@ -32,11 +35,14 @@ async def stop_services(
     context: Context,
     project: str,
     names: list[str],
-    local: Loaded | None = None,
     *,
-    may_ask: bool = False,
+    is_command: bool = False,
 ) -> ExitCode:
-    """Stop some services of a project, or all, and wait as `args` says."""
+    """Stop some services of a project, or all, and wait as `args` says.
+
+    Args:
+        is_command: It is `dray stop` itself, which may ask, and compares with the Compose file.
+    """
     from dray.cli.base.connection import open_client
     from dray.cli.workflows.services.databases import confirm_deleted_databases
     from dray.cli.workflows.wait.converged import report_changes_and_wait
@@ -48,9 +54,12 @@ async def stop_services(
     async with open_client(context) as client:
         runs, others = await _split_run_and_service_names(client, context, project, names)
         deployed = await fetch_services(client, project)
+        local = None
+        if is_command:
+            local = await load_if_different(args, context, project, deployed, others)
         services = select_services(project, deployed, others, local) if others or not names else {}
         stoppable, is_partial = _select_stoppable(context, project, services)
-        if may_ask and (replicas := dict.fromkeys(stoppable, 0)):
+        if is_command and (replicas := dict.fromkeys(stoppable, 0)):
             dry_run = client.scale_services(project, replicas, Write(dry_run=True), is_stop=True)
             await confirm_deleted_databases(context, dry_run)
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)

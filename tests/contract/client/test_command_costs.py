@@ -46,8 +46,8 @@ OWN_MODULES_MAX = {
     "exec -T web true": (165, CLIENT | COMPOSE),
     "up": (285, CLIENT | COMPOSE),
     "run -d shop/web true": (145, CLIENT),
-    "stop -d": (230, CLIENT | COMPOSE),
-    "start -d": (230, CLIENT | COMPOSE),
+    "stop -d": (195, CLIENT | COMPOSE),
+    "start -d": (195, CLIENT | COMPOSE),
     "restart -d": (230, CLIENT | COMPOSE),
 }
 

@@ -129,9 +129,7 @@ async def test_a_read_only_directory_is_live_on_its_server_and_mirrored_elsewher
         assert await rig.read(failed_over) == {"pem": "later"}
 
 
-async def test_a_node_gets_a_servers_directory_before_a_task_stops_for_it(
-    tmp_path, up, monkeypatch
-):
+async def test_a_node_gets_a_servers_directory_before_a_task_stops(tmp_path, up, monkeypatch):
     """Only a few nodes keep a mirror, so the target of a drain or a move may have none."""
     monkeypatch.setattr(mirroring, "HOLDERS_MIN", 1)
     monkeypatch.setattr(starts, "_prepare_image", AsyncMock(return_value=ImageCheck()))
