@@ -9,7 +9,8 @@ Clients are forwarded over IPv4, through the node's table. The optional key `bac
 `[protocol, address, port, [[address6, port], …]]` for listeners whose containers have IPv6 on this
 node. A public client is connected to those with its own address, unless they listen only on IPv4.
 
-The process exits when it has no listener and no connection, or when its control socket is deleted.
+The process exits when it has had no listener and no connection for a minute, or when its control
+socket is deleted.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ BACKEND_TIMEOUT_S: Final = 2.0  # of a connection over IPv6, before IPv4 is trie
 KEEPALIVE_IDLE_S: Final = 60
 ACCEPT_RETRY_S: Final = 0.1
 SWEEP_INTERVAL_S: Final = 5.0
+IDLE_TIMEOUT_S: Final = 60.0  # a stopped service often returns, and would wait for a new process
 REQUEST_BYTES_MAX: Final = 2**20
 _CHUNK_BYTES: Final = 65_536
 _KEPT_BYTES_MAX: Final = 1_500  # of a flow's first datagram; a larger one is not repeated
@@ -323,10 +325,13 @@ async def _serve(control: socket.socket, path: Path) -> None:
                 writer.write(json.dumps(await proxy.configure(request)).encode() + b"\n")
 
     await asyncio.start_unix_server(handle, sock=control, limit=REQUEST_BYTES_MAX)
+    busy_at_s = time.monotonic()
     while True:
         await asyncio.sleep(SWEEP_INTERVAL_S)
-        proxy.expire_flows(time.monotonic())
-        if (proxy.is_idle and not lock.locked()) or _read_inode(path) != inode:
+        proxy.expire_flows(now_s := time.monotonic())
+        if lock.locked() or not proxy.is_idle:
+            busy_at_s = now_s
+        if now_s - busy_at_s >= IDLE_TIMEOUT_S or _read_inode(path) != inode:
             os._exit(0)
 
 
