@@ -1,4 +1,4 @@
-"""Runs the leader's planning rounds on a copy of the state, in which every new task starts at once.
+"""Runs the leader's planning rounds on a copy of the state, where new tasks are healthy at once.
 
 Long computations are generators that yield between short steps, so that their caller can give way
 to the real rounds.
@@ -16,6 +16,7 @@ from dray.model import (
     NO_EPOCH,
     Assignment,
     AttemptState,
+    Health,
     NodeCondition,
     ServiceKey,
     SlotKey,
@@ -178,7 +179,10 @@ class Rehearsal:
             )
             if isinstance(edit, AddTaskEdit):
                 tasks, task_id = (*old.tasks, edit.task), edit.task.task_id
-                started[task_id] = ObservedAttempt(task_id, 1, AttemptState.RUNNING)
+                # Services with `condition: service_healthy` would wait for any other health.
+                started[task_id] = ObservedAttempt(
+                    task_id, 1, AttemptState.RUNNING, health=Health.HEALTHY
+                )
             else:
                 tasks = tuple(task for task in old.tasks if task.task_id != edit.task_id)
             assignments[edit.node_id] = replace(old, tasks=tasks)

@@ -9,6 +9,8 @@ import pytest
 from dray.cluster.ingress import PROXY
 from dray.cluster.replication import WriteLease
 from dray.model import (
+    Dependency,
+    DependencyCondition,
     IngressRoute,
     NodeCondition,
     ServiceExtensions,
@@ -186,6 +188,19 @@ def test_the_drain_verdict_is_wait_for_temporary_obstacles_and_refused_otherwise
     members.drained = moving.drained = pinned.drained = empty.drained = [1]
     assert [item.judge(1) for item in (members, moving, pinned)] == ["wait", "wait", "refused"]
     assert empty.judge(1, managers=replace(THREE_MANAGERS, etcd=(N1, N2))) == "wait"
+
+
+def test_a_service_that_waits_for_a_health_check_fails_over_after_its_dependency():
+    """Each link of the chain takes another round."""
+    state = VolumeReplication(True, (N2,), (WriteLease(b"x", (N2, N3), True),))
+    cluster, needs, ages_s = Cluster(), (), {}
+    for name in ("db", "api", "web"):
+        options = ServiceExtensions(volume_loss_max_s=60)
+        record = cluster.run(name, 1, data=True, replication=state, dray=options).records.pop()
+        cluster.records.append(replace(record, spec=replace(record.spec, depends_on=needs)))
+        needs = (Dependency(name, DependencyCondition.HEALTHY),)
+        ages_s[VolumeKey("shop", f"shop_{name}")] = {N2: 5}
+    assert {key.split()[1] for key in cluster.predict(replica_ages_s=ages_s)} == {"interruption"}
 
 
 def test_a_default_volume_loss_removes_the_outage_of_a_replicated_volume():
