@@ -235,7 +235,7 @@ def watch_good_deployments(user: Operator) -> list[str]:
 
     def has_settled(lines: list[str]) -> bool:
         verdicts.append(lines[0])
-        return lines[0] == "All is well."
+        return lines[0].startswith(("All is well.", "All containers run."))
 
     for release in ("1", "2"):
         service = {**SERVER, "ports": ["8080:8000"], "environment": {"RELEASE": release}}

@@ -22,7 +22,7 @@ from benchmarks.soak.timeline import (
     resolve_service,
 )
 
-ALL_IS_WELL: Final = "it runs as it should"
+ALL_IS_WELL: Final = ("it runs as it should", "its containers run; ")
 CRASH_LOOP_WINDOW_S: Final = 60.0
 CRASH_LOOP_CRASHES: Final = 3
 EXIT_ROLLED_BACK: Final = 3
@@ -85,8 +85,13 @@ def _was_healthy(container: Container, start: float, end: float) -> bool:
     return any(before[-1:] + during)
 
 
+def is_said_to_be_well(report: Report) -> bool:
+    """Return whether `dray explain` has found nothing wrong."""
+    return any(text in report.output for text in ALL_IS_WELL)
+
+
 def _judge_explanation(timeline: Timeline, report: Report) -> str:
-    if ALL_IS_WELL not in report.output:
+    if not is_said_to_be_well(report):
         return ""
     service, since = report.service, report.start - REPORT_DELAY_S
     summary = report.output.splitlines()[0].replace("scaled to zero", "0 of 0")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from benchmarks.soak.check_reported_state import ALL_IS_WELL
+from benchmarks.soak.check_reported_state import is_said_to_be_well
 from benchmarks.soak.history import Command, Report, RouteProbe, Run
 from benchmarks.soak.timeline import RECOVERY_S, REPORT_DELAY_S, SILENCES, Timeline, Violation
 
@@ -35,7 +35,7 @@ def _was_out_of_touch(timeline: Timeline, command: Command, probe: RouteProbe) -
 def check_explained_routes(timeline: Timeline, _: Run) -> Iterator[Violation]:
     """`explain` does not say that all is well while the proxies serve different routes."""
     for report in timeline.all(Report):
-        if report.service != "nginx" or report.exit_code or ALL_IS_WELL not in report.output:
+        if report.service != "nginx" or report.exit_code or not is_said_to_be_well(report):
             continue
         since = report.start - REPORT_DELAY_S
         faults = timeline.operations(SILENCES, since - RECOVERY_S, report.end)

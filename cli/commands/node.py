@@ -180,7 +180,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
 
 def _list_nodes(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.lists import NodesView
-    from dray.cli.views.text import list_faults
+    from dray.cli.views.text import format_fault, list_faults
 
     reply = context.call(lambda client: client.list_nodes())
     if reply.header.is_observed is False:
@@ -188,7 +188,7 @@ def _list_nodes(_args: argparse.Namespace, context: Context) -> ExitCode:
     context.print_result(NodesView(reply.nodes))
     for node in reply.nodes:
         for name, message in list_faults(node).items():
-            context.warn(f"{node.record.name}: {name}: {message}")
+            context.warn(f"{node.record.name}: {format_fault(name)}: {message}")
     return ExitCode.CONVERGED
 
 

@@ -79,10 +79,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     async def fetch(client: Client) -> GetStatusResponse:
         nonlocal problems, diagnosis, risks
-        # Both wait for an etcd member that is down.
-        status, (problems, diagnosis) = await asyncio.gather(
-            client.get_status(), fetch_diagnosis(client, with_ended=args.history)
+        status, (problems, _) = await asyncio.gather(
+            client.get_status(with_diagnosis=True),
+            fetch_diagnosis(client, with_ended=args.history, is_diagnosed=False),
         )
+        # An older scheduler diagnoses only in a call of its own.
+        diagnosis = status.diagnosis or (await fetch_diagnosis(client))[1]
         if context.is_table and not args.history:
             risks = await _summarize_risks(client, status)
         return status

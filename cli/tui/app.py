@@ -237,8 +237,10 @@ class ClusterApp(App[None]):
                 session.problems = current.problems if reply.header.is_observed else None
                 session.activities = reply.diagnosis.activities if reply.diagnosis else ()
                 session.warnings = reply.diagnosis.warnings if reply.diagnosis else ()
+                session.unchecked_sites = reply.diagnosis.unchecked_sites if reply.diagnosis else ()
             except DrayError:  # the footer reports an outage, the problems page the rest
                 session.problems = None
+            session.refresh()  # the states of projects and services show their problems
             await asyncio.sleep(PROBLEMS_REFRESH_INTERVAL_S)
 
     def refresh_from_cluster(self) -> None:

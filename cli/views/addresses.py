@@ -46,11 +46,23 @@ def map_ready_hosts(nodes: Iterable[Node]) -> dict[str, str]:
     }
 
 
-def describe_service(spec: ServiceSpec, own_host: str, any_host: str) -> Iterator[Address]:
+def find_floating_host(nodes: Iterable[Node]) -> str:
+    """Return a floating address that a ready node holds, IPv4 first; empty: there is none."""
+    ready = (node for node in nodes if node.condition is NodeCondition.READY)
+    held = (address for node in ready for address in node.floating_addresses)
+    return min(held, key=lambda address: (":" in address, address), default="")
+
+
+def describe_service(
+    spec: ServiceSpec, own_host: str, any_host: str, floating_host: str = ""
+) -> Iterator[Address]:
     """Yield a service's addresses; `own_host` runs one of its containers. Hosts may be empty."""
     yield from map(describe_route, spec.dray.ingress)
     for port in spec.ports:
         host = own_host or (any_host if port.mode is PublishMode.INGRESS else "")
+        # In host mode, a floating address follows only the containers on the web's ports.
+        if floating_host and (port.mode is PublishMode.INGRESS or port.published in (80, 443)):
+            host = floating_host
         if port.host_ip not in _ALL_ADDRESSES:
             host = port.host_ip
         if host and port.published and not port.published_end:

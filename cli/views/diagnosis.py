@@ -9,13 +9,14 @@ from typing import Final
 
 from dray.cli.views.problems import problem_to_json
 from dray.cli.views.text import enum_name, format_age, format_timestamp, pluralize
-from dray.cluster.problem_groups import ProblemGroup, group_problems
+from dray.cluster.problem_groups import ProblemGroup, describe_sites, group_problems
 from dray.utils.terminal_text import escape_line
 from dray.views import Diagnosis, NextAction, Problem, RecentChange, Verdict
-from dray.views.text import format_recent_change
+from dray.views.text import format_recent_change, join_truncated
 
 _LABEL_WIDTH: Final = len("  Changed: ")
 _WIDTH_MIN: Final = 40
+_SITES_SHOWN_MAX: Final = 3
 
 
 def derive_diagnosis(problems: Iterable[Problem] | None) -> Diagnosis:
@@ -38,8 +39,10 @@ def describe_verdict(diagnosis: Diagnosis, *, has_leader: bool = False) -> str:
     """Return the line that says whether all is well."""
     match diagnosis.verdict:
         case Verdict.HEALTHY:
-            return "All is well."
+            return "All containers run." if diagnosis.unchecked_sites else "All is well."
         case Verdict.CHANGING:
+            if describe_sites(diagnosis.activities):
+                return "Changes are under way."
             return "No problems; changes are under way."
         case Verdict.UNKNOWN:
             if diagnosis.activities:
@@ -52,6 +55,14 @@ def describe_verdict(diagnosis: Diagnosis, *, has_leader: bool = False) -> str:
             silenced = sum(group.cause.is_silenced for group in groups)
             note = f", {silenced} silenced" if silenced else ""
             return f"Not healthy: {pluralize(len(groups), 'problem')}{note}."
+
+
+def describe_site_states(diagnosis: Diagnosis) -> str:
+    """Return what follows the verdict: the sites that are down, or that nothing has checked."""
+    if diagnosis.verdict is Verdict.HEALTHY and diagnosis.unchecked_sites:
+        sites = join_truncated(diagnosis.unchecked_sites, _SITES_SHOWN_MAX)
+        return f"dray does not check the responses of {sites}"
+    return describe_sites(diagnosis.problems + diagnosis.activities)
 
 
 def describe_headline(problem: Problem, now_s: float) -> str:
@@ -173,6 +184,7 @@ def diagnosis_to_json(diagnosis: Diagnosis) -> dict[str, object]:
         "problems": list(map(_diagnosed_to_json, diagnosis.problems)),
         "activities": list(map(_diagnosed_to_json, diagnosis.activities)),
         "warnings": list(map(_diagnosed_to_json, diagnosis.warnings)),
+        "unchecked_sites": list(diagnosis.unchecked_sites),
     }
 
 

@@ -7,7 +7,8 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import enum_name
+from dray.cli.views.text import enum_name, format_condition
+from dray.model import NodeCondition
 
 if TYPE_CHECKING:
     from dray.views import Node, SchedulerStatus
@@ -118,4 +119,5 @@ class VersionsView:
 def _disconnected_note(component: ComponentVersion) -> str:
     if component.condition in ("", *_CONNECTED_CONDITIONS):
         return ""
-    return component.condition + ("; last reported version" if component.version else "")
+    condition = format_condition(NodeCondition[component.condition.upper()])
+    return condition + ("; last reported version" if component.version else "")

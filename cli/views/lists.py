@@ -15,6 +15,8 @@ from dray.cli.views.text import (
     capacity_to_json,
     enum_name,
     format_age,
+    format_condition,
+    format_fault,
     format_ports,
     format_reserved_cpu_and_memory,
     format_slot_counts,
@@ -133,14 +135,14 @@ class NodesView:
         return (
             node.record.name,
             _node_role(node),
-            enum_name(node.condition),
+            format_condition(node.condition),
             enum_name(node.record.availability),
             info.advertise_address if info else "",
             *((describe_paths(node.paths),) if has_paths else ()),
             str(node.tasks),
             *format_reserved_cpu_and_memory(node.reserved, info.capacity if info else None),
             *format_used_cpu_and_memory(node),
-            ", ".join(list_faults(node)),
+            ", ".join(map(format_fault, list_faults(node))),
         )
 
     def to_json(self) -> object:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from dray.cli.views.certificates import certificate_to_json, describe_certificate
 from dray.cli.views.changes import pending_reason_lines, pending_to_json
 from dray.cli.views.diagnosis import (
+    describe_site_states,
     describe_verdict,
     diagnosis_to_json,
     format_activity,
@@ -24,6 +25,7 @@ from dray.cli.views.text import (
     enum_name,
     format_age,
     format_canary_requests,
+    format_condition,
     format_cpu_millis,
     format_ports,
     format_size,
@@ -33,7 +35,7 @@ from dray.cli.views.text import (
 )
 from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
 from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS, describe_interruption
-from dray.cluster.problem_groups import describe_sites, group_problems
+from dray.cluster.problem_groups import group_problems
 from dray.model import ONLY_BY_HAND, AttemptReport, PublishMode
 from dray.views import Diagnosis, Problem, RolloutState, SlotState, Verdict
 from dray.views.text import (
@@ -60,6 +62,7 @@ if TYPE_CHECKING:
     )
 
 
+UNCHECKED_SERVICE = "its containers run; without a health check, dray does not check its responses"
 _RELAYED_ROWS_MAX = 5
 _PROBLEMS_SHOWN_MAX = 10
 _WARNINGS_SHOWN_MAX = 3
@@ -92,7 +95,7 @@ class StatusView:
         """Return the verdict, the problems, what is under way, and the facts."""
         diagnosis, is_cut = self.diagnosis, not self.is_verbose
         verdict = describe_verdict(diagnosis, has_leader=self.reply.leader is not None)
-        sites = describe_sites(diagnosis.problems)
+        sites = describe_site_states(diagnosis)
         lines = wrap_line(f"{verdict} {sites}", width) if sites else [verdict]
         all_groups = group_problems(diagnosis.problems)
         groups = all_groups[: _PROBLEMS_SHOWN_MAX if is_cut else None]
@@ -117,7 +120,9 @@ class StatusView:
     def table(self) -> Table:
         """Return one row per fact."""
         reply = self.reply
-        nodes = ", ".join(f"{count.count} {enum_name(count.condition)}" for count in reply.nodes)
+        nodes = ", ".join(
+            f"{item.count} {format_condition(item.condition)}" for item in reply.nodes
+        )
         containers = format_slot_counts(reply.slots).replace(CRASH_LOOP_LABEL, "in a crash loop")
         rows = [
             ("nodes", nodes),
@@ -328,8 +333,9 @@ class ExplainView:
         is_settled &= not diagnosis.warnings
         is_settled &= not any(activity.kind == "port" for activity in diagnosis.activities)
         if is_settled and not (diagnosis.problems or self.reply.pending or self.reply.job):
-            has_looped = any(map(_has_crash_looped, self.reply.restarting))
-            return ["it runs again after a crash loop" if has_looped else "it runs as it should"]
+            if any(map(_has_crash_looped, self.reply.restarting)):
+                return ["it runs again after a crash loop"]
+            return [UNCHECKED_SERVICE if diagnosis.unchecked_sites else "it runs as it should"]
         return lines if self.detail_lines() or not lines or lines[-1] else lines[:-1]
 
     def detail_lines(self) -> list[str]:

@@ -19,7 +19,7 @@ from dray.views.text import (
 )
 
 if TYPE_CHECKING:
-    from dray.model import NodeCapacity, NodeUsage, PublishedPort
+    from dray.model import NodeCapacity, NodeCondition, NodeUsage, PublishedPort
     from dray.views import Node, Rollout, Task
 
 __all__ = [
@@ -29,7 +29,9 @@ __all__ = [
     "enum_name",
     "format_age",
     "format_canary_requests",
+    "format_condition",
     "format_cpu_millis",
+    "format_fault",
     "format_number",
     "format_ports",
     "format_replica_counts",
@@ -49,6 +51,15 @@ __all__ = [
 ]
 
 FAILING_STATES: Final = frozenset({"FAILED", "UNHEALTHY", "UNKNOWN"})  # names of `SlotState`
+# JSON keeps the names on the left; the other faults read well without their underscores.
+_LABEL_BY_FAULT: Final = {
+    "clock_off": "wrong clock",
+    "daemon_late": "overloaded",
+    "docker_away": "Docker not responding",
+    "live_restore_off": "live-restore off",
+    "one_way_link": "one-way link",
+    "udp_blocked": "UDP blocked",
+}
 _AGE_UNITS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
 
 
@@ -92,6 +103,16 @@ def format_reserved_cpu_and_memory(
     cpu_millis, memory_bytes = (part.cpu_millis, part.memory_bytes) if part else (0, 0)
     memory = f"{format_size(memory_bytes)} of {format_size(whole.memory_bytes)}"
     return f"{format_cpu_millis(cpu_millis)} of {format_cpu_millis(whole.cpu_millis)}", memory
+
+
+def format_condition(condition: NodeCondition) -> str:
+    """Return a node's condition for users; JSON has its `enum_name`."""
+    return "daemon stopped" if condition.name == "AGENT_DOWN" else enum_name(condition)
+
+
+def format_fault(name: str) -> str:
+    """Return a name from `list_faults` for users."""
+    return _LABEL_BY_FAULT.get(name, name.replace("_", " "))
 
 
 def list_faults(node: Node) -> dict[str, str]:

@@ -11,7 +11,9 @@ from dray.cli.views.tables import Table
 from dray.cli.views.text import (
     enum_name,
     format_age,
+    format_condition,
     format_cpu_millis,
+    format_fault,
     format_number,
     format_reserved,
     format_size,
@@ -140,10 +142,10 @@ def _is_healthy(node: Node) -> bool:
 
 def _node_row(node: Node) -> tuple[str, ...]:
     info, usage = node.info, get_current_usage(node)
-    faults = "".join(f", {name}" for name in list_faults(node))
+    faults = "".join(f", {format_fault(name)}" for name in list_faults(node))
     availability = enum_name(node.record.availability)
     aside = "" if availability == "active" else f", {availability}"
-    condition = f"{enum_name(node.condition)}{aside}{faults}"
+    condition = f"{format_condition(node.condition)}{aside}{faults}"
     if info is None or usage is None:
         return (
             node.record.name,

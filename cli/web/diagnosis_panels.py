@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 from dray.cli.dashboard.core.cluster_state import OUTAGE_GRACE_S
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.dashboard.page_loaders import PageDataSources
-from dray.cli.views.diagnosis import derive_diagnosis, describe_verdict
+from dray.cli.views.diagnosis import derive_diagnosis, describe_site_states, describe_verdict
 from dray.cli.views.status_and_explain import ExplainView
 from dray.cli.views.text import format_replica_counts, pluralize
 from dray.cli.web.panel_values import ACTION_PROJECTS, Values, get_objects
 from dray.cli.web.parameters import Selection
 from dray.cli.web.table_rows import ROWS_MAX
-from dray.cluster.problem_groups import describe_sites, group_problems
+from dray.cluster.problem_groups import group_problems
 from dray.errors import DrayError, Unavailable
 from dray.model import NodeCondition
-from dray.views import Diagnosis, ListProblemsResponse, Verdict
+from dray.views import Diagnosis, ListProblemsResponse, Problem, Verdict
 
 OVERVIEW_PROBLEMS_MAX: Final = 3  # the nodes and projects are below them
 SERVICE_PROBLEMS_MAX: Final = 10
@@ -37,13 +39,22 @@ def _present(diagnosis: Diagnosis, problems_max: int) -> Values:
         "title": describe_verdict(diagnosis).removesuffix("."),
         "tone": _TONE_BY_VERDICT.get(diagnosis.verdict, Tone.WARNING),
         "is_known": diagnosis.verdict is not Verdict.UNKNOWN,
-        "sites": describe_sites(diagnosis.problems),
+        "sites": describe_site_states(diagnosis),
         "groups": groups[:problems_max],
         "total": len(groups),
         "warnings": diagnosis.warnings,
         "activities": diagnosis.activities,
         ACTION_PROJECTS: [*(item.project for item in problems), *(step.project for step in steps)],
     }
+
+
+async def fetch_current_problems(sources: PageDataSources) -> Sequence[Problem]:
+    """Return the problems for the states in a list, which is shown without them too."""
+    if not sources.cluster.staleness_warning(sources.clock.unix_s()):  # or the call would wait
+        with contextlib.suppress(DrayError):  # the header reports it
+            reply = await sources.client.list_problems(with_diagnosis=True)
+            return reply.diagnosis.problems if reply.diagnosis else ()
+    return ()
 
 
 async def load_status(sources: PageDataSources, _: Selection) -> Values:

@@ -22,6 +22,7 @@ from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.cli.views.backups import format_protection
 from dray.cli.views.text import format_age, format_cpu_millis, format_size, get_current_usage
 from dray.cli.views.volume_replicas import format_replication
+from dray.cli.web.diagnosis_panels import fetch_current_problems
 from dray.cli.web.panel_values import Values, get_objects
 from dray.cli.web.parameters import Selection
 from dray.cli.web.service_urls import list_addresses
@@ -101,7 +102,8 @@ def _measure_node(node: Node) -> tuple[Meter | None, ...]:
 async def load_projects(sources: PageDataSources, _: Selection) -> Values:
     """List projects with their addresses, unhealthy ones first."""
     objects, columns = get_objects(sources), COLUMNS_BY_PAGE[PageKind.PROJECTS][:2]
-    entries = page_entries(PageLocation(PageKind.PROJECTS), objects, {})
+    problems = await fetch_current_problems(sources)
+    entries = page_entries(PageLocation(PageKind.PROJECTS), objects, {}, problems)
     listing = list_objects(columns, entries, "", sources.clock.unix_s(), OVERVIEW_ROWS_MAX)
     addresses = list_addresses(objects, {row.cells[0].text for row in listing.rows})
     return {"rows": listing.rows, "addresses": addresses, "total": listing.total}

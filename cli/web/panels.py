@@ -82,7 +82,9 @@ def _make_list_loader(kind: PageKind, rows_max: int = ROWS_MAX) -> Loader:
     async def load(sources: PageDataSources, selection: Selection) -> Values:
         objects, now_s = get_objects(sources), sources.clock.unix_s()
         usage = current_usage(objects.tasks.values(), objects.nodes.values())
-        rows = page_entries(_locate(kind, selection), objects, usage)
+        has_states = kind in (PageKind.PROJECTS, PageKind.SERVICES)
+        problems = await diagnosis_panels.fetch_current_problems(sources) if has_states else ()
+        rows = page_entries(_locate(kind, selection), objects, usage, problems)
         columns = COLUMNS_BY_PAGE[kind]
         return {"listing": list_objects(columns, rows, selection.search, now_s, rows_max)}
 

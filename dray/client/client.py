@@ -101,9 +101,10 @@ class Client(
         )
         return await self._call_write(request, write, views.UpdateClusterResponse)
 
-    async def get_status(self) -> views.GetStatusResponse:
+    async def get_status(self, *, with_diagnosis: bool = False) -> views.GetStatusResponse:
         """Return the status of the leader, etcd, the nodes and the last scheduling round."""
-        return await self._call(cluster_pb2.GetStatusRequest(), views.GetStatusResponse)
+        request = cluster_pb2.GetStatusRequest(with_diagnosis=with_diagnosis)
+        return await self._call(request, views.GetStatusResponse)
 
     async def rotate_gossip_key(
         self, write: Write = DEFAULT_WRITE

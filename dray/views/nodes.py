@@ -123,6 +123,7 @@ class Node:
         tasks: Number of its tasks.
         revision: Revision of the registry entry, for `if_revision`.
         paths: How it reaches the other nodes; None: it has no mesh address, or it is unknown.
+        floating_addresses: The floating addresses that it has last reported to hold.
     """
 
     record: NodeRecord
@@ -136,6 +137,7 @@ class Node:
     tasks: int = 0
     revision: int = 0
     paths: NodePaths | None = None
+    floating_addresses: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -149,16 +149,20 @@ class Diagnosis:
 
     Attributes:
         verdict: Whether all is well.
-        problems: What is wrong, likely causes before their effects; at most 500.
+        problems: What is wrong, by what it takes down, and each cause before its effects; at most
+            500.
         activities: What is under way or not known yet, and no failure so far: "shop/web is
             starting"; at most 500.
         warnings: What deserves attention, but changes no verdict and sends no alert; at most 500.
+        unchecked_sites: The running sites whose responses nothing checks: they have no health
+            check, and no proxy has served them a request in the last minute; at most 500.
     """
 
     verdict: Verdict
     problems: tuple[Problem, ...] = ()
     activities: tuple[Problem, ...] = ()
     warnings: tuple[Problem, ...] = ()
+    unchecked_sites: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

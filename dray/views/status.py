@@ -11,6 +11,7 @@ from dray.model import ClusterRecord, Epoch, NetworkEncryption, NodeCondition
 from dray.names import NodeId, SchedulerId
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.ingress import CertificateStatus
+from dray.views.problems import Diagnosis
 from dray.views.slots import SlotStateCount
 from dray.views.upgrades import Upgrade
 
@@ -180,6 +181,8 @@ class GetStatusResponse:
         upgrade: The latest upgrade, if it is running or something in it has failed.
         relayed_transfers: The pairs of nodes whose bulk data has lately passed through the leader,
             and why: one sentence each, at most 100.
+        diagnosis: Of the same moment as the rest. None: it was not asked for, or the scheduler is
+            older.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -194,6 +197,7 @@ class GetStatusResponse:
     certificate_warnings: tuple[CertificateStatus, ...] = ()
     upgrade: Upgrade | None = None
     relayed_transfers: tuple[str, ...] = ()
+    diagnosis: Diagnosis | None = None
 
 
 @dataclass(frozen=True, slots=True)

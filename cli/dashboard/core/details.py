@@ -28,6 +28,8 @@ from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import (
     enum_name,
     format_age,
+    format_condition,
+    format_fault,
     format_ports,
     format_reserved_cpu_and_memory,
     format_size,
@@ -205,11 +207,14 @@ def describe_node(node: Node, now_s: float) -> _StyledLines:
     """Return a node's condition, then its faults and facts; some lines may be empty."""
     record, info = node.record, node.info
     since = format_age(node.condition_since_unix_s, now_s)
-    head = enum_name(node.condition) + (f" for {since}" if since else "")
+    head = format_condition(node.condition) + (f" for {since}" if since else "")
     if record.availability.name != "ACTIVE":
         head += f", {enum_name(record.availability)}"
     texts = [(head, node_tone(node)), (node.condition_reason, Tone.PLAIN)]
-    texts += [(f"{name}: {message}", Tone.WARNING) for name, message in list_faults(node).items()]
+    texts += [
+        (f"{format_fault(name)}: {message}", Tone.WARNING)
+        for name, message in list_faults(node).items()
+    ]
     cpu, memory = format_reserved_cpu_and_memory(node.reserved, info.capacity if info else None)
     texts.append((f"reserved: CPU {cpu}, memory {memory}", Tone.DIM))
     if info is not None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from dray.cli.core.storage_pruning import ClusterImage, NodeVolume, volume_display_name
 from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.styled_text import Tone
-from dray.cli.dashboard.core.usage import Usage
+from dray.cli.dashboard.core.usage import Usage, service_key
 from dray.cli.views.jobs import JobsView
 from dray.cli.views.tables import Table
 from dray.cli.views.tasks import format_state_with_health, task_restart_count
@@ -19,7 +19,9 @@ from dray.cli.views.text import (
     CRASH_LOOP_LABEL,
     enum_name,
     format_age,
+    format_condition,
     format_cpu_millis,
+    format_fault,
     format_ports,
     format_reserved,
     format_size,
@@ -33,7 +35,7 @@ from dray.views import SlotState
 if TYPE_CHECKING:
     from dray.cli.dashboard.core.cluster_state import ClusterObjects
     from dray.model import ProjectSpec
-    from dray.views import Node, Service, SlotStateCount, Task
+    from dray.views import Node, Problem, Service, SlotStateCount, Task
 
 
 NODE_NAMES_SHOWN_MAX: Final = 3  # of nodes in one cell
@@ -42,6 +44,7 @@ _STATES_WORST_FIRST: Final = (  # a group shows the first of these that occurs
     *(SlotState.FAILED, SlotState.UNHEALTHY, SlotState.PENDING, SlotState.UNKNOWN),
     *(SlotState.STARTING, SlotState.STOPPING, SlotState.RUNNING, SlotState.COMPLETED),
 )
+_FAILURE_KINDS: Final = frozenset({"crash-loop", "replicas", "port", "route"})
 _TONE_BY_SLOT_STATE: Final = {
     SlotState.RUNNING: Tone.GOOD,
     SlotState.COMPLETED: Tone.GOOD,
@@ -56,12 +59,17 @@ _LABEL_AND_TONE_BY_ROLLOUT_STATE: Final = {
 
 
 class ListRow(NamedTuple):
-    """A list row: its key, its name on this page, the object, and its resource usage."""
+    """A list row: its key, its name on this page, the object, and its resource usage.
+
+    Attributes:
+        failure: The state of a project or service that has a problem, such as "db failing".
+    """
 
     key: str
     name: str
     value: Any
     usage: Usage | None = None
+    failure: str = ""
 
 
 def _default_tone(_entry: ListRow) -> Tone:
@@ -171,6 +179,25 @@ def summarize_service_state(service: Service) -> tuple[str, Tone]:
     return summarize_slot_states(service.slots)
 
 
+def _project_state(project: Any) -> tuple[str, Tone]:
+    if project.is_removing:
+        return "being removed", Tone.WARNING
+    return summarize_slot_states(project.slots)
+
+
+def _describe_failures(problems: Iterable[Problem]) -> dict[str, str]:
+    """Return the states of the projects and services that have a problem, by their keys.
+
+    Their containers may run, as between two crashes or while their requests fail.
+    """
+    failures: dict[str, str] = {}
+    for problem in problems:
+        if problem.service and problem.kind in _FAILURE_KINDS:
+            failures.setdefault(problem.project, f"{problem.service} failing")
+            failures[service_key(problem.project, problem.service)] = "failing"
+    return failures
+
+
 def node_tone(node: Node) -> Tone:
     """Return the colour for a node's condition."""
     if node.condition.name != "READY":
@@ -185,7 +212,9 @@ def node_tone(node: Node) -> Tone:
 def _format_node_state(node: Node) -> str:
     availability = enum_name(node.record.availability)
     aside = () if availability == "active" else (availability,)
-    return ", ".join((enum_name(node.condition), *aside, *list_faults(node)))
+    return ", ".join(
+        (format_condition(node.condition), *aside, *map(format_fault, list_faults(node)))
+    )
 
 
 def _running_count(slots: Iterable[SlotStateCount]) -> int:
@@ -254,6 +283,19 @@ def _count_column(
     )
 
 
+def _state_column(summarize: Callable[[Any], tuple[str, Tone]]) -> Column:
+    def describe(entry: ListRow) -> tuple[str, Tone]:
+        text, tone = summarize(entry.value)
+        return (entry.failure, Tone.BAD) if entry.failure and tone is Tone.GOOD else (text, tone)
+
+    return Column(
+        "STATE",
+        lambda entry, _: describe(entry)[0],
+        lambda entry: describe(entry)[0],
+        cell_tone=lambda entry: describe(entry)[1],
+    )
+
+
 def _restarts_column(count: Callable[[Any], int], spare: int) -> Column:
     return replace(
         _count_column("RESTARTS", lambda item: str(count(item)), count, spare),
@@ -291,12 +333,7 @@ _TASK_COLUMNS: Final = (
 )
 _SERVICE_COLUMNS: Final = (
     _name_column("SERVICE"),
-    Column(
-        "STATE",
-        lambda entry, _: summarize_service_state(entry.value)[0],
-        lambda entry: summarize_service_state(entry.value)[0],
-        cell_tone=lambda entry: summarize_service_state(entry.value)[1],
-    ),
+    _state_column(summarize_service_state),
     _count_column(
         "READY",
         lambda item: f"{_running_count(item.slots)}/{item.desired}",
@@ -317,12 +354,7 @@ _SERVICE_COLUMNS: Final = (
 )
 _PROJECT_COLUMNS: Final = (
     _name_column("PROJECT"),
-    Column(
-        "STATE",
-        lambda entry, _: _project_state(entry.value)[0],
-        lambda entry: _project_state(entry.value)[0],
-        cell_tone=lambda entry: _project_state(entry.value)[1],
-    ),
+    _state_column(_project_state),
     _count_column(
         "READY",
         lambda item: f"{_running_count(item.slots)}/{sum(slot.count for slot in item.slots)}",
@@ -473,14 +505,6 @@ def _format_image_users(image: ClusterImage) -> str:
     return pluralize(image.containers, "container")
 
 
-def _project_state(project: Any) -> tuple[str, Tone]:
-    return (
-        ("being removed", Tone.WARNING)
-        if project.is_removing
-        else summarize_slot_states(project.slots)
-    )
-
-
 def table_columns(table: Table) -> tuple[Column, ...]:
     """Return the columns of a table that a command would print; its rows are the values."""
 
@@ -532,13 +556,17 @@ def volume_entries(volumes: Iterable[NodeVolume]) -> list[ListRow]:
 
 
 def page_entries(
-    place: PageLocation, objects: ClusterObjects, use: Mapping[str, Usage]
+    place: PageLocation,
+    objects: ClusterObjects,
+    use: Mapping[str, Usage],
+    problems: Iterable[Problem] = (),
 ) -> list[ListRow]:
     """Return a page's entries, unsorted."""
+    failures = _describe_failures(problems)
     match place.kind:
         case PageKind.PROJECTS:
             return [
-                ListRow(key, key, project, use.get(key))
+                ListRow(key, key, project, use.get(key), failures.get(key, ""))
                 for key, project in objects.projects.items()
             ]
         case PageKind.NODES:
@@ -547,7 +575,11 @@ def page_entries(
         case PageKind.SERVICES:
             return [
                 ListRow(
-                    key, service.record.spec.name if place.project else key, service, use.get(key)
+                    key,
+                    service.record.spec.name if place.project else key,
+                    service,
+                    use.get(key),
+                    failures.get(key, ""),
                 )
                 for key, service in objects.services.items()
                 if place.project in ("", service.record.project)

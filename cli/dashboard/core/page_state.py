@@ -24,6 +24,7 @@ from dray.cli.views.tables import Table
 
 if TYPE_CHECKING:
     from dray.cli.dashboard.core.cluster_state import ClusterObjects
+    from dray.views import Problem
 
 
 PAGE_LINES_MAX: Final = 20_000  # lines of one page; the oldest go first
@@ -106,10 +107,12 @@ class ListPage(Page):
         marked = [entry for entry in self._unfiltered_entries if entry.key in self.marked_keys]
         return marked or ([self.selected] if self.selected else [])
 
-    def update_from_cluster(self, objects: ClusterObjects, use: dict[str, Usage]) -> None:
+    def update_from_cluster(
+        self, objects: ClusterObjects, use: dict[str, Usage], problems: Sequence[Problem] = ()
+    ) -> None:
         """Update the entries from the cluster state, if this page lists that."""
         if self.location.kind in COLUMNS_BY_PAGE and self.location.kind not in ON_DEMAND_PAGES:
-            self.set_entries(page_entries(self.location, objects, use))
+            self.set_entries(page_entries(self.location, objects, use, problems))
 
     def set_entries(self, entries: list[ListRow]) -> None:
         """Replace the entries; the selected one stays selected."""

@@ -32,7 +32,13 @@ from dray.cli.tui.core.key_bindings import (
 )
 from dray.cli.tui.core.state import Command, Prompt
 from dray.cli.tui.core.verdict import summarize_health
-from dray.cli.views.text import format_cpu_millis, format_size, get_current_usage, pluralize
+from dray.cli.views.text import (
+    format_condition,
+    format_cpu_millis,
+    format_size,
+    get_current_usage,
+    pluralize,
+)
 
 TERMINAL_WIDTH_FOR_SIDE_PANE_MIN: Final = (
     150  # from this width, details are beside the list, not below it
@@ -491,7 +497,7 @@ def _usage_overview(session: Session, width: int, height: int) -> list[Line]:
                     Span(f" {text:<9}"),
                 ]
         else:
-            spans.append(Span(node.condition.name.lower(), node_tone(node)))
+            spans.append(Span(format_condition(node.condition), node_tone(node)))
         lines.append(Line(tuple(spans)))
     return [*lines, Line()]
 

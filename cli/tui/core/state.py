@@ -92,6 +92,7 @@ class SessionState:
         problems: The current problems; None if they are unknown.
         activities: What is under way, and no failure so far.
         warnings: What stands beside the verdict.
+        unchecked_sites: The running sites whose responses nothing checks.
     """
 
     def __init__(
@@ -114,6 +115,7 @@ class SessionState:
         self.problems: Sequence[Problem] | None = None
         self.activities: Sequence[Problem] = ()
         self.warnings: Sequence[Problem] = ()
+        self.unchecked_sites: Sequence[str] = ()
         first = PageKind.SERVICES if project and kind is PageKind.PROJECTS else kind
         self.page_stack: list[Page] = [_create_page(PageLocation(first, project=project))]
 
@@ -129,7 +131,7 @@ class SessionState:
         shown = self.cluster.displayed
         self.usage_by_key = current_usage(shown.tasks.values(), shown.nodes.values())
         if isinstance(self.page, ListPage) and self.cluster.has_snapshot:
-            self.page.update_from_cluster(shown, self.usage_by_key)
+            self.page.update_from_cluster(shown, self.usage_by_key, self.problems or ())
 
     def record_usage_sample(self) -> None:
         """Record the current usage for the graphs."""

@@ -7,8 +7,9 @@ from typing import Final
 from dray.cli.dashboard.core.list_pages import summarize_slot_states
 from dray.cli.dashboard.core.styled_text import Span, Tone
 from dray.cli.tui.core.state import SessionState
-from dray.cli.views.text import enum_name, list_faults, pluralize
+from dray.cli.views.text import format_condition, pluralize
 from dray.cluster.problem_groups import describe_sites, group_problems
+from dray.model import Availability, NodeCondition
 from dray.views import SlotState
 from dray.views.text import join_truncated
 
@@ -18,8 +19,8 @@ _NAMES_SHOWN_MAX: Final = 2
 def summarize_health(state: SessionState, now_s: float) -> Span:
     """Return the verdict; a click on it opens the page that says more.
 
-    Problems are polled, so the states of nodes and replicas, which arrive at once, count
-    too. "All is well" needs both, and a current view of the cluster.
+    It is the diagnosis that `dray status` shows. That is polled, while the states of nodes and
+    replicas arrive at once, so "All is well" needs those too, and a current view of the cluster.
     """
     cluster = state.cluster
     if not cluster.has_snapshot:
@@ -33,11 +34,15 @@ def summarize_health(state: SessionState, now_s: float) -> Span:
         if sites := describe_sites(state.problems):
             return Span(f"✘ {sites} · {count}: {text}", Tone.BAD, "problems")
         return Span(f"✘ {count}: {text}", Tone.BAD, "problems")
+    if state.activities:
+        parts = (describe_sites(state.activities), state.activities[0].headline)
+        return Span(f"… {' · '.join(filter(None, parts))}", Tone.WARNING, "services")
     projects = cluster.displayed.projects.values()
     nodes = [
-        f"{node.record.name}: {', '.join(list_faults(node)) or enum_name(node.condition)}"
+        f"{node.record.name}: {format_condition(node.condition)}"
         for node in cluster.displayed.nodes.values()
-        if node.condition.name != "READY" or list_faults(node)
+        if node.condition is not NodeCondition.READY
+        and node.record.availability is not Availability.DRAIN
     ]
     states = [(project.name, *summarize_slot_states(project.slots)) for project in projects]
     if failing := [*nodes, *(f"{name}: {text}" for name, text, tone in states if tone is Tone.BAD)]:
@@ -45,8 +50,6 @@ def summarize_health(state: SessionState, now_s: float) -> Span:
         return Span(f"✘ {text}", Tone.BAD, "nodes" if nodes else "tasks")
     if waiting := [f"{name}: {text}" for name, text, tone in states if tone is Tone.WARNING]:
         return Span(f"… {join_truncated(waiting, _NAMES_SHOWN_MAX)}", Tone.WARNING, "tasks")
-    if state.activities:
-        return Span(f"… {state.activities[0].headline}", Tone.WARNING, "services")
     counts = (count for project in projects for count in project.slots)
     running = sum(count.count for count in counts if count.state is SlotState.RUNNING)
     text = f"{pluralize(running, 'replica')} running"
@@ -57,4 +60,7 @@ def summarize_health(state: SessionState, now_s: float) -> Span:
         return Span(
             f"✔ No problems; {count}: {state.warnings[0].headline}", Tone.WARNING, "problems"
         )
+    if state.unchecked_sites:
+        sites = join_truncated(state.unchecked_sites, _NAMES_SHOWN_MAX)
+        return Span(f"✔ All containers run; responses not checked: {sites}", Tone.GOOD)
     return Span(f"✔ All is well: {text}", Tone.GOOD)

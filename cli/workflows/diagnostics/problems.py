@@ -29,11 +29,11 @@ async def fetch_problems(client: Client, *, with_ended: bool = False) -> tuple[P
 
 
 async def fetch_diagnosis(
-    client: Client, *, with_ended: bool = False
+    client: Client, *, with_ended: bool = False, is_diagnosed: bool = True
 ) -> tuple[tuple[Problem, ...] | None, Diagnosis | None]:
     """Return the problems as `fetch_problems` does, and the diagnosis of a newer scheduler."""
     try:
-        reply = await client.list_problems(with_ended=with_ended, with_diagnosis=True)
+        reply = await client.list_problems(with_ended=with_ended, with_diagnosis=is_diagnosed)
     except DrayError as error:
         if error.code not in _UNANSWERED:
             raise

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.views.addresses import describe_service, map_ready_hosts
+from dray.cli.views.addresses import describe_service, find_floating_host, map_ready_hosts
 from dray.errors import DrayError
 from dray.utils.concurrency import run_both
 
@@ -22,18 +22,21 @@ _FETCH_TIMEOUT_S: Final = 3.0
 async def print_urls(client: Client, context: Context, project: ProjectSpec) -> None:
     """Print the addresses to standard error, since scripts read the list of changes."""
     own_hosts: dict[str, str] = {}
-    any_host = ""
+    any_host = floating_host = ""
     if any(service.ports for service in project.services):
         with contextlib.suppress(DrayError, TimeoutError):  # the deployment has succeeded anyway
             async with asyncio.timeout(_FETCH_TIMEOUT_S):
                 nodes, tasks = await run_both(client.list_nodes(), client.list_tasks(project.name))
                 hosts = map_ready_hosts(nodes.nodes)
                 any_host = min(hosts.values(), default="")
+                floating_host = find_floating_host(nodes.nodes)
                 for task in tasks.tasks:
                     if task.node_name in hosts:
                         own_hosts.setdefault(task.slot.service, hosts[task.node_name])
     for service in project.services:
-        addresses = list(describe_service(service, own_hosts.get(service.name, ""), any_host))
+        addresses = list(
+            describe_service(service, own_hosts.get(service.name, ""), any_host, floating_host)
+        )
         for address in addresses[: len(service.dray.ingress) + _PORTS_SHOWN_MAX]:
             print(f"{project.name}/{service.name}: {address.text}", file=context.err)
 

@@ -684,6 +684,9 @@ class GetStatusRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     HEADER_FIELD_NUMBER: _builtins.int
+    WITH_DIAGNOSIS_FIELD_NUMBER: _builtins.int
+    with_diagnosis: _builtins.bool
+    """Also diagnose the state that the response describes."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -692,10 +695,11 @@ class GetStatusRequest(_message.Message):
         self,
         *,
         header: _types_pb2.RequestHeader | None = ...,
+        with_diagnosis: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "with_diagnosis", b"with_diagnosis"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -719,6 +723,7 @@ class GetStatusResponse(_message.Message):
     CERTIFICATE_WARNINGS_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
     RELAYED_TRANSFERS_FIELD_NUMBER: _builtins.int
+    DIAGNOSIS_FIELD_NUMBER: _builtins.int
     orphans: _builtins.int
     """Containers on all nodes that belong to no assignment."""
     @_builtins.property
@@ -771,6 +776,10 @@ class GetStatusResponse(_message.Message):
         each, at most 100.
         """
 
+    @_builtins.property
+    def diagnosis(self) -> Global___Diagnosis:
+        """Of the same moment as the rest. Absent: it was not asked for, or the scheduler is older."""
+
     def __init__(
         self,
         *,
@@ -786,10 +795,11 @@ class GetStatusResponse(_message.Message):
         certificate_warnings: _abc.Iterable[Global___CertificateStatus] | None = ...,
         upgrade: Global___Upgrade | None = ...,
         relayed_transfers: _abc.Iterable[_builtins.str] | None = ...,
+        diagnosis: Global___Diagnosis | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "last_round", b"last_round", "leader", b"leader", "upgrade", b"upgrade"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["diagnosis", b"diagnosis", "header", b"header", "last_round", b"last_round", "leader", b"leader", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_warnings", b"certificate_warnings", "etcd", b"etcd", "header", b"header", "last_round", b"last_round", "leader", b"leader", "nodes", b"nodes", "orphans", b"orphans", "problems", b"problems", "relayed_transfers", b"relayed_transfers", "schedulers", b"schedulers", "slots", b"slots", "upgrade", b"upgrade"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_warnings", b"certificate_warnings", "diagnosis", b"diagnosis", "etcd", b"etcd", "header", b"header", "last_round", b"last_round", "leader", b"leader", "nodes", b"nodes", "orphans", b"orphans", "problems", b"problems", "relayed_transfers", b"relayed_transfers", "schedulers", b"schedulers", "slots", b"slots", "upgrade", b"upgrade"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5203,6 +5213,7 @@ class Node(_message.Message):
     TASKS_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     PATHS_FIELD_NUMBER: _builtins.int
+    FLOATING_ADDRESSES_FIELD_NUMBER: _builtins.int
     condition: _state_pb2.NodeCondition.ValueType
     """The leader's assessment of it; UNKNOWN without a leader."""
     condition_since_unix_s: _builtins.float
@@ -5237,6 +5248,10 @@ class Node(_message.Message):
     def paths(self) -> _state_pb2.NodePaths:
         """How it reaches the other nodes; absent: it has no mesh address, or it is unknown."""
 
+    @_builtins.property
+    def floating_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The floating addresses that it has last reported to hold."""
+
     def __init__(
         self,
         *,
@@ -5251,10 +5266,11 @@ class Node(_message.Message):
         tasks: _builtins.int = ...,
         revision: _builtins.int = ...,
         paths: _state_pb2.NodePaths | None = ...,
+        floating_addresses: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["info", b"info", "paths", b"paths", "record", b"record", "reserved", b"reserved", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition", "condition_reason", b"condition_reason", "condition_since_unix_s", b"condition_since_unix_s", "faults", b"faults", "info", b"info", "paths", b"paths", "record", b"record", "reserved", b"reserved", "revision", b"revision", "tasks", b"tasks", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition", "condition_reason", b"condition_reason", "condition_since_unix_s", b"condition_since_unix_s", "faults", b"faults", "floating_addresses", b"floating_addresses", "info", b"info", "paths", b"paths", "record", b"record", "reserved", b"reserved", "revision", b"revision", "tasks", b"tasks", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -13118,11 +13134,12 @@ class Diagnosis(_message.Message):
     PROBLEMS_FIELD_NUMBER: _builtins.int
     ACTIVITIES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    UNCHECKED_SITES_FIELD_NUMBER: _builtins.int
     verdict: Global___Verdict.ValueType
     """Whether all is well."""
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
-        """What is wrong, likely causes before their effects; at most 500."""
+        """What is wrong, by what it takes down, and each cause before its effects; at most 500."""
 
     @_builtins.property
     def activities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
@@ -13132,6 +13149,12 @@ class Diagnosis(_message.Message):
     def warnings(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
         """What deserves attention, but changes no verdict and sends no alert; at most 500."""
 
+    @_builtins.property
+    def unchecked_sites(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The running sites whose responses nothing checks: they have no health check, and no proxy has
+        served them a request in the last minute; at most 500.
+        """
+
     def __init__(
         self,
         *,
@@ -13139,10 +13162,11 @@ class Diagnosis(_message.Message):
         problems: _abc.Iterable[Global___Problem] | None = ...,
         activities: _abc.Iterable[Global___Problem] | None = ...,
         warnings: _abc.Iterable[Global___Problem] | None = ...,
+        unchecked_sites: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["activities", b"activities", "problems", b"problems", "verdict", b"verdict", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activities", b"activities", "problems", b"problems", "unchecked_sites", b"unchecked_sites", "verdict", b"verdict", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

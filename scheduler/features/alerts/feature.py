@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -18,7 +19,10 @@ from dray.scheduler.features.alerts.core.messages import TEST_MESSAGE
 from dray.scheduler.features.alerts.loop import ProblemLoop, fetch_etcd_statuses
 from dray.scheduler.features.alerts.sender import SEND_TIMEOUT_S, identify_service, send_message
 from dray.scheduler.features.cluster.core.problems import list_cluster_symptoms
+from dray.scheduler.features.cluster.status import UNCACHED_COUNT_TASKS_MAX, StatusHandlers
+from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.diagnosis import diagnose
+from dray.scheduler.state.core.etcd_servers import etcd_statuses
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -26,6 +30,7 @@ from dray.scheduler.store.interface import Compare
 from dray.views import (
     AlertTarget,
     Diagnosis,
+    EtcdStatus,
     ListAlertTargetsResponse,
     ListProblemsResponse,
     Problem,
@@ -61,8 +66,13 @@ class AlertService(Handlers):
 
     @Rpc("ListProblems", Right.READ, Routing.PREFER_LEADER)
     async def _list_problems(self, request: cluster_pb2.ListProblemsRequest) -> HandlerResult:
-        diagnosis = await self._diagnose(request) if request.with_diagnosis else None
-        state = self._states.current()
+        etcd = self._loop.etcd if self._loop else ()
+        # Asking again would wait for a member that is known to be down.
+        if request.with_diagnosis and not request.project and all(s.is_healthy for s in etcd):
+            etcd = await fetch_etcd_statuses(self._environment, self._states)
+        state, diagnosis = self._states.current(), None
+        if request.with_diagnosis:
+            diagnosis = await self._diagnose(state, etcd, request.header.caller, request.project)
         silences = routing.list_silences(state.snapshot, state.now_unix_s)
         problems = [
             replace(problem, is_silenced=routing.is_silenced(problem, silences))
@@ -71,35 +81,57 @@ class AlertService(Handlers):
             and (request.with_ended or not problem.ended_unix_s)
         ]
         problems.sort(key=lambda p: (bool(p.ended_unix_s), -(p.ended_unix_s or p.since_unix_s)))
-        if diagnosis is not None:
-            marked = (
-                replace(problem, is_silenced=routing.is_silenced(problem, silences))
-                for problem in diagnosis.problems
-            )
-            ordered = sorted(marked, key=lambda problem: problem.is_silenced)
-            diagnosis = replace(diagnosis, problems=tuple(ordered))
         reply = ListProblemsResponse(problems=tuple(problems), diagnosis=diagnosis)
         return HandlerResult(reply, state)
 
-    async def _diagnose(self, request: cluster_pb2.ListProblemsRequest) -> Diagnosis:
-        etcd = self._loop.etcd if self._loop else ()
-        # Asking again would wait for a member that is known to be down.
-        if not request.project and all(server.is_healthy for server in etcd):
-            etcd = await fetch_etcd_statuses(self._environment, self._states)
-        state = self._states.current()
+    @Rpc(
+        "GetStatus",
+        Right.READ,
+        Routing.PREFER_LEADER,
+        operator_fields=("problems", "orphans", "last_round", "upgrade", "relayed_transfers"),
+    )
+    async def _get_status(self, request: cluster_pb2.GetStatusRequest) -> HandlerResult:
+        """Diagnose the observation that the status counts, so that they cannot disagree."""
+        store, is_own = await self._environment.store_status(), self._environment.has_managed_etcd
+        result = await self._app.get(StatusHandlers).get_status(request, store)
+        if not request.with_diagnosis:
+            return result
+        state = result.state
+        etcd = etcd_statuses(store, state, "", "", is_own=is_own)
+        if self._loop is not None:
+            self._loop.etcd = etcd  # the dashboards must not show an older poll
+        is_fresh = state.task_index.task_count <= UNCACHED_COUNT_TASKS_MAX
+        diagnosis = await self._diagnose(state, etcd, request.header.caller, is_fresh=is_fresh)
+        return replace(result, reply=replace(result.reply, diagnosis=diagnosis))
+
+    async def _diagnose(
+        self,
+        state: ClusterState,
+        etcd: Sequence[EtcdStatus],
+        caller: str,
+        project: str = "",
+        *,
+        is_fresh: bool = False,
+    ) -> Diagnosis:
         # The verdict must not rest on problems that the caller does not get to see.
-        tenant = find_tenant_scope(state.snapshot, request.header.caller)
+        tenant = find_tenant_scope(state.snapshot, caller)
 
         def is_wanted(problem: Problem) -> bool:
             is_visible = tenant is None or tenant.has_project(problem.project)
-            return is_visible and request.project in ("", problem.project)
+            return is_visible and project in ("", problem.project)
 
         if self._loop is not None and state.leader_state is not None:
-            return await self._loop.diagnose(state, etcd, is_wanted)
-        unobserved = replace(state, leader_state=None)
-        return diagnose(
-            unobserved, list_cluster_symptoms(unobserved, etcd), (), is_wanted=is_wanted
+            diagnosis = await self._loop.diagnose(state, etcd, is_wanted, is_fresh=is_fresh)
+        else:
+            unobserved = replace(state, leader_state=None)
+            symptoms = list_cluster_symptoms(unobserved, etcd)
+            diagnosis = diagnose(unobserved, symptoms, (), is_wanted=is_wanted)
+        silences = routing.list_silences(state.snapshot, state.now_unix_s)
+        marked = (
+            replace(problem, is_silenced=routing.is_silenced(problem, silences))
+            for problem in diagnosis.problems
         )
+        return replace(diagnosis, problems=tuple(sorted(marked, key=lambda p: p.is_silenced)))
 
     @Rpc("ListAlertTargets", Right.INSPECT, Routing.PREFER_LEADER)
     async def _list_targets(self, _: cluster_pb2.ListAlertTargetsRequest) -> HandlerResult:

@@ -92,13 +92,18 @@ class ProblemLoop:
         return [self._tracker.describe(item) for item in self.log.problems]
 
     async def diagnose(
-        self, state: ClusterState, etcd: Sequence[EtcdStatus], is_wanted: Callable[[Problem], bool]
+        self,
+        state: ClusterState,
+        etcd: Sequence[EtcdStatus],
+        is_wanted: Callable[[Problem], bool],
+        *,
+        is_fresh: bool = False,
     ) -> Diagnosis:
-        """Return the diagnosis of this moment; of a large cluster, from the last poll."""
+        """Return the diagnosis of this moment; that of a slow last poll, unless `is_fresh`."""
         tracked = self.log.problems
         starts = self._tracker.find_starts(self._environment.clock.monotonic_s(), state.now_unix_s)
-        kept = [*self.alerts.list_symptoms(state.snapshot), *self._symptoms * self._is_poll_slow]
-        is_fresh = not self._is_poll_slow
+        is_fresh |= not self._is_poll_slow
+        kept = [*self.alerts.list_symptoms(state.snapshot), *self._symptoms * (not is_fresh)]
 
         def compute(state: ClusterState) -> Diagnosis:
             fresh = list_symptoms(self._features, state, etcd) if is_fresh else []

@@ -16,7 +16,7 @@ from dray.scheduler.access.core.permissions import Right, Rule
 from dray.scheduler.access.core.task_rights import decide_engine_access
 from dray.scheduler.access.core.visibility import TenantScope, find_tenant_scope
 from dray.scheduler.application.feature import Application, Handlers
-from dray.scheduler.application.rpc import CURRENT_CALL, Routing, Rpc
+from dray.scheduler.application.rpc import CURRENT_CALL, Rpc
 from dray.scheduler.features.cluster.core.problems import describe_skipped
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.etcd_servers import etcd_statuses
@@ -25,6 +25,7 @@ from dray.scheduler.state.core.interfaces import LeaderInfo
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.events import events_newest_first
+from dray.scheduler.store.interface import StoreStatus
 from dray.views import (
     GetClusterInfoResponse,
     GetStatusResponse,
@@ -64,15 +65,11 @@ class StatusHandlers(Handlers):
             state,
         )
 
-    @Rpc(
-        "GetStatus",
-        Right.READ,
-        Routing.PREFER_LEADER,
-        operator_fields=("problems", "orphans", "last_round", "upgrade", "relayed_transfers"),
-    )
-    async def get_status(self, request: cluster_pb2.GetStatusRequest) -> HandlerResult:
-        """Return the health of the cluster."""
-        store = await self._environment.store_status()
+    async def get_status(
+        self, request: cluster_pb2.GetStatusRequest, store: StoreStatus | None = None
+    ) -> HandlerResult:
+        """Return the health of the cluster; the alerts serve this RPC, and add their diagnosis."""
+        store = store or await self._environment.store_status()
         full_here = await asyncio.to_thread(self._environment.host_if_etcd_disk_full)
         state = self._states.current()
         servers = etcd_statuses(

@@ -769,6 +769,7 @@ class ClusterState:
             len(assignment.tasks) if assignment else 0,
             self.snapshot.mod_revisions.get(node_key(node_id), StoreRevision(0)),
             observation.paths if observation else None,
+            observation.floating.held_addresses if observation and observation.floating else (),
         )
 
     def _reserved_resources(self, node_id: NodeId) -> NodeCapacity:

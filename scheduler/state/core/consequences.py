@@ -59,11 +59,12 @@ def _rank_consequence(symptom: Symptom) -> tuple[bool, bool, bool]:
 
 
 def _add_recovery_advice(cause: Symptom, consequences: Sequence[Symptom]) -> Symptom:
-    """Give a lost node the ways to get back the data that services wait for."""
-    waiting = [symptom.problem for symptom in consequences if symptom.waits_for_data]
-    if not waiting or not cause.is_host_lost:
+    """Give a lost node the ways to get back its data, or the writes that only it has."""
+    if not cause.is_host_lost:
         return cause
-    actions = list(waiting[0].actions)
+    waiting = [symptom.problem for symptom in consequences if symptom.waits_for_data]
+    advice = [symptom.node_advice for symptom in consequences if symptom.node_advice]
+    actions = list(waiting[0].actions) if waiting else [*advice[:1], *cause.problem.actions]
     if others := [problem for problem in waiting if problem.actions != waiting[0].actions]:
         purpose = "see the options for its data; likewise for each service that waits"
         actions.append(suggest_for_service("explain", _get_service(others[0]), purpose))
@@ -135,12 +136,20 @@ class _CauseFinder:
         if symptom.problem.kind == "route":
             yield self._by_service.get(key)
         if symptom.may_follow_dependency:
-            yield from map(self._by_service.get, list_dependencies(self._state.snapshot, key))
+            dependencies = list_dependencies(self._state.snapshot, key)
+            yield from map(self._by_service.get, dependencies)
+            yield from map(self._find_only_node, (key, *dependencies) if self._by_node else ())
             # Many files declare no `depends_on` for their database.
             yield self._waiting_by_project.get(key.project)
             yield from map(self._by_node.get, self._data_nodes_by_project.get(key.project, ()))
         if symptom.problem.kind == "route" and symptom.may_follow_update:
             yield self._find_failed_update(symptom.problem)
+
+    def _find_only_node(self, key: ServiceKey) -> Symptom | None:
+        """Return the absent node that has all tasks of a service, even if they still run."""
+        node_ids = {item.node_id for item in self._state.task_index.tasks_of_service(key)}
+        record = self._state.snapshot.nodes.get(node_ids.pop()) if len(node_ids) == 1 else None
+        return self._by_node.get(record.name) if record else None
 
     def _find_failed_update(self, problem: Problem) -> Symptom | None:
         """Return the failed update of a service, unless its release has long been gone."""

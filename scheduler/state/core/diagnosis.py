@@ -1,7 +1,8 @@
 """Turns the symptoms of this moment into the diagnosis that every command and dashboard shows.
 
 A failure counts at once, without the grace period of its alert. A symptom that may be part of a
-normal start or update is an activity until its grace period is over.
+normal start or update is an activity until its grace period is over. Problems are ranked by what
+they and their consequences take down.
 """
 
 from __future__ import annotations
@@ -11,14 +12,21 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from dray.model import JOB_KINDS, ServiceKey
+from dray.model import JOB_KINDS, NodeCondition, ServiceKey
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.consequences import (
     REPLICA_KINDS,
     link_consequences,
     select_consequences,
 )
-from dray.scheduler.state.core.outages import add_sites, is_unavailable
+from dray.scheduler.state.core.outages import (
+    add_node_sites,
+    add_sites,
+    has_served,
+    is_unavailable,
+    list_unchecked_sites,
+    merge_sites,
+)
 from dray.scheduler.state.core.recent_changes import add_recent_change
 from dray.scheduler.state.core.symptoms import ProblemKey, Symptom
 from dray.scheduler.store.core.alert_records import TrackedProblem
@@ -26,13 +34,8 @@ from dray.views import Diagnosis, Problem, RolloutState, Verdict
 
 LISTED_MAX: Final = 500
 CHANGES_MAX: Final = 30  # problems whose service's history is searched
-# Among problems that take down as much, likely causes come before their effects.
-# A kind that is not listed comes after "job".
-_KIND_ORDER: Final = (
-    *("zone-down", "node-down", "node", "disk", "quorum", "memory"),
-    *("database", "crash-loop", "port", "replicas", "route", "job", "", "rollout"),
-)
-_DOWN_KINDS: Final = frozenset({"crash-loop", "replicas", "port"})
+# Of a service's problems of these kinds, only the first is shown.
+_DOWN_KINDS: Final = ("crash-loop", "port", "replicas")
 _HEADLINE_BY_KIND: Final = {
     "address": "floating address {} is at risk",
     "alerts": "{} fails",
@@ -95,11 +98,51 @@ def diagnose(
     listed = down | {item.problem.subject for item in activities if item.problem.message}
     activities += _list_progress(state, lambda item: item.subject not in listed and is_wanted(item))
     failures = _drop_effects(state, failures)
+    activities = [_add_interrupted_sites(state, item) for item in activities]
+    if failures:  # a site that is down must not stand below problems that harm nobody
+        failures += (_promote(item) for item in activities if _is_outage(item))
+        activities = [item for item in activities if not _is_outage(item)]
     errors = [item for item in errors if item.problem.subject not in down]
     explained = {item.key: item for item in select_consequences(state, failures, errors)}
     warnings = [item for item in by_key.values() if item.is_warning and item.key not in explained]
     diagnosis = _summarize(state, [*failures, *explained.values()], activities)
-    return replace(diagnosis, warnings=_complete_warnings(state, warnings, down))
+    return replace(
+        diagnosis,
+        warnings=_complete_warnings(state, warnings, down),
+        unchecked_sites=_find_unchecked_sites(state, is_wanted),
+    )
+
+
+def _add_interrupted_sites(state: ClusterState, activity: Symptom) -> Symptom:
+    """Name the sites that wait for a start, unless it is their first."""
+    key = ServiceKey(activity.problem.project, activity.problem.service)
+    is_start = activity.problem.kind in REPLICA_KINDS and key in state.snapshot.services
+    if not is_start or activity.is_unknown or not has_served(state, key):
+        return activity
+    return replace(activity, problem=add_sites(state, activity.problem))
+
+
+def _is_outage(activity: Symptom) -> bool:
+    return bool(activity.problem.down_sites or activity.problem.affected_sites)
+
+
+def _promote(activity: Symptom) -> Symptom:
+    """Return an activity as a failure. Nothing suggests yet that a deployment must be undone."""
+    cause = "" if activity.activity.endswith(activity.problem.cause) else activity.problem.cause
+    problem = replace(activity.problem, headline=activity.activity, cause=cause, is_new=True)
+    return replace(activity, problem=problem, may_follow_update=False, may_follow_dependency=True)
+
+
+def _find_unchecked_sites(
+    state: ClusterState, is_wanted: Callable[[Problem], bool]
+) -> tuple[str, ...]:
+    keys = (
+        key
+        for key, record in state.snapshot.services.items()
+        if record.spec.ports or record.spec.dray.ingress
+        if is_wanted(Problem(project=key.project, service=key.service))
+    )
+    return tuple(sorted(set(list_unchecked_sites(state, keys)))[:LISTED_MAX])
 
 
 def complete_problems(
@@ -150,6 +193,8 @@ def complete_problem(state: ClusterState, symptom: Symptom, *, with_change: bool
         problem = replace(problem, headline=headline, cause=problem.message)
     if problem.kind in REPLICA_KINDS:
         problem = add_sites(state, problem)
+    elif symptom.absent_nodes:
+        problem = add_node_sites(state, problem, symptom.absent_nodes)
     if symptom.may_follow_update and with_change:
         problem = add_recent_change(state, problem)
     if problem.actions and problem.actions[0].kind in ("revert", "scale"):
@@ -174,18 +219,18 @@ def _summarize(
     return Diagnosis(verdict, problems, tuple(by_subject.values())[:LISTED_MAX])
 
 
-def _rank(symptom: Symptom) -> tuple[bool, int, str]:
-    kind = symptom.problem.kind
-    place = _KIND_ORDER.index(kind if kind in _KIND_ORDER else "")
-    return symptom.is_effect, place, symptom.problem.subject
+def _rank(symptom: Symptom) -> tuple[bool, bool, bool, str]:
+    """Order problems that take down as much: absent nodes, the cluster, projects, then effects."""
+    problem = symptom.problem
+    return symptom.is_effect, not symptom.absent_nodes, bool(problem.project), problem.subject
 
 
 def _drop_effects(state: ClusterState, failures: list[Symptom]) -> list[Symptom]:
     """Keep one problem of a service that is down: its routes and its update fail because of it."""
     causes: dict[str, Symptom] = {}
-    for symptom in sorted(failures, key=_rank):
-        if symptom.problem.kind in _DOWN_KINDS and symptom.problem.service:
-            causes.setdefault(symptom.problem.subject, symptom)
+    down = (item for item in failures if item.problem.kind in _DOWN_KINDS and item.problem.service)
+    for symptom in sorted(down, key=lambda s: (s.is_effect, _DOWN_KINDS.index(s.problem.kind))):
+        causes.setdefault(symptom.problem.subject, symptom)
     blocked = {subject for subject, cause in causes.items() if cause.problem.kind == "port"}
 
     def is_effect(symptom: Symptom) -> bool:
@@ -199,7 +244,12 @@ def _drop_effects(state: ClusterState, failures: list[Symptom]) -> list[Symptom]
             return rollout.state in (RolloutState.RUNNING, RolloutState.PAUSED)
         return problem.kind in _DOWN_KINDS or problem.kind == "route"
 
-    return [symptom for symptom in failures if not is_effect(symptom)]
+    kept = {symptom.key: symptom for symptom in failures if not is_effect(symptom)}
+    for effect in (symptom.problem for symptom in failures if symptom.key not in kept):
+        if effect.subject in causes and (cause := kept.get(causes[effect.subject].key)):
+            problem = merge_sites(cause.problem, effect.down_sites, effect.affected_sites)
+            kept[cause.key] = replace(cause, problem=problem)
+    return list(kept.values())
 
 
 def _list_progress(state: ClusterState, is_wanted: Callable[[Problem], bool]) -> Iterator[Symptom]:
@@ -208,7 +258,9 @@ def _list_progress(state: ClusterState, is_wanted: Callable[[Problem], bool]) ->
         return
     for node_id in memory.silent_nodes & state.snapshot.nodes.keys():
         name = state.snapshot.nodes[node_id].name
-        if is_wanted(problem := Problem("node-down", name, node=name)):
+        node = memory.observed.nodes.get(node_id)
+        is_judged = node is not None and node.condition is not NodeCondition.READY
+        if not is_judged and is_wanted(problem := Problem("node-down", name, node=name)):
             activity = f"node {name} is late to respond"
             yield Symptom("progress", math.inf, problem, activity=activity, is_unknown=True)
     for key, record in state.snapshot.services.items():

@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
 from dray.cluster.crash_loops import is_looping
-from dray.model import JOB_KINDS, AttemptState, Health, NodeCondition, ServiceKey
+from dray.cluster.ingress import PROXY
+from dray.model import (
+    JOB_KINDS,
+    AttemptState,
+    Health,
+    NodeCondition,
+    RevisionOutcome,
+    ServiceKey,
+    ServiceRevision,
+    ServiceSpec,
+)
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.state.core.blockers import list_dependencies
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.state.core.warnings import stale_reports_reason
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Problem
 
 SITES_MAX: Final = 10
+FIRST_START_S: Final = 600.0  # for the first pulls and migrations of a new service
 
 
 def is_unavailable(state: ClusterState, key: ServiceKey) -> bool:
@@ -28,7 +40,7 @@ def is_unavailable(state: ClusterState, key: ServiceKey) -> bool:
 
 
 def _is_serving(state: ClusterState, assigned: AssignedTask) -> bool | None:
-    """Return whether a task of any revision serves; None: its node cannot tell."""
+    """Return whether a task of any revision serves; None: that is unknown."""
     observed = state.leader_state.observed if state.leader_state else None
     if observed is None or (node := observed.nodes.get(assigned.node_id)) is None:
         return None
@@ -39,19 +51,38 @@ def _is_serving(state: ClusterState, assigned: AssignedTask) -> bool | None:
         return None
     if (report := observed.attempts.get(assigned.task.task_id)) is None:
         return False
+    is_running = report.state is AttemptState.RUNNING
+    if is_running and stale_reports_reason(assigned.node_id, node):
+        return None
+    if is_running and report.health is Health.STARTING and not report.short_runs_s:
+        return False if report.awaits_ports else None  # it gets requests if no other task is ready
     is_healthy = report.health not in (Health.STARTING, Health.UNHEALTHY)
     is_stable = not is_looping(observed.wall_clock.with_dates(report), state.now_unix_s)
-    return report.is_asleep or (report.state is AttemptState.RUNNING and is_healthy and is_stable)
+    return report.is_asleep or (is_running and is_healthy and is_stable)
+
+
+def has_served(state: ClusterState, key: ServiceKey) -> bool:
+    """Return whether visitors expect a service, which they do not during its first deployment."""
+    record, memory = state.snapshot.services[key], state.leader_state
+    before = state.snapshot.service_revision(key, ServiceRevision(record.revision - 1))
+    return (
+        state.now_unix_s - record.created_unix_s >= FIRST_START_S
+        or (before is not None and before.outcome is RevisionOutcome.SERVED)
+        or (memory is not None and before is None and bool(memory.replaced_tasks.get(key)))
+    )
+
+
+def list_port_sites(key: ServiceKey, spec: ServiceSpec) -> tuple[str, ...]:
+    """Return a service's first published port, which stands for all; empty: it has none."""
+    return tuple(f"{key.project}/{key.service}:{p.published or p.target}" for p in spec.ports[:1])
 
 
 def list_sites(snapshot: Snapshot, keys: Iterable[ServiceKey]) -> tuple[str, ...]:
     """Return where visitors reach some services: their routes, or else a published port."""
     sites: set[str] = set()
     for key in keys:
-        spec = snapshot.services[key].spec
-        routes = [route.url for route in spec.dray.ingress]
-        ports = [f"{key.project}/{key.service}:{p.published or p.target}" for p in spec.ports[:1]]
-        sites.update(() if spec.is_stopped else routes or ports)
+        if not (spec := snapshot.services[key].spec).is_stopped:
+            sites.update([route.url for route in spec.dray.ingress] or list_port_sites(key, spec))
     return tuple(sorted(sites)[:SITES_MAX])
 
 
@@ -60,13 +91,56 @@ def add_sites(state: ClusterState, problem: Problem) -> Problem:
     snapshot, key = state.snapshot, ServiceKey(problem.project, problem.service)
     if key not in snapshot.services or not is_unavailable(state, key):
         return problem
+    harmed = [key, *_list_public_dependents(snapshot, key)]
+    tasks = state.task_index.tasks_of_service(key)
+    down = [key] if all(_is_serving(state, task) is False for task in tasks) else []
+    if key == PROXY and down:
+        down = [other for other, record in snapshot.services.items() if record.spec.dray.ingress]
+    return merge_sites(problem, list_sites(snapshot, down), list_sites(snapshot, harmed))
+
+
+def add_node_sites(state: ClusterState, problem: Problem, names: Container[str]) -> Problem:
+    """Return the problem of absent nodes, with the sites of the services that ran only there."""
+    snapshot = state.snapshot
+    node_ids = (node_id for node_id, record in snapshot.nodes.items() if record.name in names)
+    assignments = map(snapshot.assignments.get, node_ids)
+    keys = {task.slot.service_key for item in assignments if item for task in item.tasks}
+    lost = [key for key in keys & snapshot.services.keys() if is_unavailable(state, key)]
+    harmed = {other for key in lost for other in (key, *_list_public_dependents(snapshot, key))}
+    return merge_sites(problem, (), list_sites(snapshot, harmed))
+
+
+def merge_sites(problem: Problem, down: Iterable[str], affected: Iterable[str]) -> Problem:
+    """Return a problem with more sites; one that is down is not also listed as affected."""
+    all_down = {*problem.down_sites, *down}
+    all_affected = {*problem.affected_sites, *affected} - all_down
+    return replace(
+        problem,
+        down_sites=tuple(sorted(all_down)[:SITES_MAX]),
+        affected_sites=tuple(sorted(all_affected)[:SITES_MAX]),
+    )
+
+
+def _list_public_dependents(snapshot: Snapshot, key: ServiceKey) -> list[ServiceKey]:
     public = (
         ServiceKey(key.project, record.spec.name)
         for record in services_of(snapshot, key.project).values()
         if record.spec.ports or record.spec.dray.ingress
     )
-    dependents = [other for other in public if key in list_dependencies(snapshot, other)]
-    if any(_is_serving(state, task) is None for task in state.task_index.tasks_of_service(key)):
-        return replace(problem, affected_sites=list_sites(snapshot, [key, *dependents]))
-    down, affected = list_sites(snapshot, [key]), list_sites(snapshot, dependents)
-    return replace(problem, down_sites=down, affected_sites=affected)
+    return [other for other in public if key in list_dependencies(snapshot, other)]
+
+
+def list_unchecked_sites(state: ClusterState, keys: Iterable[ServiceKey]) -> Iterator[str]:
+    """Yield the running sites of which neither a health check nor a proxy has seen a response."""
+    if (memory := state.leader_state) is None:
+        return
+    visited = {key for (key, _), stats in memory.traffic.routes.items() if stats.requests}
+    for key in keys:
+        spec = state.snapshot.services[key].spec
+        if key == PROXY or key in visited or not (spec.ports or spec.dray.ingress):
+            continue
+        tasks = state.task_index.tasks_of_service(key)
+        reports = filter(None, (memory.observed.attempts.get(item.task.task_id) for item in tasks))
+        running = next((item for item in reports if item.state is AttemptState.RUNNING), None)
+        if running is not None and running.health is Health.NONE:
+            yield from list_sites(state.snapshot, [key])

@@ -34,6 +34,7 @@ class Symptom:
         absent_nodes: The names of the nodes whose absence it reports.
         is_host_lost: Nothing shows that the absent node's containers still run.
         waits_for_data: Its service's data is out of reach, and its actions recover that data.
+        node_advice: What helps if a lost node is its cause; it comes first in that node's advice.
         is_warning: It is shown beside the verdict; its grace period must be endless.
         shown_below: Another problem from the same event, with which it counts as one.
     """
@@ -52,6 +53,7 @@ class Symptom:
     absent_nodes: tuple[str, ...] = ()
     is_host_lost: bool = False
     waits_for_data: bool = False
+    node_advice: NextAction | None = None
     is_warning: bool = False
     shown_below: ProblemKey | None = None
 

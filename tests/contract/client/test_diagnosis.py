@@ -63,6 +63,7 @@ async def test_a_tenants_verdict_rests_on_its_own_problems_only():
             for user in ("root", "bank-team", "shop-team"):
                 async with made.client(made.first, tls=log_in(user)) as client:
                     seen[user] = (await client.list_problems(with_diagnosis=True)).diagnosis
+                    assert (await client.get_status(with_diagnosis=True)).diagnosis == seen[user]
     subjects = {user: {item.subject for item in seen[user].problems} for user in seen}
     assert subjects == {"root": {"bank/web", "n1"}, "bank-team": {"bank/web"}, "shop-team": set()}
     assert seen["bank-team"].verdict is Verdict.FAILING

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -101,7 +103,7 @@ def check_revert_of_crashing_update(page, cluster):
     expect(revert).to_be_in_viewport()
     page.screenshot(path=SCREENSHOTS / "crashing-update.png", full_page=True)
     act(page, revert)
-    expect(diagnosis).to_contain_text("All is well")
+    expect(diagnosis).to_contain_text(re.compile("All is well|All containers run"))
     assert [task["state"] for task in cluster.tasks("notes", "app")] == ["running"]
 
 
@@ -219,7 +221,9 @@ def test_an_admin_can_use_every_action_and_a_viewer_none(lab_factory, tmp_path):
     ):
         link = get_link()
         with open_page(browser, link) as page:
-            expect(page.locator("#verdict h1")).to_have_text("All is well")
+            expect(page.locator("#verdict h1")).to_have_text(
+                re.compile("All is well|All containers run")
+            )
             assert "login" not in page.url
             cluster.up(BILLING, "--detach")
             cluster.up(SHOP.format(release=1, markup=MARKUP))

@@ -177,7 +177,7 @@ def check_healthy_overview(page):
     visit(page, f"/service?{WEB}")
     expect(page.locator("#graphs figure")).to_have_count(5)
     visit(page, "/")
-    expect(page.locator("#verdict h1")).to_have_text("All is well")
+    expect(page.locator("#verdict h1")).to_have_text(re.compile("All is well|All containers run"))
     expect(
         page.locator("#overview-projects").get_by_role("link", name=SIBLING).first
     ).to_be_visible()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
@@ -10,6 +11,7 @@ from typing import Final
 from dray.cluster import older_wording
 from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
 from dray.model import Availability, Fault, FaultKind, NodeCondition
+from dray.scheduler.features.cluster.core.links import BrokenLinks, describe_link_fault
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
 from dray.scheduler.state.core.cluster import ClusterState
@@ -35,12 +37,14 @@ def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
     """Yield the symptoms of all nodes. A drained node may be switched off."""
     observed = state.leader_state.observed.nodes if state.leader_state else {}
     names_by_zone: dict[str, list[str]] = {}
+    links = BrokenLinks(state)
     for record in state.snapshot.nodes.values():
         node, name = state.node_view(record), record.name
         if node.condition is NodeCondition.READY:
-            yield from _list_fault_symptoms(node, observed.get(record.node_id))
+            yield from _list_fault_symptoms(node, observed.get(record.node_id), links)
         elif record.availability is Availability.DRAIN and not _was_lost_with_data(state, node):
-            continue
+            problem = _describe_drained_absence(node)
+            yield Symptom("drained node", math.inf, problem, is_warning=True)
         elif record.node_id in observed and (zone := observed[record.node_id].cut_off_zone):
             names_by_zone.setdefault(zone, []).append(name)
         else:
@@ -83,6 +87,16 @@ def _was_lost_with_data(state: ClusterState, node: Node) -> bool:
     return False
 
 
+def _describe_drained_absence(node: Node) -> Problem:
+    name = node.record.name
+    action = suggest(f"dray node activate {name}", "once it is back")
+    headline = f"drained node {name} is {node.condition.name.lower()}"
+    if node.condition in (NodeCondition.AGENT_DOWN, NodeCondition.UNKNOWN):
+        headline = f"drained node {name} is not connected"
+    problem = Problem("node-down", name, "", "", name, headline, action.command)
+    return replace(problem, headline=headline, actions=(action,))
+
+
 def _describe_absence(node: Node, *, is_host_up: bool) -> Problem:
     name, headline = node.record.name, describe_condition(node.record.name, node.condition)
     remove = suggest(f"dray node rm {name}", "only if the host is gone for good")
@@ -97,11 +111,18 @@ def _describe_absence(node: Node, *, is_host_up: bool) -> Problem:
         )
     else:
         actions = (suggest("dray node doctor", f"on {name}: check its daemon and network"),)
+        if node.info is not None:
+            purpose = f"on {name}, if its address is no longer {node.info.advertise_address}"
+            actions += (suggest("dray readdress", purpose),)
+    cause = node.condition_reason
+    if node.condition is NodeCondition.ISOLATED:  # it still reports, and may know why
+        broken = (fault for fault in node.faults if fault.kind is FaultKind.NETWORK_BROKEN)
+        cause = next((fault.message.partition("; ")[0] for fault in broken), cause)
     next_step = f"check the host; if it is gone for good, `dray node rm {name}`"
     return Problem(
         *("node-down", name, "", "", name, f"{headline}: {node.condition_reason}", next_step),
         headline=headline,
-        cause=node.condition_reason,
+        cause=cause,
         actions=actions,
     )
 
@@ -135,7 +156,9 @@ def _describe_zone_outage(zone: str, names: list[str]) -> Problem:
     return replace(problem, headline=f"zone {zone} is cut off", cause=cause)
 
 
-def _list_fault_symptoms(node: Node, observation: NodeObservation | None) -> Iterator[Symptom]:
+def _list_fault_symptoms(
+    node: Node, observation: NodeObservation | None, links: BrokenLinks
+) -> Iterator[Symptom]:
     name = node.record.name
     for fault in node.faults:
         if fault.kind in _DISK_FAULTS:
@@ -151,7 +174,10 @@ def _list_fault_symptoms(node: Node, observation: NodeObservation | None) -> Ite
             topic = fault.kind.name.lower()
             yield Symptom(topic, FAULT_GRACE_S, problem, is_effect=True, unpublished=services)
         elif fault.kind is not FaultKind.LIVE_RESTORE_OFF:  # a setting, which may be intended
-            yield Symptom(fault.kind.name.lower(), FAULT_GRACE_S, _describe_fault(name, fault))
+            absent = (name,) if fault.kind is FaultKind.DOCKER_AWAY else ()
+            topic, problem = fault.kind.name.lower(), _describe_fault(name, fault)
+            symptom = Symptom(topic, FAULT_GRACE_S, problem, absent_nodes=absent)
+            yield links.add_cause(symptom, fault)
     size_bytes = node.info.capacity.disk_bytes if node.info else 0
     if node.usage and size_bytes and node.usage.disk_bytes >= DISK_USED_FRACTION_MAX * size_bytes:
         message = f"Docker's disk is {100 * node.usage.disk_bytes // size_bytes} % full"
@@ -182,7 +208,7 @@ def _describe_full_disk(name: str, message: str) -> Problem:
 
 
 def _describe_fault(name: str, fault: Fault) -> Problem:
-    headline = f"node {name} has a fault"
+    headline = f"node {name} {describe_link_fault(fault) or 'has a fault'}"
     actions: tuple[NextAction, ...] = (suggest("dray node doctor", f"on {name}"),)
     if fault.kind is FaultKind.DOCKER_AWAY:
         headline = f"Docker on {name} does not respond"

@@ -22,7 +22,7 @@ from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reason_text import describe, describe_all, describe_volume_loss
 from dray.scheduler.state.core.blockers import describe_dead_dependency
 from dray.scheduler.state.core.cluster import ClusterState, is_ready
-from dray.scheduler.state.core.symptoms import suggest, suggest_for_service
+from dray.scheduler.state.core.symptoms import ProblemKey, suggest, suggest_for_service
 from dray.scheduler.state.core.warnings import CLEAN_EXIT_LOOP_WARNING
 from dray.views import NextAction, SlotState, Task
 
@@ -63,6 +63,7 @@ class Cause:
     may_follow_dependency: bool = False
     needed_nodes: tuple[str, ...] = ()
     waits_for_data: bool = False
+    shown_below: ProblemKey | None = None
 
 
 def find_cause(state: ClusterState, key: ServiceKey, tasks: Sequence[Task]) -> Cause:
@@ -130,7 +131,11 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
     if report.state is AttemptState.PULLING and report.reason:
         return _blame_image(report.reason, task.image)
     if failure := _find_last_failure(state, task, report):
-        return _add_failing_dependency(state, key, _blame_attempt(state, key, task, failure))
+        cause = _blame_attempt(state, key, task, failure)
+        limits = state.snapshot.services[key].spec.task.container.limits
+        if failure.exit_code == _KILLED_EXIT_CODE and not limits.memory_bytes:
+            cause = replace(cause, shown_below=("memory", task.node_name))  # if the node lacks any
+        return _add_failing_dependency(state, key, cause)
     if task.is_crash_looping or task.state is SlotState.FAILED:  # a new leader has no history
         return Cause(
             "keeps crashing",
@@ -223,17 +228,21 @@ def _find_pending_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cau
 
 
 def _list_lost_options(state: ClusterState, key: ServiceKey) -> tuple[str, ...]:
-    """Return the nodes that could run a service, and have gone down since it was deployed."""
+    """Return the nodes that could run a service, and have gone down since it was deployed.
+
+    The one that went down last comes first: the service still had a node after the others.
+    """
     record, nodes = state.snapshot.services[key], state.snapshot.nodes
     if state.leader_state is None:
         return ()
-    return tuple(
-        nodes[node_id].name
+    lost = (
+        (node.condition_since_unix_s, nodes[node_id].name)
         for node_id, node in state.leader_state.observed.nodes.items()
         if node.condition is NodeCondition.DOWN and node_id in nodes
         if state.wall_clock.to_date(node.condition_since_unix_s) >= record.created_unix_s
         if may_be_eligible(record.spec, nodes[node_id])
     )
+    return tuple(name for _, name in sorted(lost, reverse=True))
 
 
 def _find_node_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:

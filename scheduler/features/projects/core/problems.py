@@ -21,7 +21,7 @@ from dray.scheduler.state.core.blockers import describe_stuck_runs
 from dray.scheduler.state.core.cluster import ClusterState, is_ready
 from dray.scheduler.state.core.confirmations import assess_ports, describe_unconfirmed_routes
 from dray.scheduler.state.core.ingress.status import format_time
-from dray.scheduler.state.core.outages import list_sites
+from dray.scheduler.state.core.outages import add_sites, has_served, list_port_sites, list_sites
 from dray.scheduler.state.core.route_failures import has_started as has_had_time_to_listen
 from dray.scheduler.state.core.symptoms import Symptom, suggest, suggest_for_service
 from dray.scheduler.store.core.records import RunVerdict
@@ -30,6 +30,7 @@ from dray.views import NextAction, Problem, RolloutState, SlotState, Task
 CRASH_LOOP_GRACE_S: Final = 15.0  # a program may crash a few times until its database is up
 FAILURE_GRACE_S: Final = 30.0
 START_GRACE_S: Final = 600.0  # for pulls, dependencies, slow stops and reboots
+OUTAGE_GRACE_S: Final = 90.0  # for a start that visitors wait for: a stop and two health checks
 ROUTE_GRACE_S: Final = 60.0  # a proxy may take half of that to load thousands of routes
 PORT_GRACE_S: Final = 60.0
 STUCK_RUN_GRACE_S: Final = 60.0
@@ -76,6 +77,7 @@ def _list_port_symptoms(
     if state.leader_state is None:
         return
     observed, name = state.leader_state.observed, _format_name(key)
+    sites = list_port_sites(key, record.spec)
     if record.spec.dray.ingress:
         causes = describe_unconfirmed_routes(state.snapshot, observed, state.task_index, key)
         for text, is_final in list(causes.items())[:1]:
@@ -89,12 +91,14 @@ def _list_port_symptoms(
             action = suggest("dray up", "after changing the port; or stop that program")
             headline = "cannot publish its port"
             problem = _describe("port", key, "", ports.blocked_reason, headline, action)
+            problem = replace(problem, affected_sites=sites)  # other nodes may publish it
             yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
     if has_exited_with_ports(state, key):
         logs = suggest_for_service("logs", key, "read its output")
         action = suggest("dray up", "after correcting its command, or removing `ports`")
         cause = "its command has ended with exit code 0; a server must stay in the foreground"
         problem = _describe("port", key, "", cause, "has exited", logs, action)
+        problem = replace(problem, down_sites=sites)
         yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
     elif closed := describe_closed_published_ports(state, key):
         action = suggest("dray up", "after correcting `ports`, or where the server listens")
@@ -104,6 +108,7 @@ def _list_port_symptoms(
         problem = _describe("port", key, "", closed, "does not listen on its port", action, skip)
         # Some images open a side port, or set up on localhost, minutes before they serve.
         if all(has_had_time_to_listen(task, state.now_unix_s) for task in state.tasks_of(key)):
+            problem = replace(problem, down_sites=sites)
             yield Symptom("port", START_GRACE_S, problem, may_follow_update=True)
         else:
             activity = f"{name} does not listen on its port yet"
@@ -190,9 +195,14 @@ def _list_slot_symptoms(
     down = lacking - {task.slot for task in waiting if is_ready(task)}
     summary = f"{len(wanted) - len(down)} of {len(wanted)} replicas run"
     summary += "" if down else " again"
-    for grace_s, affected in ((FAILURE_GRACE_S, failing), (START_GRACE_S, waiting)):
-        if affected:
-            yield build("replicas", grace_s, summary, affected)
+    if failing:
+        yield build("replicas", FAILURE_GRACE_S, summary, failing)
+    if waiting:
+        yield (symptom := build("replicas", START_GRACE_S, summary, waiting))
+        if symptom.activity and not symptom.is_unknown and has_served(state, key):
+            problem = add_sites(state, symptom.problem)
+            if problem.down_sites or problem.affected_sites:
+                yield replace(symptom, grace_s=OUTAGE_GRACE_S)
 
 
 def _has_started(task: Task, now_unix_s: float) -> bool:
@@ -235,6 +245,7 @@ def _build_symptom(topic: str, grace_s: float, problem: Problem, cause: Cause) -
         may_follow_dependency=cause.may_follow_dependency,
         needed_nodes=cause.needed_nodes,
         waits_for_data=cause.waits_for_data,
+        shown_below=cause.shown_below,
     )
 
 

@@ -20,7 +20,7 @@ from dray.scheduler.state.core.symptoms import Symptom, suggest
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import LostWrites
-from dray.views import DismissLostWritesResponse, Problem
+from dray.views import DismissLostWritesResponse, NextAction, Problem
 
 _NAMED_SERVICES_MAX: Final = 10  # in one problem
 
@@ -76,7 +76,10 @@ def list_loss_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
             f"lost writes {loss.generation}",
             () if loss.kept_volume else (loss.node_name,),
         )
-        symptom = Symptom(topic, 0.0, problem, needed_nodes=nodes, shown_below=first)
+        advice = problem.actions[0] if nodes else None
+        symptom = Symptom(
+            topic, 0.0, problem, needed_nodes=nodes, node_advice=advice, shown_below=first
+        )
         earlier.append((loss, symptom))
         yield symptom
 
@@ -117,19 +120,19 @@ def _describe_span(loss: LostWrites) -> str:
 
 def _describe_loss(project: str, name: str, loss: LostWrites, completed: Sequence[str]) -> Problem:
     writes = f"what was written {_describe_span(loss)}"
-    step = f"dray volume dismiss {name}"
-    actions = [suggest(step, "stop reporting this; no data is removed")]
+    dismiss = suggest(f"dray volume dismiss {name}", "stop reporting this; no data is removed")
     if loss.kept_volume:
         kept = f"{project}/{loss.kept_volume}"
         summary = "lost writes in a failover"
         cause = f"{writes} was kept in volume {kept} on {loss.node_name}"
-        actions.insert(0, suggest(f"dray volume cp {kept}:/ ./diverged", "copy the old data"))
+        recover = suggest(f"dray volume cp {kept}:/ ./diverged", "copy the old data")
     else:
         summary = "may have lost writes in a failover"
         cause = (
             f"{writes} is only on {loss.node_name}, which keeps it as volume "
             f"{name}.{name_diverged_suffix(loss.generation)} if it returns with its disk"
         )
+        recover = NextAction(purpose=f"bring {loss.node_name} back, to recover its last writes")
     if names := completed[:_NAMED_SERVICES_MAX]:
         # Below the problem of its node, only the cause is shown.
         command = f"dray restart {' '.join(names)}"
@@ -139,8 +142,8 @@ def _describe_loss(project: str, name: str, loss: LostWrites, completed: Sequenc
         name,
         project,
         message=f"it {summary}: {cause}",
-        next_step=step,
+        next_step=f"{recover.command or recover.purpose}; then {dismiss.command}",
         headline=f"volume {name} {summary}",
         cause=cause,
-        actions=tuple(actions),
+        actions=(recover, dismiss),
     )

@@ -337,13 +337,13 @@ def test_a_taken_port_is_named_although_the_container_runs():
     headlines = [problem.headline for problem in problems]
     assert headlines == ["shop/web cannot publish its port", "node n1 has a fault"]
     assert show_status(build_state(node=busy, spec=spec)) == [
-        "Not healthy: 1 problem.",
+        "Not healthy: 1 problem. Affected: shop/web:8081",
         "shop/web cannot publish its port",
         "  Cause:   port 8081/tcp is used by another program on node n1",
         "  Next:    dray up  # after changing the port; or stop that program",
     ]
     free = replace(READY, service_ports={a_key(): ports})
-    assert show_status(build_state(node=free, spec=spec)) == ["All is well."]
+    assert run_diagnosis(build_state(node=free, spec=spec)).verdict is Verdict.HEALTHY
 
 
 def build_listener(spec=PUBLISHED, listening=(8000,), age_s=90.0, loopback=()):
@@ -434,7 +434,7 @@ ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",
 )
 def test_a_published_port_that_may_work_is_no_problem(given):
     """One unused port of several and forwarding by the kernel are no mistakes."""
-    assert show_status(build_listener(**given)) == ["All is well."]
+    assert run_diagnosis(build_listener(**given)).verdict is Verdict.HEALTHY
 
 
 @pytest.mark.parametrize(

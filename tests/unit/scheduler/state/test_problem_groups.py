@@ -265,6 +265,15 @@ def test_a_dead_host_is_still_one_problem_after_its_failover(ago_s, warnings):
     assert (list_causes(diagnosis), len(diagnosis.warnings)) == (["n2"], warnings)
     assert len(diagnosis.problems) == 4 - warnings
     assert "what was written between" in next(line for line in show(diagnosis) if "Effect" in line)
+    assert diagnosis.problems[0].actions[0].purpose == "bring n2 back, to recover its last writes"
+    alone = run_diagnosis(
+        ClusterState(snapshot, TaskIndex(snapshot), memory, NOW_S),
+        is_wanted=lambda p: p.kind == "volume",
+    )
+    assert [step.command for step in alone.problems[0].actions] == [
+        "",
+        "dray volume dismiss shop/data",
+    ]
 
 
 def test_errors_stand_below_the_dead_host_or_the_paused_update_that_explains_them():

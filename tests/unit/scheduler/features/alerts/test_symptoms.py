@@ -141,7 +141,7 @@ def roll_out(state):
         ),
         (
             {"node": DOWN, "nodes": {node_id(1): a_node(1, availability=Availability.DRAIN)}},
-            {"replicas": 30},
+            {"node-down": float("inf"), "replicas": 30},  # a warning, which never alerts
         ),
         ({"node": replace(READY, usage=NodeUsage(disk_bytes=91))}, {"disk": 60}),
         ({"node": replace(READY, faults=(Fault(FaultKind.CLOCK_OFF, 0.0, "x"),))}, {"node": 60}),
