@@ -190,6 +190,16 @@ def read_variables(args: argparse.Namespace, context: Context) -> Mapping[str, s
         return dict(context.settings.environment)
 
 
+def find_compose_file(args: argparse.Namespace, context: Context) -> CanonicalProject | None:
+    """Return the Compose file if it has named the project or `-f` names it, and it is valid."""
+    if "canonical" not in args and (not args.files or "-" in args.files):
+        return None
+    try:
+        return _read_compose_file(args, context)
+    except UsageError:
+        return None
+
+
 def get_declared_services(args: argparse.Namespace) -> Mapping[str, Any]:
     """Return the services of all profiles if the Compose file named the project; else none."""
     return args.canonical.config["services"] if "canonical" in args else {}

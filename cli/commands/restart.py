@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-from functools import partial
 
 from dray.cli.base.arguments import add_format_flag, add_stop_flags, read_stop_grace_s
 from dray.cli.base.context import Context
@@ -61,6 +60,7 @@ async def _restart_services(
     from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.services.databases import confirm_deleted_databases
+    from dray.cli.workflows.services.restart import write_restart
     from dray.cli.workflows.wait.converged import report_changes_and_wait
     from dray.cli.workflows.wait.pre_stop_failures import HookWatch
     from dray.client import Write
@@ -77,18 +77,19 @@ async def _restart_services(
                 context.warn("nothing to restart")
                 return ExitCode.CONVERGED
             names = [name for name in names if name in selected]
-        restart = partial(
-            client.restart_services,
-            project,
-            names,
-            skip_dependents=args.no_deps,
-            in_place=args.in_place,
-        )
         if not (args.in_place and are_containers_kept(deployed.values())):
-            await confirm_deleted_databases(context, restart(Write(dry_run=True)))
+            preview = client.restart_services(
+                project,
+                names,
+                Write(dry_run=True),
+                skip_dependents=args.no_deps,
+                in_place=args.in_place,
+            )
+            await confirm_deleted_databases(context, preview)
         hooks = await HookWatch.begin(client, project)
-        reply = await restart(write)
-        changes, revision = {change.service: change for change in reply.services}, reply.revision
+        changes, revision = await write_restart(
+            client, context, args, project, deployed, names, write
+        )
         restarted = [deployed[name] for name in changes if name in deployed]
         stopped = list_stopped_replicas(restarted)
         for name in sorted(stopped.keys() - set(names)):
@@ -100,13 +101,6 @@ async def _restart_services(
             revision = started.revision
         specs = [service.record.spec for service in restarted]
         warn_about_unselected(context, "restart", () if names else list_unselected(local, specs))
-        if local is not None and any(spec.task.container.configs for spec in specs):
-            from dray.cli.workflows.compose.edited_copies import list_edited_copies
-
-            for name in await list_edited_copies(client, local.project, specs):
-                context.warn(
-                    f"warning: containers keep their copy of {name}; `dray up` sends yours"
-                )
         note_discarded_files(context, specs, is_replacement=not args.in_place)
         view = ChangesView(project, revision, tuple(changes.values()))
         status = await report_changes_and_wait(

@@ -361,6 +361,7 @@ class Client(
         orphans: Sequence[str] = (),
         resolves_directories: bool = False,
         skip_comparison: bool = False,
+        updates_users: bool = False,
     ) -> views.ApplyProjectResponse:
         """Deploy a project, or with `dry_run` return the plan.
 
@@ -384,12 +385,14 @@ class Client(
             resolves_directories: Bind mounts are paths of the nodes, so one may replace the volume
                 of a local directory of the same name. `source` implies it.
             skip_comparison: Do not compare the new revisions' requests with the old ones'.
+            updates_users: With `is_partial`: also update the services that mount its contents.
         """
         requests = split_into_apply_requests(project, registry_credentials or {})
         requests[0].remove_absent_services = remove_absent_services
         requests[0].force_replace = force_replace
         requests[0].is_partial = is_partial
         requests[0].skip_comparison = skip_comparison
+        requests[0].updates_users = updates_users
         requests[0].removed.extend(removed)
         requests[0].orphans.extend(orphans)
         if source is not None:

@@ -1,41 +1,119 @@
-"""Names the edits of mounted files that a restart does not deliver, unlike under Compose."""
+"""Finds the edited files of which containers have a copy; under Compose, a restart shows them."""
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import contextlib
 import os
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from dray.cli.base.targets import find_compose_file
+from dray.client import Write
+from dray.compose.mounts.local_mounts import LocalFile, make_config_key
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.errors import DrayError
 from dray.files import DiskFiles
-from dray.model import MountKind
+from dray.model import ConfigSpec, ProjectSpec, SecretSpec
+from dray.views import ChangeKind
 
 if TYPE_CHECKING:
+    from dray.cli.base.context import Context
     from dray.client import Client
-    from dray.model import ProjectSpec, ServiceSpec
+    from dray.compose.canonical.config import CanonicalProject
+    from dray.model import ServiceSpec
+    from dray.views import ApplyProjectResponse
 
 
-async def list_edited_copies(
-    client: Client, local: ProjectSpec, deployed: Iterable[ServiceSpec]
-) -> list[str]:
-    """Return the local files that differ from the configs that were copied from them."""
-    keys = {(s.name, f.target): f.source for s in deployed for f in s.task.container.configs}
-    paths = {
-        key: mount.source
-        for service in local.services
-        for mount in service.task.container.mounts
-        if mount.kind is MountKind.BIND and (key := keys.get((service.name, mount.target)))
-    }
+@dataclass(frozen=True, slots=True)
+class EditedCopies:
+    """The local files that differ from their copies.
 
-    async def is_edited(key: str) -> bool:
-        with contextlib.suppress(DrayError):  # advice must not stop a restart
-            content = await asyncio.to_thread(DiskFiles().read, paths[key], CONTENT_BYTES_MAX)
-            return content not in (None, (await client.get_config(local.name, key)).content)
-        return False
+    Attributes:
+        contents: A project that has only the configs and secrets of the files that were compared.
+        names: The base names of the edited ones.
+        users: All services that mount those.
+    """
 
-    results = await asyncio.gather(*map(is_edited, paths))
-    edited = (path for path, result in zip(paths.values(), results, strict=True) if result)
-    return sorted(map(os.path.basename, edited))
+    contents: ProjectSpec
+    names: tuple[str, ...] = ()
+    users: frozenset[str] = frozenset()
+
+
+async def find_edited_copies(
+    client: Client,
+    context: Context,
+    args: argparse.Namespace,
+    project: str,
+    specs: Collection[ServiceSpec],
+) -> EditedCopies:
+    """Compare the files that these services mount by themselves with the cluster's copies."""
+    canonical = await asyncio.to_thread(find_compose_file, args, context)
+    if canonical is None:
+        return EditedCopies(ProjectSpec(project))
+    contents, names = await asyncio.to_thread(_read_copied_files, canonical, project, specs)
+    if not names:
+        return EditedCopies(contents)
+    preview = await _apply(client, contents, Write(dry_run=True))
+    changed = [service for service in preview.services if service.kind is ChangeKind.REPLACED]
+    paths = {change.path for service in changed for change in service.changes}
+    edited = (name for key, name in names.items() if any(key in path for path in paths))
+    users = frozenset(service.service for service in changed)
+    return EditedCopies(contents, tuple(sorted(edited)), users)
+
+
+async def send_edits_of_server(
+    client: Client, edited: EditedCopies, restarted: Collection[str], write: Write
+) -> ApplyProjectResponse | None:
+    """Replace the containers that have the edited files; None: nothing was sent.
+
+    Only a server's files are sent, and only if that replaces no container besides `restarted`.
+    """
+    if not (edited.names and edited.users.issubset(restarted)):
+        return None
+    from dray.deploy.local_files import fetch_cluster_facts
+
+    if not (await fetch_cluster_facts(client, None)).local_node_identifiers:
+        return None
+    return await _apply(client, edited.contents, write)
+
+
+async def _apply(client: Client, contents: ProjectSpec, write: Write) -> ApplyProjectResponse:
+    return await client.apply_project(contents, write, is_partial=True, updates_users=True)
+
+
+def _read_copied_files(
+    canonical: CanonicalProject, project: str, specs: Iterable[ServiceSpec]
+) -> tuple[ProjectSpec, dict[str, str]]:
+    """Return the present contents of the copied files, and each file's base name by its key."""
+    configs, secrets, names = {}, {}, {}
+    for spec in specs:
+        container = spec.task.container
+        secret_keys = {file.source for file in container.secrets}
+        keys = {file.target: file.source for file in (*container.configs, *container.secrets)}
+        for volume in canonical.config["services"].get(spec.name, {}).get("volumes") or ():
+            path, key = volume.get("source", ""), keys.get(volume.get("target", ""))
+            if volume.get("type") != "bind" or key != make_config_key(path, canonical.directory):
+                continue
+            if (file := _read_file(path)) is None:
+                continue
+            if key in secret_keys:
+                secrets[key] = SecretSpec(key, f"{project}_{key}", content=file.content)
+            elif file.is_secret:  # it has become private, and more users may read a config
+                continue
+            else:
+                configs[key] = ConfigSpec(key, f"{project}_{key}", content=file.content)
+            names[key] = os.path.basename(path)
+    contents = ProjectSpec(project, configs=(*configs.values(),), secrets=(*secrets.values(),))
+    return contents, names
+
+
+def _read_file(path: str) -> LocalFile | None:
+    """Return a regular file that fits a copy; `dray up` explains what is wrong with another."""
+    with contextlib.suppress(DrayError, OSError):
+        content = DiskFiles().read(path, CONTENT_BYTES_MAX) if os.path.isfile(path) else None
+        if content is not None and len(content) <= CONTENT_BYTES_MAX:
+            return LocalFile(content, os.stat(path).st_mode & 0o777)
+    return None

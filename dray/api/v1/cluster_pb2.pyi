@@ -1224,6 +1224,7 @@ class ApplyProjectRequest(_message.Message):
     ORPHANS_FIELD_NUMBER: _builtins.int
     RESOLVES_DIRECTORIES_FIELD_NUMBER: _builtins.int
     SKIP_COMPARISON_FIELD_NUMBER: _builtins.int
+    UPDATES_USERS_FIELD_NUMBER: _builtins.int
     remove_absent_services: _builtins.bool
     """Remove services of the project that `project` does not have. Else they stay, and a warning
     names them.
@@ -1241,6 +1242,10 @@ class ApplyProjectRequest(_message.Message):
     skip_comparison: _builtins.bool
     """The updates that this call begins are not compared with the old revision's requests. An older
     scheduler ignores it.
+    """
+    updates_users: _builtins.bool
+    """With `is_partial` and no services: apply the services that mount its configs and secrets too, as
+    they run now. An older scheduler ignores it.
     """
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
@@ -1309,10 +1314,11 @@ class ApplyProjectRequest(_message.Message):
         orphans: _abc.Iterable[_builtins.str] | None = ...,
         resolves_directories: _builtins.bool = ...,
         skip_comparison: _builtins.bool = ...,
+        updates_users: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source", b"source", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "resolves_directories", b"resolves_directories", "skip_comparison", b"skip_comparison", "source", b"source", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "resolves_directories", b"resolves_directories", "skip_comparison", b"skip_comparison", "source", b"source", "updates_users", b"updates_users", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

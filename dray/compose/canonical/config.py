@@ -70,6 +70,7 @@ class CanonicalProject:
         read_failures: The reason and a hint for each entry whose file exists, but was not read.
         has_encrypted_variables: Whether an env file was encrypted.
         profiles: The profiles that services name, active or not.
+        directory: The project directory.
     """
 
     config: dict[str, Any]
@@ -86,6 +87,7 @@ class CanonicalProject:
     has_encrypted_variables: bool = False
     read_failures: Mapping[KeyPath, tuple[str, str]] = field(default_factory=dict)
     profiles: frozenset[str] = frozenset()
+    directory: str = ""
 
     @property
     def environments(self) -> Mapping[str, Mapping[str, str | None]]:
@@ -207,6 +209,7 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         session.has_encrypted_variables,
         session.read_failures,
         frozenset(name for service in services.values() for name in service.get("profiles") or ()),
+        directory,
     )
 
 

@@ -136,9 +136,14 @@ class LocalMountSources:
 
     def make_config_key(self, path: str) -> str:
         """Return the config or secret key for a copied file."""
-        name = re.sub(r"[^a-zA-Z0-9._-]", "-", posixpath.basename(path))[:40]
-        relative = posixpath.relpath(path, self.project_directory).encode(errors="surrogateescape")
-        return f"{name}-{sha256(relative).hexdigest()[:8]}"
+        return make_config_key(path, self.project_directory)
+
+
+def make_config_key(path: str, project_directory: str) -> str:
+    """Return the config or secret key for a copied file, which is the same in every checkout."""
+    name = re.sub(r"[^a-zA-Z0-9._-]", "-", posixpath.basename(path))[:40]
+    relative = posixpath.relpath(path, project_directory).encode(errors="surrogateescape")
+    return f"{name}-{sha256(relative).hexdigest()[:8]}"
 
 
 def _is_shadowed_by_mount(target: str, directory: str, mount_targets: Collection[str]) -> bool:

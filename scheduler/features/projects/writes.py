@@ -49,6 +49,7 @@ from dray.scheduler.features.projects.core.client_addresses import (
     list_client_address_warnings,
     list_ipv6_client_notes,
 )
+from dray.scheduler.features.projects.core.secrets import apply_with_users
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
 from dray.scheduler.features.projects.core.teardown import tear_down_project
 from dray.scheduler.features.risks.feature import RiskHandlers
@@ -87,8 +88,11 @@ class ProjectWriteHandlers(Handlers):
             raise InvalidRequest("project is missing", context={"field": "project"})
         refuse_unknown_fields(request.project, name="project")
         spec = from_proto(request.project, ProjectSpec, name="project")
+        if request.updates_users and (spec.services or not request.is_partial):
+            raise InvalidRequest("updates_users needs is_partial, and a project without services")
+        intent = WriteIntent.from_request(request_id_of(request.write), request)
         return await self.apply_spec(
-            request, spec, WriteIntent.from_request(request_id_of(request.write), request)
+            request, spec, intent, apply_with_users if request.updates_users else None
         )
 
     async def apply_spec(

@@ -546,16 +546,44 @@ async def test_a_servers_edit_does_not_replace_a_copy_that_a_container_has_writt
         assert (content, "without the edits" in warning) == ("written", True)
 
 
-async def test_a_restart_names_an_edited_file_of_which_containers_have_a_copy(tmp_path, up):
+@pytest.mark.parametrize("mode", [0o644, 0o600])
+@pytest.mark.parametrize(
+    ("directory", "flags", "is_sent"),
+    [
+        ("server", (), True),
+        ("server", ("web",), True),
+        ("server", ("--in-place", "web"), False),
+        ("pc", ("web",), False),
+    ],
+)
+async def test_a_restart_sends_a_servers_edit_of_a_copied_file_or_names_it(
+    tmp_path, up, mode, directory, flags, is_sent
+):
     """Under Compose, the restart would show the edit."""
     async with two_nodes(tmp_path) as (rig, _):
-        await rig.write({"server/site/app.ini": "first"})
-        await up(rig, "server/site", "./app.ini:/app.ini:ro")
+        path = tmp_path / directory / "site/app.ini"
+        await rig.write({f"{directory}/site/app.ini": "first"})
+        await asyncio.to_thread(path.chmod, mode)
+        await up(rig, f"{directory}/site", "./app.ini:/app.ini:ro")
+
+        def get_digests():
+            return [
+                ref.digest
+                for ref in rig.made.first.environment.mirror.snapshot.projects["site"].contents
+            ]
+
+        first, file = get_digests(), str(path.with_name("compose.yaml"))
         for text in ("first", "second"):
-            await rig.write({"server/site/app.ini": text})
-            file = str(tmp_path / "server/site/compose.yaml")
-            _, _, messages = await run_command(rig.made, "restart", "-d", "-f", file)
-            assert ("keep their copy of app.ini" in messages) == (text == "second"), messages
+            await asyncio.to_thread(path.write_text, text)
+            status, output, messages = await run_command(
+                rig.made, "restart", "-d", "-f", file, *flags
+            )
+            assert (status, "site/web" in output) == (0, True), messages
+            assert ("keep their copy of app.ini" in messages) == (text == "second" and not is_sent)
+            assert (get_digests() != first) == (text == "second" and is_sent)
+        sent = get_digests()
+        await up(rig, f"{directory}/site", "./app.ini:/app.ini:ro")
+        assert (get_digests() == sent) == is_sent
 
 
 async def test_a_renamed_project_is_told_how_to_release_its_servers_directory(tmp_path, up):

@@ -40,11 +40,14 @@ def build_secret_change(snapshot: Snapshot, project: str, key: str, content: byt
 def apply_with_users(
     snapshot: Snapshot, wanted: projects.ApplyRequest, call: WriteContext
 ) -> Draft:
-    """Draft the apply of secrets together with the services that mount them, as these run now."""
-    keys, services = {secret.key for secret in wanted.spec.secrets}, []
+    """Draft the apply of contents together with the services that mount them, as these run now."""
+    configs = {config.key for config in wanted.spec.configs}
+    secrets, services = {secret.key for secret in wanted.spec.secrets}, []
     for service in services_of(snapshot, wanted.spec.name).values():
         _, spec = projects.find_running_spec(snapshot, snapshot.projects[service.project], service)
-        if any(mount.source in keys for mount in spec.task.container.secrets):
+        container = spec.task.container
+        has_secret = any(mount.source in secrets for mount in container.secrets)
+        if has_secret or any(mount.source in configs for mount in container.configs):
             services.append(spec)
     whole = replace(wanted.spec, services=tuple(services))
     return projects.apply_project(snapshot, replace(wanted, spec=whole), call)

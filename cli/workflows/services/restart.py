@@ -1,0 +1,60 @@
+"""Writes the restart of services, with the edits of the files that they have copies of."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from dray.errors import DrayError
+from dray.views import ChangeKind
+
+if TYPE_CHECKING:
+    from dray.cli.base.context import Context
+    from dray.client import Client, Write
+    from dray.views import Service, ServiceChange
+
+
+async def write_restart(
+    client: Client,
+    context: Context,
+    args: argparse.Namespace,
+    project: str,
+    deployed: Mapping[str, Service],
+    names: Sequence[str],
+    write: Write,
+) -> tuple[dict[str, ServiceChange], int]:
+    """Restart the named services, or all; return the changes, and the project's revision."""
+    restart = partial(
+        client.restart_services, project, skip_dependents=args.no_deps, in_place=args.in_place
+    )
+    specs = [
+        service.record.spec
+        for name, service in deployed.items()
+        if (name in names or not names) and service.record.spec.dray.run is None
+    ]
+    # An edit replaces the containers, so --in-place sends none, and need not wait for the check.
+    has_copies = any(spec.task.container.configs or spec.task.container.secrets for spec in specs)
+    reply = await restart(names, write) if args.in_place or not has_copies else None
+    changes: dict[str, ServiceChange] = {}
+    if has_copies:
+        from dray.cli.workflows.compose import edited_copies
+
+        try:
+            edited = await edited_copies.find_edited_copies(client, context, args, project, specs)
+        except DrayError as error:
+            context.warn(f"warning: edited files are not sent: {error.message}")
+        else:
+            replaced = () if args.in_place else [spec.name for spec in specs]
+            sent = await edited_copies.send_edits_of_server(client, edited, replaced, write)
+            for name in edited.names if sent is None else ():
+                context.warn(
+                    f"warning: containers keep their copy of {name}; `dray up` sends yours"
+                )
+            if sent is not None:
+                changes = {c.service: c for c in sent.services if c.kind is ChangeKind.REPLACED}
+                if not (names := [name for name in replaced if name not in changes]):
+                    return changes, sent.revision
+    reply = reply or await restart(names, write)
+    return changes | {change.service: change for change in reply.services}, reply.revision
