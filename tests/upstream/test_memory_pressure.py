@@ -47,7 +47,7 @@ def test_oom_kills_spare_the_database_and_the_killed_task_moves(lab_factory, tmp
         for name in ("db", "limited"):
             cluster.dray("exec", f"shop/{name}", "sh", "-c", ": >/go")
         wait_for_text("over its limit", "explain", "shop/limited")
-        assert "memory_pressure" not in cluster.dray("node", "ls")
+        assert "memory pressure" not in cluster.dray("node", "ls")
 
         cluster.dray("exec", "shop/app", "sh", "-c", ": >/go")
         wait_for_text("the node was full", "explain", "shop/app")
