@@ -49,7 +49,7 @@ tls = ssl._create_unverified_context()
 with tls.wrap_socket(socket.create_connection(("127.0.0.1", 443), 5), server_hostname="shop.test") as s:
     s.sendall(b"GET /metrics HTTP/1.0\\r\\nHost: shop.test\\r\\n\\r\\n")
     s.recv(9999)
-"""
+"""  # noqa: E501
 
 
 def unpack_prometheus(directory: Path) -> None:
