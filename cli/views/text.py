@@ -51,7 +51,7 @@ __all__ = [
 ]
 
 FAILING_STATES: Final = frozenset({"FAILED", "UNHEALTHY", "UNKNOWN"})  # names of `SlotState`
-# JSON keeps the names on the left; the other faults read well without their underscores.
+# JSON keeps the names on the left; the others, such as `disk_full`, explain themselves.
 _LABEL_BY_FAULT: Final = {
     "clock_off": "wrong clock",
     "daemon_late": "overloaded",
@@ -112,7 +112,7 @@ def format_condition(condition: NodeCondition) -> str:
 
 def format_fault(name: str) -> str:
     """Return a name from `list_faults` for users."""
-    return _LABEL_BY_FAULT.get(name, name.replace("_", " "))
+    return _LABEL_BY_FAULT.get(name, name)
 
 
 def list_faults(node: Node) -> dict[str, str]:
