@@ -163,7 +163,13 @@ def is_conversion_by_default(group: VolumeGroup) -> bool:
 
 
 def explain_premature_conversion(view: ReplicationView, group: VolumeGroup) -> str:
-    """Return why a conversion would stop a group's services without giving it a safe replica."""
+    """Return why a conversion would leave a group's services stopped, or without a safe replica."""
+    if (reason := view.explain_unavailable(group.node_id)) and any(
+        not task.stop for task in list_group_tasks(view.snapshot, group)
+    ):
+        command = f"dray node activate {view.name_of(group.node_id)}"
+        advice = f"; run `{command}` first" if reason.endswith(("drained", "paused")) else ""
+        return f"it waits, since its services could not start again: {reason}{advice}"
     if any(volume.pin.anonymous_key and not volume.state.is_pooled for volume in group.volumes):
         for node_id, node in view.observed.nodes.items():
             is_older = node.info is not None and node.info.wire_minor < WireMinor.ANONYMOUS_LEASES

@@ -9,6 +9,7 @@ import pytest
 from dray.compose.mounts.imported_files import mark_as_imported
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import (
+    Availability,
     BackupPolicy,
     Mount,
     MountKind,
@@ -22,7 +23,10 @@ from dray.scheduler.commands.core.rules.backups import with_merged_backups
 from dray.scheduler.features.protection.core.changes import apply_change
 from dray.scheduler.features.protection.core.coverage import describe_change
 from dray.scheduler.features.volumes.core.backups.volumes import list_policy_volumes
-from dray.scheduler.features.volumes.core.intents import explain_premature_conversion
+from dray.scheduler.features.volumes.core.intents import (
+    explain_premature_conversion,
+    is_conversion_due,
+)
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.keys import PROTECTION_KEY
@@ -43,6 +47,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_extensions,
     with_managers,
     with_node,
+    with_record,
     with_state,
     with_store,
 )
@@ -170,6 +175,17 @@ def test_conversion_to_a_replicated_volume_waits_until_two_nodes_have_btrfs(node
     info = replace(view.observed.nodes[node].info, missing_capabilities=("btrfs",))
     view = with_node(view, node, info=info)
     assert "missing: btrfs" in explain_premature_conversion(view, group_of(view))
+
+
+@pytest.mark.parametrize("availability", [Availability.DRAIN, Availability.PAUSE])
+def test_a_conversion_stops_no_service_on_a_node_that_would_not_start_it_again(availability):
+    """Its only copy is there, so it would stay down."""
+    view = protect(plain(tasks={1: [a_task(1, a_slot(1, "db"))]}), **ALL)
+    view = with_record(view, N1, availability=availability)
+    assert "dray node activate" in explain_premature_conversion(view, group_of(view))
+    assert not is_conversion_due(view, group_of(view))
+    idle = replace(view, snapshot=replace(view.snapshot, assignments={}))
+    assert is_conversion_due(idle, group_of(idle))
 
 
 def test_written_host_directories_and_external_volumes_are_backed_up():
