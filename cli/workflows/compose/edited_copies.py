@@ -112,7 +112,7 @@ def _read_copied_files(
 
 def _read_file(path: str) -> LocalFile | None:
     """Return a regular file that fits a copy; `dray up` explains what is wrong with another."""
-    with contextlib.suppress(DrayError, OSError):
+    with contextlib.suppress(DrayError, OSError):  # then its copy stays as it is
         content = DiskFiles().read(path, CONTENT_BYTES_MAX) if os.path.isfile(path) else None
         if content is not None and len(content) <= CONTENT_BYTES_MAX:
             return LocalFile(content, os.stat(path).st_mode & 0o777)
