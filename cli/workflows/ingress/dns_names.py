@@ -102,27 +102,26 @@ def _add_names(args: argparse.Namespace, context: Context) -> None:
     names = [DnsName(name, math.ceil(args.ttl or 0), args.certificate_only) for name in args.names]
     credentials = "" if args.credentials_file is None else _read_credentials(args.credentials_file)
 
-    def add(write: Write) -> AddDnsNamesResponse:
-        return context.call(
-            lambda client: client.add_dns_names(
-                names,
-                write,
-                zone=args.zone,
-                provider=args.provider or "",
-                server=args.server,
-                credentials=credentials,
-            )
+    async def add(client: Client, write: Write) -> AddDnsNamesResponse:
+        return await client.add_dns_names(
+            names,
+            write,
+            zone=args.zone,
+            provider=args.provider or "",
+            server=args.server,
+            credentials=credentials,
         )
 
-    for plan in add(Write(dry_run=True)).plans:
+    async def hand_over(client: Client) -> list[DnsNameStatus]:
+        reply = await add(client, Write())  # its warnings were printed with the plan
+        return [] if args.detach else await _wait_for_provider(client, reply, args.timeout)
+
+    for plan in context.call(lambda client: add(client, Write(dry_run=True))).plans:
         print(*format_plan(plan), sep="\n", file=context.out, flush=True)
     if args.dry_run:
         return
     require_confirmation(args, context, "Let dray change these records, now and from now on?")
-    reply = add(Write())
-    if args.detach:
-        return
-    for status in context.call(lambda client: _wait_for_provider(client, reply, args.timeout)):
+    for status in context.call(hand_over):
         if status.problem:
             raise FailedPrecondition(f"{status.name}: {status.problem}", hint=_RETRY_HINT)
         result = f"leads to {', '.join(status.addresses)}" if status.addresses else "is handed over"

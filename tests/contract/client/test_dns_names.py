@@ -161,9 +161,9 @@ async def test_names_at_hetzner_do_not_wait_for_each_others_actions(hetzner):
 async def test_an_address_that_cannot_be_checked_must_be_static(provider):
     """The node is a worker, and no proxy runs."""
     zone = DnsZoneRecord(ZONE, "cloudflare", provider.url, (DnsName(NAME),), TOKEN.encode())
-    async with cluster() as made, made.client() as client:
+    async with cluster() as made:
         await with_nodes(made, 1)
         await made.write(Put(keys.dns_zone_key(ZONE), encode(zone)))
         assert (await run_command(made, "node", "label", "n1", "public-address=127.0.0.9"))[0] == 0
-        (warning,) = (await client.add_dns_names(zone.names)).header.warnings
-    assert "127.0.0.9 leads to n1, so this address must be static" in warning
+        _, _, err = await run_command(made, "ingress", "dns", "add", NAME, "--yes", "--detach")
+    assert err.count("127.0.0.9 leads to n1, so this address must be static") == 1
