@@ -13,12 +13,13 @@ from tests.support.builders import a_port, a_service
 from tests.support.tui.fake_cluster import a_screen_node
 
 
-def test_a_table_of_nodes_has_no_identifiers():
-    """JSON keeps them for scripts."""
+def test_a_table_of_nodes_replaces_identifiers_that_explain_nothing():
+    """JSON keeps them for scripts, which also look for `disk_full` in the table."""
     faults = tuple(Fault(kind, 0.0, "details") for kind in FaultKind)
     node = replace(a_screen_node(1), condition=NodeCondition.AGENT_DOWN, faults=faults)
     view = NodesView((node,))
-    assert "_" not in " ".join(view.table().rows[0])
+    words = {word.strip(",") for word in " ".join(view.table().rows[0]).split() if "_" in word}
+    assert words == {"disk_full", "inodes_low", "network_broken"}
     (item,) = view.to_json()
     assert (item["condition"], "daemon_late" in item["faults"]) == ("agent_down", True)
 
