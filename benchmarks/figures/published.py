@@ -390,30 +390,6 @@ PROTECTION_COST: Final = Benchmark(
     ),
     baseline="a plain volume",
 )
-REPLICATION_INTERVAL: Final = Benchmark(
-    "replication_interval",
-    "The interval of replication",
-    "storage.pool_commit_rate --curve 1 2 5 --seconds 30 --runs 3 --clients 4 --wait-s 10",
-    7,
-    "pgbench saturates a volume with four clients while it is replicated to a pool in memory. The "
-    "figures are medians of three turns, and each turn's rate is divided by that of a neighbouring "
-    "turn at 15 s. Other work disturbed this run: single ratios range from 0.47 to 2, so it "
-    "cannot resolve a cost of a tenth. "
-    "Under this load, rounds of 1 s back off to about 2 s. dray uses 4 s.",
-    tuple(
-        Figure(
-            f"{text}, every {interval_s} s", unit, pick("4_clients", f"every_{interval_s}s", key)
-        )
-        for key, text, unit in (
-            ("ratio", "relative commit rate", "×"),
-            ("worst_loss_s", "writes that a power cut could lose", "s"),
-            ("kib_per_commit", "written to the volume's pool for each commit", "KiB"),
-            ("holder_mib_per_s", "written to the replica's pool", "MiB/s"),
-        )
-        for interval_s in (1, 2, 5, 15)
-    ),
-    is_routine=False,
-)
 ENCRYPTION: Final = Benchmark(
     "encryption",
     "Encryption",
@@ -487,59 +463,6 @@ FLEET: Final = Benchmark(
     baseline="50 nodes",
     subject="500 nodes",
 )
-LEADER_CHANGE: Final = Benchmark(
-    "leader_change_cost",
-    "Leader change",
-    "scheduler.fleet.leader_change_cost",
-    1.5,
-    "The real scheduler takes over simulated nodes that run 40 tasks and equally many services at "
-    "both sizes. It runs in one process, without etcd, gRPC or TLS, which add to the time.",
-    (
-        Figure(
-            "a new leader's CPU time until it has planned with all nodes' reports",
-            "s",
-            pick("by_nodes", "500", "leader_cpu_s"),
-            pick("by_nodes", "50", "leader_cpu_s"),
-        ),
-    ),
-    baseline="50 nodes",
-    subject="500 nodes",
-    is_routine=False,
-)
-ENDPOINT_LEARNING: Final = Benchmark(
-    "endpoint_learning_join",
-    "Learning endpoints",
-    "node.endpoint_learning_cost --only join",
-    3,
-    "One node with real gossip, DNS and nftables joins simulated peers.",
-    (
-        Figure(
-            "its CPU time to learn all endpoints",
-            "s",
-            pick("join", "cpu_by_endpoints", "20000", "total_s"),
-            pick("join", "cpu_by_endpoints", "2000", "total_s"),
-        ),
-    ),
-    baseline="2,000 endpoints",
-    subject="20,000 endpoints",
-    is_routine=False,
-)
-FAILURES: Final = Benchmark(
-    "failures",
-    "Diagnosis",
-    "cluster.failures",
-    10,
-    "Common failures are staged on three managers, with plain Compose files.",
-    (
-        Figure("failures staged", "", lambda result: len(result["failures"])),
-        Figure(
-            "those whose cause and next command are in the first five lines of `dray status`",
-            "",
-            lambda result: sum(failure["is_named"] for failure in result["failures"].values()),
-        ),
-    ),
-    is_routine=False,
-)
 PROJECTS: Final = Benchmark(
     "projects",
     "Public Compose projects",
@@ -562,41 +485,7 @@ PROJECTS: Final = Benchmark(
     ),
     is_routine=False,
 )
-UP_NOTICES: Final = Benchmark(
-    "up_notices",
-    "Notes and warnings",
-    "compatibility.up_notices DIRECTORY",
-    3,
-    "Public applications are deployed to three simulated nodes. Those that dray refuses are named "
-    "in the result, and not counted.",
-    (
-        Figure("notes and warnings of the first `dray up`, median", "", pick("first", "median")),
-        Figure("those of an unchanged second one, at most", "", pick("second", "max")),
-    ),
-    is_routine=False,
-)
-YEAR_PROJECTS: Final = Benchmark(
-    "year_projects",
-    "Short-lived projects",
-    "cluster.year --only projects",
-    22,
-    "A manager and two workers with small disks run 100 short-lived projects and 6 node "
-    "replacements. The end is compared with the first third, to find what grows without a "
-    "[cap](../../docs/reference/limits.md#what-accumulates). One quantity counts as growing, "
-    "because the manager's first daily backup falls after the first third. The whole benchmark "
-    "adds a year's builds and job runs, and has no current result.",
-    (
-        Figure("failed operations", "", lambda result: len(result["failures"])),
-        Figure("quantities watched", "", lambda result: len(result["quantities"])),
-        Figure(
-            "those that grew by over a fifth without a cap", "", lambda result: len(result["grows"])
-        ),
-    ),
-    is_routine=False,
-)
 BENCHMARKS: Final = (
     *(PAGE_TIMES, DAILY_COMMANDS, PLAIN_UPDATES, OUTAGES, FAILOVERS, EVERYDAY, PROTECTION_COST),
-    *(REPLICATION_INTERVAL, IDLE_MANAGER, ENCRYPTION, DNS),
-    *(ONE_NAME, FLEET, LEADER_CHANGE, ENDPOINT_LEARNING),
-    *(FAILURES, PROJECTS, UP_NOTICES, YEAR_PROJECTS),
+    *(IDLE_MANAGER, ENCRYPTION, DNS, ONE_NAME, FLEET, PROJECTS),
 )
