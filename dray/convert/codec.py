@@ -422,9 +422,13 @@ def _item_converter(hint: Any, proto: FieldDescriptor) -> FieldConverter:
     if issubclass(hint, enum.Enum):
         _assert_enum_matches_proto(hint, proto)
         return fields.make_enum_converter(hint)
-    nested = _get_codec(hint)
-    assert nested.descriptor is proto.message_type, (hint, proto.full_name)
-    return FieldConverter(nested.encode, nested.decode, FieldDescriptor.TYPE_MESSAGE)
+    assert _find_descriptor(hint) is proto.message_type, (hint, proto.full_name)
+    # Most nested messages are absent, and building all their codecs takes a command 20 ms.
+    return FieldConverter(
+        lambda value: _get_codec(hint).encode(value),
+        lambda message: _get_codec(hint).decode(message),
+        FieldDescriptor.TYPE_MESSAGE,
+    )
 
 
 def _assert_enum_matches_proto(members: type[enum.Enum], proto: FieldDescriptor) -> None:
