@@ -105,7 +105,7 @@ EXIT_REPORT_HOLD_S: Final = 0.5
 # How long clients go on using an endpoint after all name servers and VIP tables have dropped it:
 # the TTL of their cached answers, and connections that are being made meanwhile.
 _CLIENT_DNS_CACHE_S: Final = RECORD_TTL_S + 0.5
-_PUBLISH_DEBOUNCE_S: Final = 0.01
+_PUBLISH_DEBOUNCE_S: Final = 0.005
 _CACHED_SPECS_MAX: Final = 2_000  # revisions of services that are kept from one stream
 
 

@@ -63,7 +63,7 @@ from dray.views import Orphan, SecondServer
 from dray.wire_versions import WireMinor
 
 # After a message; changes within this time are the next one.
-ATTEMPT_REPORT_DEBOUNCE_S: Final = 0.02
+ATTEMPT_REPORT_DEBOUNCE_S: Final = 0.01
 PROBE_REPORT_DEBOUNCE_S: Final = 0.02
 USAGE_REPORT_INTERVAL_S: Final = 5.0
 PULL_REPORT_INTERVAL_S: Final = 1.0

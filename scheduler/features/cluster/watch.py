@@ -43,8 +43,8 @@ from dray.views import (
 
 HEARTBEAT_INTERVAL_S: Final = 10.0  # a reply reports the stream's revision at least this often
 CHANGES_PER_RESPONSE_MAX: Final = 1_000  # of one reply
-_DEBOUNCE_S: Final = 0.01  # changes that come together are sent together
-_RESPONSE_INTERVAL_MIN_S: Final = 0.05
+_DEBOUNCE_S: Final = 0.005  # changes that come together are sent together
+_RESPONSE_INTERVAL_MIN_S: Final = 0.01
 _USAGE_INTERVAL_S: Final = 5.0
 _CONVERGENCE_POLL_INTERVAL_S: Final = 0.5
 _INLINE_SERVICES_MAX: Final = 200  # services that are read without a thread, in about 20 ms

@@ -11,7 +11,7 @@ from typing import Final
 
 SLOTS_PER_S: Final = 4_000  # about a tenth of a core
 BURST_SLOTS: Final = 40_000
-PAUSE_MIN_S: Final = 0.02  # changes within this time are planned together
+PAUSE_MIN_S: Final = 0.005  # changes within this time are planned together
 PAUSE_MAX_S: Final = 1.0
 
 
