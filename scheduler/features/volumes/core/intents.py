@@ -164,9 +164,10 @@ def is_conversion_by_default(group: VolumeGroup) -> bool:
 
 def explain_premature_conversion(view: ReplicationView, group: VolumeGroup) -> str:
     """Return why a conversion would leave a group's services stopped, or without a safe replica."""
-    if (reason := view.explain_unavailable(group.node_id)) and any(
+    would_stop = group.needs_conversion and any(
         not task.stop for task in list_group_tasks(view.snapshot, group)
-    ):
+    )
+    if would_stop and (reason := view.explain_unavailable(group.node_id)):
         command = f"dray node activate {view.name_of(group.node_id)}"
         advice = f"; run `{command}` first" if reason.endswith(("drained", "paused")) else ""
         return f"it waits, since its services could not start again: {reason}{advice}"
