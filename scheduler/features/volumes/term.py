@@ -26,6 +26,7 @@ from dray.scheduler.features.volumes.connection import (
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.health import GroupHealth
 from dray.scheduler.features.volumes.core.operations import is_placeholder
+from dray.scheduler.features.volumes.core.pause_turns import PauseTurns
 from dray.scheduler.features.volumes.first_leases import FirstLeases
 from dray.scheduler.nodes.images import ImagePuller
 from dray.scheduler.planning.replication.groups import (
@@ -83,6 +84,7 @@ class Term:
         self.first_leases = FirstLeases()
         self.promotion_counts: Counter[NodeId] = Counter()
         self.caught_up_moves: set[str] = set()
+        self._pause_turns = PauseTurns()
         self._health: dict[tuple[VolumeKey, str], GroupHealth] = {}
         self.fence = fence
         self._write_lock = asyncio.Lock()
@@ -125,6 +127,12 @@ class Term:
             ]:
                 return other
         raise FailedPrecondition(f"{group.display_name} was changed meanwhile", hint="try again")
+
+    def take_pause_turn(self, group: VolumeGroup, waits_since_s: float) -> bool:
+        """Return whether a group may stop its services now, or another project has the turn."""
+        view, now_s = self.view(), self.clock.monotonic_s()
+        groups = self.list_groups(view.snapshot)
+        return self._pause_turns.take(view, groups, group, now_s, now_s - waits_since_s)
 
     def health_of(self, group: VolumeGroup) -> GroupHealth:
         """Return what is known of a group's present copies."""

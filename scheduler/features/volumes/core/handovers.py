@@ -12,7 +12,7 @@ from typing import Final
 
 from dray.errors import DrayError
 from dray.machine.core.capabilities import Use
-from dray.model import JOB_KINDS, AttemptReport, AttemptState
+from dray.model import JOB_KINDS, AttemptReport, AttemptState, SlotKey
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.intents import list_destinations
 from dray.scheduler.features.volumes.core.operations import Kind
@@ -118,22 +118,31 @@ def have_services_arrived(
 
     The host must not go down earlier: it may have the only copy of an image, or complete a quorum.
     """
+    snapshot, node = view.snapshot, view.observed.nodes[node_id]
+    assignment = snapshot.assignments.get(node_id)
+    for task in assignment.tasks if assignment else ():
+        record = snapshot.services.get(task.slot.service_key)
+        if record is None or record.spec.mode.kind in JOB_KINDS:
+            continue
+        is_serving = view.observed.is_task_serving(node_id, task.task_id)
+        if is_serving and follows_handover(snapshot, node_id, node, task.slot):
+            return False
+    return not list_absent_slots(view, moved, ignored_node_id=node_id)
+
+
+def list_absent_slots(
+    view: ReplicationView, groups: Sequence[VolumeGroup], ignored_node_id: NodeId | None = None
+) -> set[SlotKey]:
+    """Return the slots of some groups that have yet to serve."""
     snapshot = view.snapshot
-    node, services = view.observed.nodes[node_id], snapshot.services
-    awaited = set(list_slots(snapshot, [key for group in moved for key in group.running_services]))
-    for task_node_id, assignment in snapshot.assignments.items():
-        for task in assignment.tasks:
-            record = services.get(task.slot.service_key)
-            if record is None or record.spec.mode.kind in JOB_KINDS:
-                continue
-            is_serving = view.observed.is_task_serving(task_node_id, task.task_id)
-            if task_node_id != node_id:
-                attempt = view.observed.attempts.get(task.task_id)
-                if is_serving or (attempt and _has_exited_for_good(attempt)):
-                    awaited.discard(task.slot)
-            elif is_serving and follows_handover(snapshot, node_id, node, task.slot):
-                return False
-    return not awaited
+    absent = set(list_slots(snapshot, [key for group in groups for key in group.running_services]))
+    for node_id, assignment in snapshot.assignments.items():
+        for task in assignment.tasks if node_id != ignored_node_id else ():
+            attempt = view.observed.attempts.get(task.task_id)
+            has_exited = attempt is not None and _has_exited_for_good(attempt)
+            if has_exited or view.observed.is_task_serving(node_id, task.task_id):
+                absent.discard(task.slot)
+    return absent
 
 
 def _has_exited_for_good(attempt: AttemptReport) -> bool:

@@ -25,6 +25,7 @@ from dray.scheduler.features.volumes.core.intents import (
     refuse_if_busy,
 )
 from dray.scheduler.features.volumes.core.operations import Postponed
+from dray.scheduler.features.volumes.core.pause_turns import TURN_PROGRESS
 from dray.scheduler.features.volumes.core.releases import FORK_PREFIX
 from dray.scheduler.features.volumes.core.restore_plan import describe_destination
 from dray.scheduler.features.volumes.core.snapshots import find_in_report
@@ -95,9 +96,12 @@ async def _copy_ahead(attempt: Attempt, volumes: Sequence[GroupVolume]) -> bool:
             progress = (await term.execute(node_id, command, None)).copy_progress or progress
         if progress.is_caught_up:
             term.caught_up_moves.add(attempt.operation.operation_id)
-            if list_preparing_conversions(term.view().snapshot, project) <= term.caught_up_moves:
+            if list_preparing_conversions(term.view().snapshot, project) - term.caught_up_moves:
+                attempt.show(TransferProgress("waiting for the project's other volumes"))
+            elif term.take_pause_turn(attempt.find_group(term.view()), began_s):
                 return term.clock.monotonic_s() - began_s > _RECHECK_AFTER_S
-            attempt.show(TransferProgress("waiting for the project's other volumes"))
+            else:
+                attempt.show(TURN_PROGRESS)
         else:
             term.caught_up_moves.discard(attempt.operation.operation_id)
             step = "copying while its services run"

@@ -25,6 +25,7 @@ from dray.scheduler.features.volumes.core.handovers import is_handover_due
 from dray.scheduler.features.volumes.core.health import HolderHealth, explain_unprepared
 from dray.scheduler.features.volumes.core.intents import choose_destination
 from dray.scheduler.features.volumes.core.operations import Kind, Postponed
+from dray.scheduler.features.volumes.core.pause_turns import TURN_PROGRESS
 from dray.scheduler.features.volumes.core.promotion import Takeover
 from dray.scheduler.features.volumes.core.snapshots import find_replica
 from dray.scheduler.features.volumes.layer_checks import require_no_layer_database
@@ -48,6 +49,7 @@ CAUGHT_UP_ROUND_S: Final = 2.0  # after a round this short, the services stop fo
 CATCH_UP_RATIO_MAX: Final = 0.8  # of a round's time to the one before; above it, more do not help
 FIRST_LEASE_TIMEOUT_S: Final = 4.0  # a blocked port must not prevent a move
 _SIBLING_POLL_INTERVAL_S: Final = 0.1
+_TURN_POLL_INTERVAL_S: Final = 0.25
 _INSPECT_TIMEOUT_S: Final = 5.0
 _TAKEOVERS_MAX: Final = 32  # at once; it bounds the leader's relays
 
@@ -124,6 +126,10 @@ async def catch_up(attempt: Attempt) -> None:
             list_preparing_moves(term.view().snapshot, attempt.pins[0]) - term.caught_up_moves
         ):
             await clock.sleep(_SIBLING_POLL_INTERVAL_S)
+        group, ready_s = attempt.find_group(term.view()), clock.monotonic_s()
+        while operation.is_automatic and not term.take_pause_turn(group, ready_s):
+            attempt.show(TURN_PROGRESS)
+            await clock.sleep(_TURN_POLL_INTERVAL_S)
         await require_no_layer_database(attempt)
         await attempt.finish(check)
     finally:
