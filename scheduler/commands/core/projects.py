@@ -49,6 +49,7 @@ from dray.scheduler.commands.core.rules.contents import without_services_and_con
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
 from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
 from dray.scheduler.commands.core.rules.replication import check_replication_conflicts
+from dray.scheduler.commands.core.rules.restored_configs import find_restored_revision
 from dray.scheduler.commands.core.rules.volumes import allow_conversions, resolve_volume_names
 from dray.scheduler.commands.core.rules.writers import check_orphan_takeover
 from dray.scheduler.commands.core.transaction import ReplyMaker, ServiceEdit, project_draft
@@ -60,6 +61,7 @@ from dray.scheduler.state.core.lookup import (
     find_revision,
     find_service,
     refuse_if_unreadable,
+    revisions_of,
     services_of,
 )
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
@@ -442,6 +444,12 @@ def _edit_applied_services(
         edits[name] = dataclasses.replace(
             edits[name] if name in effects else edit, is_in_place=name in in_place
         )
+    for name in (replaced - forced) & before.keys():
+        edit = edits[name]
+        restored = find_restored_revision(snapshot, before[name], edit.changes, wanted.contents)
+        if restored is not None and edit.spec is not None:  # its tasks need not be replaced
+            spec = _with_force_counter(edit.spec, restored.spec.task.force)
+            edits[name] = dataclasses.replace(edit, spec=spec)
     skips = wanted.skip_comparison
     return {name: dataclasses.replace(edit, skips_comparison=skips) for name, edit in edits.items()}
 
@@ -830,7 +838,7 @@ def revert_service(
         dataclasses.replace(record.spec, services=(newest.spec,)),
         dataclasses.replace(record.spec, services=(prepared,)),
     )
-    edit = ServiceEdit(ChangeKind.UNCHANGED)
+    edit, history = ServiceEdit(ChangeKind.UNCHANGED), revisions_of(snapshot, newest)
     if service in changed:
         kind, changes = changed[service]
         if kind is ChangeKind.REPLACED and _has_same_task_spec(prepared, newest.spec):
@@ -839,6 +847,13 @@ def revert_service(
     elif newest.reverted_from and has_failed_rollout_or_job(snapshot, ServiceKey(project, service)):
         prepared = _with_force_counter(prepared, newest.spec.task.force + 1)  # retries that revert
         edit = ServiceEdit(ChangeKind.REPLACED, prepared, (), older.revision)
+    elif any(r.changed_contents for r in history if r.revision > older.revision):
+        raise FailedPrecondition(
+            f"revision {older.revision} of {project}/{service} differs only in the content of a "
+            "mounted file or secret, which belongs to the whole project",
+            hint=f"`dray revert -p {project}` brings back the files from before the last "
+            "`dray up`; secrets are never reverted",
+        )
     kept = [old.spec for name, old in services_of(snapshot, project).items() if name != service]
     request = ProjectSpec(project, (prepared,))
     merged = with_merged_backups(

@@ -231,7 +231,7 @@ def _project_parts(
         tuple(network for network in specs if network.key in networks),
         volumes,
         tuple(sorted(creatable)),
-        _content_refs(project, records),
+        _content_refs(snapshot, project, records),
         addresses,
         shares,
         _list_member_services(snapshot, name),
@@ -318,16 +318,34 @@ def _may_create_volume(
 
 
 def _content_refs(
-    project: ProjectRecord, records: Iterable[ServiceRecord]
+    snapshot: Snapshot, project: ProjectRecord, records: Iterable[ServiceRecord]
 ) -> tuple[ContentRef, ...]:
-    """Return the configs and secrets that tasks mount, and all credentials of registries."""
+    """Return the configs and secrets that tasks mount, and all credentials of registries.
+
+    A service that was rolled back gets its earlier configs, since a new one may be what failed.
+    A node has one content of each, so a service that was not rolled back keeps the new one there.
+    """
     used: set[tuple[ContentKind, str]] = set()
+    earlier = {ref.key: ref for ref in project.undo.contents} if project.undo else {}
+    rolled_back = _list_rolled_back(snapshot, project) if earlier else set()
     for record in records:
         container = record.spec.task.container
         used |= {(ContentKind.CONFIG, mount.source) for mount in container.configs}
         used |= {(ContentKind.SECRET, mount.source) for mount in container.secrets}
+        for mount in () if record.spec.name in rolled_back else container.configs:
+            earlier.pop(mount.source, None)
+    refs = {(ref.kind, ref.key): ref for ref in (*project.contents, *earlier.values())}
     return tuple(
-        ref
-        for ref in project.contents
-        if ref.kind is ContentKind.REGISTRY_AUTH or (ref.kind, ref.key) in used
+        ref for key, ref in refs.items() if ref.kind is ContentKind.REGISTRY_AUTH or key in used
     )
+
+
+def _list_rolled_back(snapshot: Snapshot, project: ProjectRecord) -> set[str]:
+    """Return the services whose tasks are those from before the project's last apply."""
+    names = set()
+    for entry in project.undo.services if project.undo else ():
+        key = ServiceKey(project.spec.name, entry.service)
+        newest = snapshot.services.get(key)
+        if newest and target_revision(newest, snapshot.rollouts.get(key)) <= entry.service_revision:
+            names.add(entry.service)
+    return names

@@ -21,6 +21,7 @@ from dray.model import (
     ServiceRevision,
     VolumeLoss,
 )
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile.updates import with_safe_rollback_target
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import rollout_key
@@ -28,7 +29,7 @@ from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import ChangeKind, RolloutState
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
-from tests.support.builders import a_key, a_service, a_slot, a_task
+from tests.support.builders import a_key, a_service, a_slot, a_task, node_id
 
 SERVED, FAILED = RevisionOutcome.SERVED, RevisionOutcome.FAILED
 
@@ -212,6 +213,52 @@ async def test_a_project_revert_after_an_automatic_rollback_replaces_no_tasks() 
         await client.revert_project("shop")
         newest, _, first = (await client.list_revisions("shop", "web")).revisions
         assert newest.spec.keeps_tasks_of(first.spec)
+
+
+async def test_tasks_that_were_rolled_back_start_with_their_earlier_config() -> None:
+    """A crash of the old container, or a rollback that stops first, would meet the bad file."""
+
+    def list_sent_digests():
+        (parts,) = build_assignment_push(made.first.mirror.snapshot, node_id(1)).projects
+        return [ref.digest for ref in parts.contents]
+
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1", config=b"good"))
+        good = digest(made, ContentKind.CONFIG)
+        await client.apply_project(release("1", config=b"bad"))
+        assert list_sent_digests() == [digest(made, ContentKind.CONFIG)] != [good]
+        rollout = RolloutVerdict(a_key("web"), RolloutState.ROLLING_BACK, 1, 2)
+        await made.write(Put(rollout_key(a_key("web")), encode(rollout)))
+        assert list_sent_digests() == [good]
+
+
+@pytest.mark.parametrize(
+    ("secret", "config", "keeps_tasks"),
+    [(b"a", b"good", True), (b"a", b"other", False), (b"b", b"good", False)],
+)
+async def test_restoring_a_config_after_a_rollback_replaces_no_tasks(secret, config, keeps_tasks):
+    """Unless they lack a secret that came with the failed release."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1", config=b"good", secret=b"a"))
+        await client.apply_project(release("1", config=b"bad", secret=secret))
+        rollout = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, 1, 2)
+        await made.write(Put(rollout_key(a_key("web")), encode(rollout)))
+        await client.apply_project(release("1", config=config, secret=secret))
+        newest, _, first = (await client.list_revisions("shop", "web")).revisions
+    assert newest.spec.keeps_tasks_of(first.spec) == keeps_tasks
+
+
+async def test_a_service_revert_that_would_keep_the_bad_config_is_refused() -> None:
+    """It would report success, and change nothing."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1", config=b"good"))
+        await deploy(made, client, release("1", config=b"bad"))
+        with pytest.raises(FailedPrecondition, match="differs only in the content") as refusal:
+            await client.revert_service("shop", "web", to_revision=1)
+    assert "dray revert -p shop" in refusal.value.hint
 
 
 async def test_a_project_revert_that_needs_a_deleted_secret_changes_nothing() -> None:
