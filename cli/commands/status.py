@@ -31,8 +31,8 @@ _RECOVER_HINT: Final = (
 _NO_SCHEDULER_HINT: Final = f"if most managers are down, start them; {_RECOVER_HINT}"
 _NO_SCHEDULER_VERDICT: Final = "Unknown: no manager responds. Containers do not need one to run."
 _NO_QUORUM_MESSAGE: Final = (
-    "etcd has no quorum, so nothing can change; containers keep running. Start the members that "
-    "are down"
+    "etcd has no quorum, so nothing can change; containers do not need it to run. Start the "
+    "members that are down"
 )
 # For when the exit status of `--check` seems to contradict the verdict.
 _NEW_PROBLEM_NOTE: Final = (

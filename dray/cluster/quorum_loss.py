@@ -29,7 +29,7 @@ def describe_lost_quorum(etcd: Sequence[EtcdStatus]) -> Problem:
             ),
             NextAction(command="dray cluster recover-quorum", purpose=purpose),
         ]
-    headline = "etcd has no quorum, so nothing can change; containers keep running"
+    headline = "etcd has no quorum, so nothing can change; containers do not need it to run"
     return Problem(
         "quorum",
         "etcd",

@@ -57,9 +57,8 @@ def summarize_health(state: SessionState, now_s: float) -> Span:
         return Span(text, Tone.DIM)
     if state.warnings:
         count = pluralize(len(state.warnings), "warning")
-        return Span(
-            f"✔ No problems; {count}: {state.warnings[0].headline}", Tone.WARNING, "problems"
-        )
+        verdict = "All containers run" if state.unchecked_sites else "No problems"
+        return Span(f"✔ {verdict}; {count}: {state.warnings[0].headline}", Tone.WARNING, "problems")
     if state.unchecked_sites:
         sites = join_truncated(state.unchecked_sites, _NAMES_SHOWN_MAX)
         return Span(f"✔ All containers run; responses not checked: {sites}", Tone.GOOD)

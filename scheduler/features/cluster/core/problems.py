@@ -118,6 +118,8 @@ def _describe_absence(node: Node, *, is_host_up: bool) -> Problem:
     if node.condition is NodeCondition.ISOLATED:  # it still reports, and may know why
         broken = (fault for fault in node.faults if fault.kind is FaultKind.NETWORK_BROKEN)
         cause = next((fault.message.partition("; ")[0] for fault in broken), cause)
+    elif node.condition is NodeCondition.UNKNOWN:  # its reason would repeat the headline
+        cause = "the leader cannot tell yet if it is down"
     next_step = f"check the host; if it is gone for good, `dray node rm {name}`"
     return Problem(
         *("node-down", name, "", "", name, f"{headline}: {node.condition_reason}", next_step),

@@ -57,6 +57,8 @@ def test_a_site_comes_before_its_cause_and_a_warning_only_without_problems():
     session = a_session_with(SlotState.RUNNING)
     session.warnings = (Problem(headline="shop/web fails 5 % of its requests"),)
     assert read_first_line(session).startswith("✔ No problems; 1 warning: shop/web fails")
+    session.unchecked_sites = ("shop/web:80",)
+    assert read_first_line(session).startswith("✔ All containers run; 1 warning: shop/web fails")
     session.problems = (
         Problem("node-down", "n2", headline="node n2 is down"),
         Problem("route", "shop/web", caused_by="node-down n2", down_sites=("https://a.test",)),
