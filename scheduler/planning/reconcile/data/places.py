@@ -107,7 +107,24 @@ def describe_release(pin: VolumePin) -> str:
     if any(make_directory_volume_name(pin.project, key) == pin.volume for key in keys):
         return f"{text}`dray volume rm {name}` releases it, and leaves its files there"
     # The volume of a single file may have a copy of it, with later writes.
-    return f"{text}check its data with `dray volume cp {name}:/. DIR`, then `dray volume rm {name}`"
+    return (
+        f"{text}check its data with `dray volume cp {name}:/. DIR`, copy a file that is newer "
+        f"there to that path, and then run `dray volume rm {name}`"
+    )
+
+
+def explain_foreign_pool(snapshot: Snapshot, key: VolumeKey) -> str:
+    """Return why a volume that was replicated for another project cannot be for this one."""
+    has_own_name = key.volume.startswith(f"{key.project}_")
+    for pin in () if has_own_name else snapshot.volume_pins.values():
+        is_pooled = pin.replication is not None and pin.replication.is_pooled
+        is_foreign = pin.volume == key.volume and pin.project != key.project
+        if is_foreign and is_pooled and not pin.is_removed:
+            return (
+                f"{key.volume} was replicated for {pin.project}, and cannot be for another "
+                "project; copy its files into a new volume with `dray volume cp -a`"
+            )
+    return ""
 
 
 def is_shared_place(snapshot: Snapshot, pin: VolumePin) -> bool:

@@ -29,7 +29,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
-from dray.scheduler.planning.reconcile.data.places import explain_shared_place
+from dray.scheduler.planning.reconcile.data.places import explain_foreign_pool, explain_shared_place
 from dray.scheduler.planning.reconcile.data.users import (
     DataMount,
     list_all_data_mounts,
@@ -112,7 +112,7 @@ def explain_no_copies(snapshot: Snapshot, project: str, volume: VolumeSpec) -> s
     pin = snapshot.volume_pins.get(key)
     if pin is not None and pin.replication is not None and pin.replication.is_pooled:
         return ""  # none of the reasons below is worth stopping its services again
-    if reason := explain_shared_place(snapshot, key):
+    if reason := explain_shared_place(snapshot, key) or explain_foreign_pool(snapshot, key):
         return reason
     if reason := explain_tenant(snapshot, project, get_own_defaults(snapshot, project).copies):
         return reason

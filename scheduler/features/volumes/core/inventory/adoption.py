@@ -47,7 +47,11 @@ from dray.scheduler.planning.reconcile.data.copies import (
     volume_display_name,
 )
 from dray.scheduler.planning.reconcile.data.database_servers import is_active
-from dray.scheduler.planning.reconcile.data.places import is_inside, list_volumes_in_place
+from dray.scheduler.planning.reconcile.data.places import (
+    explain_foreign_pool,
+    is_inside,
+    list_volumes_in_place,
+)
 from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts, list_tasks
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -235,7 +239,11 @@ class _Decision:
         source, pins = use.mount.mount.source, self._pins_of_others.get(name)
         if name.startswith("/") or use.mount.volume is None:
             return f"mount {name} instead"
-        if is_directory_key(source) and pins:  # it has no `name:` in a file
+        # A directory has no `name:` in a file, and a pool keeps a volume for one project only.
+        if pins and (
+            is_directory_key(source)
+            or explain_foreign_pool(self._snapshot, VolumeKey(use.key.project, name))
+        ):
             new = shlex.quote(f"{use.key.project}/{use.name if use.slot else source}")
             return (
                 f"stop {use.mount.service.service}, and run as root `dray volume cp -a "

@@ -28,6 +28,7 @@ from dray.scheduler.features.volumes.core.intents import (
     is_conversion_due,
 )
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
+from dray.scheduler.planning.reconcile.data.protection import explain_no_copies
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.keys import PROTECTION_KEY
 from dray.scheduler.store.core.records import ProjectRecord, SchedulerRecord, VolumePin
@@ -186,6 +187,16 @@ def test_a_conversion_stops_no_service_on_a_node_that_would_not_start_it_again(a
     assert not is_conversion_due(view, group_of(view))
     idle = replace(view, snapshot=replace(view.snapshot, assignments={}))
     assert is_conversion_due(idle, group_of(idle))
+
+
+def test_a_volume_that_was_replicated_for_another_project_is_not_converted():
+    """Its node would refuse that, and hold up the other volumes of its services."""
+    taken = VolumeSpec("data", "old_data")
+    view = protect(plain(volumes=(taken,)), **ALL)
+    assert explain_no_copies(view.snapshot, "shop", taken) == ""
+    pin = replace(converted(plain()).snapshot.volume_pins[DATA], project="old", volume=taken.name)
+    view = with_store(view, volume_pins={VolumeKey("old", taken.name): pin})
+    assert "was replicated for old" in explain_no_copies(view.snapshot, "shop", taken)
 
 
 def test_written_host_directories_and_external_volumes_are_backed_up():
