@@ -22,6 +22,7 @@ FILES_MAX: Final = 250_000  # of one directory, with subdirectories and links
 BYTES_MAX: Final = 20_000_000_000  # of its files together
 MANIFEST_BYTES_MAX: Final = 64_000_000
 RECOVERY_DAYS: Final = 14  # for which a node keeps the files that an update replaces or removes
+RETIRED_NOTE: Final = "DRAY-RETIRED.txt"  # marks a server's directory that its data has left
 # Files that only keep an empty directory in version control, or that a file manager has left.
 PLACEHOLDER_FILE_NAMES: Final = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
 FRAME_HEADER: Final = struct.Struct("!32sQ")  # the digest and the size of the content that follows

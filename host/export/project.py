@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import yaml
 
+from dray.cluster.directories import RETIRED_NOTE
 from dray.compose import Loaded
 from dray.deploy.files import DEFAULT_FILE_NAMES
 from dray.errors import FailedPrecondition
@@ -29,7 +30,6 @@ from dray.node.system.files import write_file
 from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.capture.mounts import read_mounts
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
-from dray.node.volumes.pool.host_files import RETIRED_NOTE
 
 _OVERRIDE_HEADER: Final = "# Written by `dray export compose`. Without it, services start empty.\n"
 _EXTRA_FILE_NAME: Final = "compose.volumes.yaml"

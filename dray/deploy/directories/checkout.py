@@ -8,7 +8,12 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from dray.cluster.directories import RECOVERY_DAYS, identify_checkout, make_directory_key
+from dray.cluster.directories import (
+    RECOVERY_DAYS,
+    RETIRED_NOTE,
+    identify_checkout,
+    make_directory_key,
+)
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath
 from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
@@ -106,6 +111,7 @@ class CheckoutDirectories:
             FailedPrecondition: A directory cannot be read, or its data cannot be located.
         """
         await self.locate(client, services)
+        await asyncio.to_thread(self._refuse_foreign_retired)
         deployed = self._cluster.deployed_project
         project, shipments = await asyncio.to_thread(
             attach_versions, self._plan, project, deployed, services, self._read, self._label
@@ -246,6 +252,19 @@ class CheckoutDirectories:
             return None
         return self._scan(path, options)
 
+    def _refuse_foreign_retired(self) -> None:
+        """Refuse a directory whose data has left it under another project's name."""
+        for path in self._selected or ():
+            note = posixpath.join(path.path, RETIRED_NOTE)
+            is_new = not (path.is_file or self._is_known(self._volumes[path.key]))
+            if is_new and self._files.read_source(note).kind is MountSourceKind.FILE:
+                raise FailedPrecondition(
+                    f"{path.key} is retired: its current data is in another project's volume, "
+                    f"which {self._label(note)} names",
+                    hint="deploy under that project's name with `-p NAME`; or bring the data back "
+                    "with `dray volume move` first. To use it as it is, remove that file",
+                )
+
     def _is_retired(self, path: ShippedPath) -> bool:
         """Return whether a directory of this host was its volume, until the data left it."""
         location = self._locations.get(path.key, DirectoryReport())
@@ -296,6 +315,11 @@ class CheckoutDirectories:
             is_directory = self._files.read_source(path.path).kind is MountSourceKind.DIRECTORY
             if is_here and is_copy and is_directory:
                 self.notices.append(Notice(NoticeKind.SERVER_DIRECTORY_COPIED, path.key))
+            elif is_here and location.host_path not in ("", path.path) and not location.is_in_place:
+                self._output.warn(
+                    f"note: volume {self._project}/{path.key} is {location.host_path}, and stays "
+                    "there; containers do not write to this checkout"
+                )
 
     def _describe_new(self) -> None:
         new = sorted(

@@ -326,9 +326,19 @@ class LocalDirectories:
     async def _open(self, project: str, name: str) -> VolumeDirectory:
         mountpoint = await self._runtime.find_volume_directory(name)
         with_disks = await self.host_paths.find_path_with_disks(name)
-        path = await asyncio.to_thread(
-            resolve_volume_directory, name, with_disks or mountpoint, allows_disks=True
-        )
+        try:
+            path = await asyncio.to_thread(
+                resolve_volume_directory, name, with_disks or mountpoint, allows_disks=True
+            )
+        except FailedPrecondition as error:
+            if not isinstance(error.__cause__, FileNotFoundError):
+                raise
+            raise FailedPrecondition(
+                f"{mountpoint}, the directory of volume {name}, no longer exists",
+                hint="move it back, or leave a symbolic link to its new place there. To switch to "
+                f"the new place, run `dray down`, `dray volume rm {project}/{name}`, which "
+                "leaves the files of a server's directory, and `dray up` there",
+            ) from error
         store = VersionStore(self._root, project)
         return VolumeDirectory(store, path, parse_userns_offset(mountpoint), name)
 

@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from dray.cluster.directories import RETIRED_NOTE
 from dray.data.catalogue import FILE_HEAD_BYTES, is_data_file
 from dray.errors import ResourceExhausted
 from dray.machine.disk_space import free_bytes_min
@@ -29,7 +30,6 @@ from dray.node.volumes.pool.host_mounts import (
 )
 from dray.node.volumes.pool.host_records import HostPathRecord
 
-RETIRED_NOTE: Final = "DRAY-RETIRED.txt"
 UNMOUNTED_NOTE: Final = "DRAY-NOT-MOUNTED.txt"
 _OLD_INFIX: Final = ".dray-old-"
 _COPY_SUFFIX: Final = ".dray-returning"

@@ -231,6 +231,13 @@ async def test_no_project_joins_a_directory_that_is_replicated_or_retired(tmp_pa
         assert not (await client.get_project("cms")).spec.volumes[0].local.digest
 
 
+async def test_a_renamed_project_does_not_start_on_a_retired_directory(tmp_path, up):
+    """The note would be its only data."""
+    async with two_nodes(tmp_path) as (rig, _):
+        await rig.write({"server/store/data/DRAY-RETIRED.txt": "volume shop/./data is elsewhere"})
+        assert "./data is retired" in await up(rig, "server/store", "./data:/d", status=1)
+
+
 async def test_projects_of_a_laptop_are_warned_that_they_share_no_directory(tmp_path, up):
     """Paths inside each project are not mistaken for one."""
     async with two_nodes(tmp_path) as (rig, _):

@@ -12,12 +12,13 @@ from pathlib import Path
 import pytest
 
 from dray.clock import SystemClock
+from dray.cluster.directories import RETIRED_NOTE
 from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
 from dray.model import LocalDirectory, VolumeSpec
 from dray.node.runtime.core.volumes import build_in_place_request
 from dray.node.runtime.interface import VolumeRequest
-from dray.node.volumes.pool.host_files import RETIRED_NOTE, UNMOUNTED_NOTE
+from dray.node.volumes.pool.host_files import UNMOUNTED_NOTE
 from dray.node.volumes.pool.host_paths import HostPaths
 from tests.support.fakes.engine import FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
