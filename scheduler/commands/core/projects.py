@@ -838,7 +838,8 @@ def revert_service(
         dataclasses.replace(record.spec, services=(newest.spec,)),
         dataclasses.replace(record.spec, services=(prepared,)),
     )
-    edit, history = ServiceEdit(ChangeKind.UNCHANGED), revisions_of(snapshot, newest)
+    edit = ServiceEdit(ChangeKind.UNCHANGED)
+    skipped = (item for item in revisions_of(snapshot, newest) if item.revision > older.revision)
     if service in changed:
         kind, changes = changed[service]
         if kind is ChangeKind.REPLACED and _has_same_task_spec(prepared, newest.spec):
@@ -847,12 +848,11 @@ def revert_service(
     elif newest.reverted_from and has_failed_rollout_or_job(snapshot, ServiceKey(project, service)):
         prepared = _with_force_counter(prepared, newest.spec.task.force + 1)  # retries that revert
         edit = ServiceEdit(ChangeKind.REPLACED, prepared, (), older.revision)
-    elif any(r.changed_contents for r in history if r.revision > older.revision):
+    elif any(path.startswith("configs.") for item in skipped for path in item.changed_contents):
         raise FailedPrecondition(
             f"revision {older.revision} of {project}/{service} differs only in the content of a "
-            "mounted file or secret, which belongs to the whole project",
-            hint=f"`dray revert -p {project}` brings back the files from before the last "
-            "`dray up`; secrets are never reverted",
+            "mounted file, which belongs to the whole project",
+            hint=f"`dray revert -p {project}` brings back the files from before the last `dray up`",
         )
     kept = [old.spec for name, old in services_of(snapshot, project).items() if name != service]
     request = ProjectSpec(project, (prepared,))
