@@ -189,7 +189,11 @@ def plan_slot(
                 is_singleton=slot.is_singleton,
                 needs_successor=slot.may_run_two_tasks and keep.node_id != item.node_id,
             )
-    if not slot.may_create_task:
+    # A new leader cannot tell yet which of two tasks to stop, and an update must not add a third.
+    awaits_report = _reason_to_move(context, slot, keep) is slot.replacement_reason and any(
+        context.latest_attempt(item) is None and not context.is_given_up(item) for item in standbys
+    )
+    if not slot.may_create_task or awaits_report:
         return ends, []
     if slot.is_singleton:
         return _replace_singleton(context, slot, keep, items, ends)
