@@ -18,7 +18,7 @@ from dray.views import ChangeKind, SpecChange
 from dray.views.text import RESTART_PATH
 
 _CHANGES_PER_SERVICE_MAX: Final = 100  # differences reported per service
-_CHANGED_CONTENTS_MAX: Final = 20  # stored with a revision
+CHANGED_CONTENTS_MAX: Final = 20  # stored with a revision
 _CHANGE_KIND_BY_EFFECT: Final = {
     ServiceEffect.CREATED: ChangeKind.CREATED,
     ServiceEffect.REPLACED: ChangeKind.REPLACED,
@@ -43,7 +43,7 @@ def service_changes(
 def list_changed_contents(changes: Iterable[SpecChange]) -> tuple[str, ...]:
     """Return the paths of new secrets and configs, which a revision's spec does not show."""
     paths = (change.path for change in changes if CONTENT_PATH_PATTERN.fullmatch(change.path))
-    return tuple(islice(paths, _CHANGED_CONTENTS_MAX))
+    return tuple(islice(paths, CHANGED_CONTENTS_MAX))
 
 
 def list_revision_changes(

@@ -250,6 +250,29 @@ async def test_restoring_a_config_after_a_rollback_replaces_no_tasks(secret, con
     assert newest.spec.keeps_tasks_of(first.spec) == keeps_tasks
 
 
+async def test_restoring_all_but_the_last_of_many_configs_replaces_the_tasks() -> None:
+    """A revision records only the first of its changed contents."""
+
+    def with_configs(*contents):
+        (web,) = release("1").services
+        keys = [f"c{number:02}" for number in range(len(contents))]
+        container = replace(web.task.container, configs=tuple(FileMount(k, f"/{k}") for k in keys))
+        pairs = zip(keys, contents, strict=True)
+        configs = tuple(ConfigSpec(key, f"shop_{key}", content=data) for key, data in pairs)
+        web = replace(web, task=replace(web.task, container=container))
+        return replace(project_of(web), configs=configs)
+
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, with_configs(*[b"good"] * 25))
+        await client.apply_project(with_configs(*[b"bad"] * 25))
+        rollout = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, 1, 2)
+        await made.write(Put(rollout_key(a_key("web")), encode(rollout)))
+        await client.apply_project(with_configs(*[b"good"] * 24, b"fixed"))
+        newest, _, first = (await client.list_revisions("shop", "web")).revisions
+    assert not newest.spec.keeps_tasks_of(first.spec)
+
+
 async def test_a_service_revert_that_would_keep_the_bad_config_is_refused() -> None:
     """It would report success, and change nothing."""
     async with cluster() as made, made.client() as client:

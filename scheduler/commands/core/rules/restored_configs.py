@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from dray.model import ContentRef, ServiceKey, ServiceRecord
-from dray.scheduler.state.core.changes import list_changed_contents
+from dray.scheduler.state.core.changes import CHANGED_CONTENTS_MAX, list_changed_contents
 from dray.scheduler.state.core.lookup import revisions_of
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState, SpecChange
@@ -28,6 +28,8 @@ def find_restored_revision(
     failed = (r for r in revisions_of(snapshot, newest) if r.revision > rollout.from_revision)
     paths = {path for record in failed for path in record.changed_contents}
     restored = {f"configs.{ref.key}.content" for ref in set(undo.contents).intersection(contents)}
-    if not paths or not restored >= paths.union(list_changed_contents(changes)):
+    changed = paths.union(list_changed_contents(changes))
+    # A full list may have left out a content that the tasks lack.
+    if not paths or len(changed) >= CHANGED_CONTENTS_MAX or not restored >= changed:
         return None
     return snapshot.service_revision(key, rollout.from_revision)
