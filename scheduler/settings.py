@@ -3,72 +3,86 @@
 from __future__ import annotations
 
 import shlex
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Annotated, ClassVar, Self
-
-from pydantic import Field, SecretStr, model_validator
+from typing import ClassVar
 
 from dray.access.authority import CERTIFICATE_VALIDITY_S
-from dray.addresses import HostPort
+from dray.addresses import HostPort, ServiceUrl
 from dray.cluster.ports import SCHEDULER_METRICS_PORT
-from dray.daemon.settings import (
-    AddressAndPort,
-    DaemonSettings,
-    DurationS,
-    FilePath,
-    FlagOptions,
-    Labels,
-    ServiceUrls,
-    conflicting_settings_error,
+from dray.daemon.setting_types import (
+    ADDRESS_AND_PORT,
+    DIRECTORY,
+    DURATION_S,
+    INTEGER,
+    LABELS,
+    PATH,
+    SECRET,
+    SERVICE_URLS,
+    SWITCH,
+    TEXT,
+    Secret,
 )
+from dray.daemon.settings import DaemonSettings, SettingsConflict, declare
 from dray.errors import InvalidRequest
+from dray.model import StringMap
 from dray.scheduler.planning.node_classes import parse_node_classes
 from dray.scheduler.planning.placement import PlacementRules
 
 
+@dataclass(frozen=True, kw_only=True)
 class SchedulerSettings(DaemonSettings):
     """Run a scheduler: it serves the API, and leads the cluster when it is elected."""
 
     program: ClassVar[str] = "scheduler"
 
-    etcd: ServiceUrls = Field(
+    etcd: tuple[ServiceUrl, ...] = declare(
+        SERVICE_URLS,
         description="Client URLs of etcd, all members of one cluster. If only one of three is "
-        "named, dray stops when that one does."
+        "named, dray stops when that one does.",
     )
-    listen: AddressAndPort = Field(
+    listen: HostPort = declare(
+        ADDRESS_AND_PORT,
         description="Address on which to serve the API and the nodes. On other addresses than "
-        "loopback it needs TLS or --insecure."
+        "loopback it needs TLS or --insecure.",
     )
-    advertise: AddressAndPort = Field(
+    advertise: HostPort = declare(
+        ADDRESS_AND_PORT,
         description="Address at which nodes, users and other schedulers reach this one. Danger: if "
-        "the others cannot reach it, they cannot reach the leader."
+        "the others cannot reach it, they cannot reach the leader.",
     )
-    data_dir: Annotated[FilePath, FlagOptions("--data", "DIR")] = Field(
+    data_dir: Path = declare(
+        DIRECTORY,
         Path("/var/lib/dray/scheduler"),
+        flag="--data",
         description="Directory for what must survive a restart: this scheduler's id and the "
         "highest epoch that it has seen.",
     )
-    lease_ttl_s: DurationS = Field(
+    lease_ttl_s: float = declare(
+        DURATION_S,
         5.0,
-        ge=2.0,
-        le=60.0,
+        at_least=2.0,
+        at_most=60.0,
         description="How long a silent leader keeps its role, 2 s to 60 s. A shorter time fails "
         "over sooner; below 3 s a slow disk of etcd can depose a healthy leader.",
     )
-    etcd_user: str = Field("", max_length=256, description="User of etcd; empty: none.")
-    etcd_password: SecretStr = Field(
-        SecretStr(""),
+    etcd_user: str = declare(TEXT, "", description="User of etcd; empty: none.")
+    etcd_password: Secret = declare(
+        SECRET,
+        Secret(""),
         description="Password of etcd_user. Not a flag, as others can see command lines.",
     )
-    etcd_cert: FilePath | None = Field(
+    etcd_cert: Path | None = declare(
+        PATH,
         None,
         description="Client certificate for etcd (PEM), if etcd asks for one (--client-cert-auth).",
     )
-    etcd_key: FilePath | None = Field(None, description="Private key of etcd_cert (PEM).")
-    etcd_ca: FilePath | None = Field(
-        None, description="CA of etcd's certificates (PEM); needed with https URLs."
+    etcd_key: Path | None = declare(PATH, None, description="Private key of etcd_cert (PEM).")
+    etcd_ca: Path | None = declare(
+        PATH, None, description="CA of etcd's certificates (PEM); needed with https URLs."
     )
-    secrets_key: FilePath | None = Field(
+    secrets_key: Path | None = declare(
+        PATH,
         None,
         description="File of 32 random bytes, the key that encrypts secrets in etcd; the same for "
         "all schedulers, and to be kept apart from backups of etcd. Without it secrets "
@@ -76,143 +90,142 @@ class SchedulerSettings(DaemonSettings):
         "may contain several keys, one after another: the first encrypts, all decrypt; "
         "`dray secrets rotate` writes them.",
     )
-    certificate_life_s: DurationS = Field(
+    certificate_life_s: float = declare(
+        DURATION_S,
         CERTIFICATE_VALIDITY_S,
-        ge=60.0,
-        le=365 * 86_400.0,
+        at_least=60.0,
+        at_most=365 * 86_400.0,
         description="How long certificates of the cluster are valid; nodes renew theirs when a "
         "third of that is left. Danger: a longer time also keeps a stolen one valid. A "
         "node that was off for longer has to join again.",
     )
-    backup_dir: FilePath = Field(
+    backup_dir: Path = declare(
+        PATH,
         Path("/var/lib/dray/manager/backups"),
         description="Directory of a manager's daily backups, with managed etcd. They are encrypted "
         "with secrets_key. For another directory the unit needs ReadWritePaths.",
     )
-    backup_hour: int = Field(
+    backup_hour: int = declare(
+        INTEGER,
         2,
-        ge=0,
-        le=23,
+        at_least=0,
+        at_most=23,
         description="Hour of the day, in UTC, at which the first manager makes its backup; each of "
         "the others follows 10 minutes after the one before.",
     )
-    backup_keep: int = Field(
+    backup_keep: int = declare(
+        INTEGER,
         7,
-        ge=0,
-        le=1_000,
+        at_least=0,
+        at_most=1_000,
         description="How many daily backups to keep, each as large as etcd's database. 0: none.",
     )
-    metrics_listen: AddressAndPort = Field(
+    metrics_listen: HostPort = declare(
+        ADDRESS_AND_PORT,
         HostPort("127.0.0.1", SCHEDULER_METRICS_PORT),
         description="Address where Prometheus reads metrics, without TLS. Metrics contain names of "
         "projects and nodes: restrict access to the port if it is not on loopback.",
     )
 
-    node_classes: Annotated[Labels, FlagOptions("--node-class", "NAME=RULES", is_repeated=True)] = (
-        Field(
-            (),
-            description="How much of the nodes with the label class=NAME to use, the same for all "
-            'schedulers: "cpu:200% memory:120% reserve_cpus:0.5 reserve_memory:1g". cpu '
-            "and memory are the share to give out after the reserve, 100% to 1000%. "
-            "Danger: overcommitted resources can run out; with memory, the kernel then "
-            "kills containers.",
-        )
+    node_classes: StringMap = declare(
+        replace(LABELS, metavar="NAME=RULES"),
+        (),
+        flag="--node-class",
+        description="How much of the nodes with the label class=NAME to use, the same for all "
+        'schedulers: "cpu:200% memory:120% reserve_cpus:0.5 reserve_memory:1g". cpu '
+        "and memory are the share to give out after the reserve, 100% to 1000%. "
+        "Danger: overcommitted resources can run out; with memory, the kernel then "
+        "kills containers.",
     )
-    preempt_across_projects: bool = Field(
+    preempt_across_projects: bool = declare(
+        SWITCH,
         False,
         description="Whether a service with x-dray.preempt may displace tasks of lower priority of "
         "other projects too. Danger: any project can then claim the highest priority.",
     )
 
-    on_scale: str = Field(
+    on_scale: str = declare(
+        TEXT,
         "",
-        max_length=4_096,
-        description=(
-            "Command that the leader runs when tasks have waited for a node for 30 s, or "
-            "nodes have been idle for 10 minutes; the same for all schedulers. It gets a "
-            "JSON description on standard input, and has 2 minutes. Danger: it runs with the "
-            "rights of the scheduler."
-        ),
+        description="Command that the leader runs when tasks have waited for a node for 30 s, or "
+        "nodes have been idle for 10 minutes; the same for all schedulers. It gets a "
+        "JSON description on standard input, and has 2 minutes. Danger: it runs with the "
+        "rights of the scheduler.",
     )
-    on_entry_change: str = Field(
+    on_entry_change: str = declare(
+        TEXT,
         "",
-        max_length=4_096,
         description="Command that the leader runs to move a cloud's floating IP to the node that "
         "should receive visitors; the same for all schedulers. It gets the node as JSON on "
         "standard input, and has 1 minute. Danger: it runs with the rights of the scheduler.",
     )
-    acme_dns: str = Field(
+    acme_dns: str = declare(
+        TEXT,
         "",
-        max_length=4_096,
         description="Command by which the leader proves wildcard names to get their certificates; "
         "the same for all schedulers. `COMMAND present NAME VALUE` sets a TXT record and returns "
         "when it can be seen, `COMMAND cleanup NAME VALUE` removes it; each has 5 minutes. Danger: "
         "it has the rights of the scheduler.",
     )
 
-    sync_hosts: str = Field(
+    sync_hosts: str = declare(
+        TEXT,
         "",
-        max_length=4_096,
         description="Git servers with private addresses that the syncs of non-admins may use, the "
         'same for all schedulers: "git.internal 192.0.2.0/24 *.example.com". Danger: any user who '
         "may deploy can make the leader connect to these.",
     )
-    sync_webhook_listen: AddressAndPort | None = Field(
+    sync_webhook_listen: HostPort | None = declare(
+        ADDRESS_AND_PORT,
         None,
         description="Address on which to receive the push webhooks of syncs, over plain HTTP. "
         "Without it, syncs only poll.",
     )
-    image_cleanup_percent: int = Field(
+    image_cleanup_percent: int = declare(
+        INTEGER,
         80,
-        ge=0,
-        le=100,
+        at_least=0,
+        at_most=100,
         description="Use of a node's Docker disk above which the build cache, old builds, and "
         "unused images that their registry still has are removed; the same for all schedulers. "
         "100 turns this off.",
     )
-    prometheus_hosts: str = Field(
+    prometheus_hosts: str = declare(
+        TEXT,
         "",
-        max_length=4_096,
         description="Hosts that `x-dray.autoscale.prometheus` may name beside services of its "
         'project, the same for all schedulers: "10.0.0.5 192.0.2.0/24 *.example.com", or "*" for '
         "all. Danger: any user who may deploy can make the leader connect to these.",
     )
 
-    @model_validator(mode="after")
-    def _check_relations(self) -> Self:
+    def __post_init__(self) -> None:
+        super().__post_init__()
         for name in ("on_scale", "on_entry_change", "acme_dns"):
             try:
                 shlex.split(getattr(self, name))
             except ValueError as error:
-                raise conflicting_settings_error((name,), f"{name}: {error}") from error
+                raise SettingsConflict((name,), f"{name}: {error}") from error
         try:
             parse_node_classes(self.node_classes)
         except InvalidRequest as error:
-            raise conflicting_settings_error(("node_classes",), str(error)) from error
+            raise SettingsConflict(("node_classes",), str(error)) from error
         if self.advertise.port == 0:
-            raise conflicting_settings_error(
+            raise SettingsConflict(
                 ("advertise",), "advertise needs the port that others connect to"
             )
         if self.advertise.host in ("0.0.0.0", "::"):  # noqa: S104  (refused, not bound)
-            raise conflicting_settings_error(
-                ("advertise",), f"nobody can connect to {self.advertise}"
-            )
+            raise SettingsConflict(("advertise",), f"nobody can connect to {self.advertise}")
         etcd_fields = ("etcd_cert", "etcd_key")
         if bool(self.etcd_cert) != bool(self.etcd_key):
-            raise conflicting_settings_error(etcd_fields, "etcd_cert and etcd_key go together")
+            raise SettingsConflict(etcd_fields, "etcd_cert and etcd_key go together")
         if self.etcd_cert and not self.etcd_ca:
-            raise conflicting_settings_error(
-                (*etcd_fields, "etcd_ca"), "etcd with TLS needs its CA, etcd_ca"
-            )
+            raise SettingsConflict((*etcd_fields, "etcd_ca"), "etcd with TLS needs its CA, etcd_ca")
         if bool(self.etcd_ca) != self.etcd[0].is_tls:
-            raise conflicting_settings_error(
-                ("etcd", "etcd_ca"), "https URLs and etcd_ca go together"
-            )
+            raise SettingsConflict(("etcd", "etcd_ca"), "https URLs and etcd_ca go together")
         if bool(self.etcd_user) != bool(self.etcd_password.get_secret_value()):
-            raise conflicting_settings_error(
+            raise SettingsConflict(
                 ("etcd_user", "etcd_password"), "etcd_user and etcd_password go together"
             )
-        return self
 
     @property
     def placement_rules(self) -> PlacementRules:

@@ -4,26 +4,16 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
+
+from dray.daemon.setting_types import Secret
 
 __all__ = ["LoadedSettings", "Secret", "SettingsProcess"]
 
 
 class LoadedSettings(SimpleNamespace):
     """Deprecated: the values of settings, by name."""
-
-
-@dataclass(frozen=True, slots=True)
-class Secret:
-    """Deprecated: a secret string, like pydantic's `SecretStr`."""
-
-    value: str = field(repr=False)
-
-    def get_secret_value(self) -> str:
-        """Return the string."""
-        return self.value
 
 
 class SettingsProcess:

@@ -5,9 +5,6 @@
 A context (`dray.contexts.store`) holds both a cluster's address and the user's credentials, so
 it applies entirely or not at all: naming another cluster or certificate disables it. A deploy key
 in `DRAY_DEPLOY_KEY` takes the place of the context, unless `--context` names one.
-
-The settings are a frozen dataclass read with the standard library, because pydantic, which the
-daemons use, is too slow to import.
 """
 
 from __future__ import annotations

@@ -8,9 +8,8 @@ Nothing else reads the environment. Keys that no setting has are errors in every
 misspelt one never goes unnoticed. Every message names the setting, the value, where it came from
 and what is allowed; all that is wrong is reported at once.
 
-pydantic-settings checks types and bounds. Its own sources are not used: they cannot say where a bad
-value came from, read the environment whenever the class is constructed, and expect lists as JSON.
-The CLI has separate settings (`dray.cli.base.settings`), without pydantic.
+A validation library would add 15 MiB to a manager, and could not say where a value came from.
+The CLI has separate settings (`dray.cli.base.settings`).
 """
 
 from __future__ import annotations
@@ -20,56 +19,40 @@ import difflib
 import enum
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import MISSING, dataclass, field, fields
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Final, NoReturn, Self
+from typing import Any, ClassVar, Final, NoReturn, Self
 
-from pydantic import (
-    BeforeValidator,
-    Field,
-    PlainValidator,
-    PrivateAttr,
-    SecretStr,
-    ValidationError,
-    model_validator,
-)
-from pydantic.fields import FieldInfo
-from pydantic_core import ErrorDetails, PydanticCustomError
-from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, SettingsConfigDict
-
-from dray.addresses import (
-    HostPort,
-    ServiceUrl,
-    parse_host,
-    parse_host_port,
-    parse_host_ports,
-    parse_service_urls,
-)
 from dray.daemon.log import LogFormat, LogLevel
+from dray.daemon.setting_types import PATH, SECRET, SWITCH, Secret, SettingType, make_choice_type
 from dray.errors import DrayError, InvalidRequest
-from dray.model import StringMap, string_map
 from dray.tls import TlsFiles
-from dray.units import format_bytes, format_duration, parse_bytes, parse_duration
+from dray.units import format_bytes, format_duration
 from dray.utils.toml_text import parse_toml
 
 CONFIG_FILE_BYTES_MAX: Final = 1_048_576
-LABELS_MAX: Final = 100  # labels of one node
 _REDACTED_TEXT: Final = "<hidden>"
 
 
 @dataclass(frozen=True, slots=True)
-class FlagOptions:
-    """Overrides how a setting appears on the command line.
+class Setting:
+    """The declaration of one setting.
 
     Attributes:
-        name: The flag; empty: `--` and the setting's name with hyphens.
-        metavar: What stands for the value in the help; empty: the name in capitals.
-        is_repeated: Whether each use adds a value.
+        type: How its value is parsed.
+        description: What it does, the trade-off and the danger.
+        default: `MISSING` if it is required.
+        at_least: The lowest allowed number.
+        at_most: The highest allowed number.
+        flag: Empty: `--` and the setting's name with hyphens.
     """
 
-    name: str = ""
-    metavar: str = ""
-    is_repeated: bool = False
+    type: SettingType
+    description: str
+    default: object
+    at_least: float | None = None
+    at_most: float | None = None
+    flag: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,179 +72,70 @@ class EffectiveSetting:
     doc: str
 
 
-def conflicting_settings_error(fields: Iterable[str], text: str) -> PydanticCustomError:
-    """Return the error that a validator raises when settings contradict each other.
+class SettingsConflict(InvalidRequest):
+    """Settings contradict each other; `load` adds where each of them came from."""
 
-    Args:
-        fields: The settings; the message says where each came from.
-        text: What is wrong with them together.
-    """
-    return PydanticCustomError("relation", "{text}", {"text": text, "fields": tuple(fields)})
+    def __init__(self, names: Sequence[str], text: str) -> None:
+        super().__init__(text)
+        self.names = names
 
 
-def _as_validator(read: Callable[[Any], object]) -> Callable[[Any], object]:
-    """Wrap a parser so that pydantic sees its `DrayError` as a validation error."""
-
-    def checked(value: Any) -> object:
-        try:
-            return read(value)
-        except DrayError as error:
-            raise ValueError(str(error)) from error
-
-    return checked
-
-
-def _join_with_commas(value: object) -> str:
-    """Join a list with commas; convert anything else to a string."""
-    if isinstance(value, list | tuple):
-        return ",".join(map(str, value))
-    return str(value)
+def declare(
+    kind: SettingType,
+    default: object = MISSING,
+    *,
+    description: str,
+    at_least: float | None = None,
+    at_most: float | None = None,
+    flag: str = "",
+) -> Any:
+    """Return the field of a dataclass for a `Setting`."""
+    setting = Setting(kind, description, default, at_least, at_most, flag)
+    return field(default=default, metadata={Setting: setting})
 
 
-def _parse_duration_s(value: object) -> object:
-    """Read "1m30s"; a plain number is a number of seconds, as the setting's name says."""
-    text = value.strip() if isinstance(value, str) else ""
-    return parse_duration(text) if text and not _is_number(text) else value
-
-
-def _parse_size_bytes(value: object) -> object:
-    return parse_bytes(value.strip()) if isinstance(value, str) else value
-
-
-def _parse_path(value: object) -> Path:
-    text = str(value)
-    if not text.strip() or "\0" in text:
-        raise InvalidRequest("a path must not be empty")
-    return Path(text).absolute()
-
-
-def _parse_labels(value: object) -> StringMap:
-    """Read a table, a list of "key=value", or such a list with commas."""
-    if isinstance(value, Mapping):
-        pairs = [(str(key), str(text)) for key, text in value.items()]
-    else:
-        parts = value.split(",") if isinstance(value, str) else _to_label_list(value)
-        pairs = [_parse_label(str(part)) for part in parts if str(part).strip()]
-    if len({key for key, _ in pairs}) != len(pairs):
-        raise InvalidRequest("the same label occurs twice")
-    if len(pairs) > LABELS_MAX:
-        raise InvalidRequest(f"{len(pairs)} labels; the limit is {LABELS_MAX}")
-    return string_map(dict(pairs))
-
-
-def _to_label_list(value: object) -> list[object]:
-    if not isinstance(value, list | tuple):
-        raise InvalidRequest("must be a table or a list of KEY=VALUE")
-    # An already parsed `StringMap` holds pairs.
-    return ["=".join(item) if isinstance(item, tuple) else item for item in value]
-
-
-def _parse_label(text: str) -> tuple[str, str]:
-    key, separator, value = text.strip().partition("=")
-    if not separator or not key:
-        raise InvalidRequest(f"{text!r} is not KEY=VALUE")
-    return key, value
-
-
-def _is_number(text: str) -> bool:
-    return text.replace(".", "", 1).isdecimal()
-
-
-def _parse_address_and_port(value: object) -> HostPort:
-    return value if isinstance(value, HostPort) else parse_host_port(str(value))
-
-
-Address = Annotated[str, BeforeValidator(_as_validator(lambda value: parse_host(str(value))))]
-"""An IP address or host name."""
-
-AddressAndPort = Annotated[
-    HostPort,
-    PlainValidator(_as_validator(_parse_address_and_port)),
-    FlagOptions(metavar="ADDR:PORT"),
-]
-"""An address with its port."""
-
-AddressesAndPorts = Annotated[
-    tuple[HostPort, ...],
-    PlainValidator(_as_validator(lambda value: parse_host_ports(_join_with_commas(value)))),
-    FlagOptions(metavar="ADDR:PORT[,…]"),
-]
-"""A list of addresses with their ports."""
-
-ServiceUrls = Annotated[
-    tuple[ServiceUrl, ...],
-    PlainValidator(_as_validator(lambda value: parse_service_urls(_join_with_commas(value)))),
-    FlagOptions(metavar="URL[,URL…]"),
-]
-"""A list of http or https URLs of one service."""
-
-DurationS = Annotated[
-    float,
-    BeforeValidator(_as_validator(_parse_duration_s)),
-    Field(allow_inf_nan=False),
-    FlagOptions(metavar="TIME"),
-]
-"""Seconds; text may have a unit: "500ms"."""
-
-SizeBytes = Annotated[
-    int, BeforeValidator(_as_validator(_parse_size_bytes)), FlagOptions(metavar="SIZE")
-]
-"""Bytes; text may have a unit: "64m"."""
-
-FilePath = Annotated[Path, PlainValidator(_as_validator(_parse_path)), FlagOptions(metavar="PATH")]
-"""A file or directory; a relative one is taken from the working directory at the start."""
-
-Labels = Annotated[
-    StringMap,
-    PlainValidator(_as_validator(_parse_labels)),
-    FlagOptions("--label", "K=V", is_repeated=True),
-]
-"""Keys and values."""
-
-
-class DaemonSettings(BaseSettings):
+@dataclass(frozen=True, kw_only=True)
+class DaemonSettings:
     """Base class of daemon settings: loading, and the logging and TLS options.
 
-    A subclass sets `program`; its fields are the settings. A field's `description` says what it
-    does, the trade-off and the danger. Secrets (`SecretStr`) have no flag: other users of the host
-    see command lines.
+    A subclass sets `program`, declares its settings, and checks their relations in `__post_init__`.
+    Secrets have no flag: other users of the host see command lines.
     """
 
-    model_config = SettingsConfigDict(frozen=True, extra="forbid", validate_default=True)
-
     program: ClassVar[str] = ""
-    _sources_by_setting: dict[str, str] = PrivateAttr(default_factory=dict)
+    _sources_by_setting: Mapping[str, str] = field(default_factory=dict, repr=False)
 
-    log_level: LogLevel = Field(
+    log_level: LogLevel = declare(
+        make_choice_type(LogLevel),
         LogLevel.INFO,
         description="Lowest level to log: debug, info, warning or error.",
     )
-    log_format: LogFormat = Field(
+    log_format: LogFormat = declare(
+        make_choice_type(LogFormat),
         LogFormat.AUTO,
         description="json, pretty (human-readable), or auto: pretty on a terminal, otherwise json.",
     )
-    tls_cert: FilePath | None = Field(
-        None, description="Certificate of this daemon (PEM), together with tls_key and tls_ca."
+    tls_cert: Path | None = declare(
+        PATH,
+        None,
+        description="Certificate of this daemon (PEM), together with tls_key and tls_ca.",
     )
-    tls_key: FilePath | None = Field(None, description="Private key of tls_cert (PEM).")
-    tls_ca: FilePath | None = Field(
-        None, description="CA that must have signed the peer's certificate (PEM)."
+    tls_key: Path | None = declare(PATH, None, description="Private key of tls_cert (PEM).")
+    tls_ca: Path | None = declare(
+        PATH, None, description="CA that must have signed the peer's certificate (PEM)."
     )
-    insecure: bool = Field(
+    insecure: bool = declare(
+        SWITCH,
         False,
-        description=(
-            "Allow gRPC without TLS on non-loopback addresses. Danger: anyone who can "
-            "reach the port controls the cluster. Only for networks that you trust."
-        ),
+        description="Allow gRPC without TLS on non-loopback addresses. Danger: anyone who can "
+        "reach the port controls the cluster. Only for networks that you trust.",
     )
 
-    @model_validator(mode="after")
-    def _check_tls(self) -> Self:
-        fields = ("tls_cert", "tls_key", "tls_ca")
-        given = [getattr(self, field) is not None for field in fields]
+    def __post_init__(self) -> None:
+        names = ("tls_cert", "tls_key", "tls_ca")
+        given = [getattr(self, name) is not None for name in names]
         if any(given) and not all(given):
-            raise conflicting_settings_error(fields, "TLS needs all three: certificate, key and CA")
-        return self
+            raise SettingsConflict(names, "TLS needs all three: certificate, key and CA")
 
     @property
     def tls_files(self) -> TlsFiles | None:
@@ -271,16 +145,9 @@ class DaemonSettings(BaseSettings):
         return TlsFiles(self.tls_cert, self.tls_key, self.tls_ca)
 
     @classmethod
-    def settings_customise_sources(
-        cls,
-        settings_cls: type[BaseSettings],
-        init_settings: PydanticBaseSettingsSource,
-        env_settings: PydanticBaseSettingsSource,
-        dotenv_settings: PydanticBaseSettingsSource,
-        file_secret_settings: PydanticBaseSettingsSource,
-    ) -> tuple[PydanticBaseSettingsSource, ...]:
-        """Take values from the constructor only; `load` gathers them."""
-        return (init_settings,)
+    def list_settings(cls) -> dict[str, Setting]:
+        """Return the settings by name, in the order of their declaration."""
+        return {item.name: item.metadata[Setting] for item in fields(cls) if item.metadata}
 
     @classmethod
     def load(
@@ -309,7 +176,7 @@ class DaemonSettings(BaseSettings):
         fallback = default_file or Path(f"/etc/dray/{cls.program}.toml")
         file = Path(named) if named else (fallback if fallback.is_file() else None)
         layers: list[tuple[Mapping[str, Any], Callable[[str], str]]] = [
-            (cls._read_file(file) if file else {}, lambda _field: str(file)),
+            (cls._read_file(file) if file else {}, lambda _name: str(file)),
             (variables, cls.variable_of),
             (flags, cls.flag_of),
         ]
@@ -317,17 +184,32 @@ class DaemonSettings(BaseSettings):
         sources: dict[str, str] = {}
         for layer, source_of in layers:
             values |= layer
-            sources |= {field: source_of(field) for field in layer}
+            sources |= {name: source_of(name) for name in layer}
         return cls._checked(values, sources)
 
     @classmethod
     def _checked(cls, values: dict[str, Any], sources: dict[str, str]) -> Self:
+        parsed: dict[str, Any] = {}
+        problems: dict[str, str] = {}
+        for name, setting in cls.list_settings().items():
+            if name in values:
+                try:
+                    parsed[name] = _parse_value(name, setting, values[name])
+                except DrayError as error:
+                    given = _REDACTED_TEXT if setting.type is SECRET else repr(values[name])
+                    problems[name] = f"{name}: {error} ({_truncate(given)} from {sources[name]})"
+            elif setting.default is MISSING:
+                options = f"{cls.flag_of(name)}, {cls.variable_of(name)}"
+                problems[name] = f"{name} is not set: give {options}"
+        if problems:
+            raise InvalidRequest(
+                "; ".join(problems.values()), context={"field": ",".join(problems)}
+            )
         try:
-            settings = cls(**values)
-        except ValidationError as error:
-            raise _build_validation_error(cls, error, values, sources) from None
-        settings._sources_by_setting.update(sources)
-        return settings
+            return cls(**parsed, _sources_by_setting=sources)
+        except SettingsConflict as conflict:
+            origins = [f"{name} from {sources.get(name, 'default')}" for name in conflict.names]
+            raise InvalidRequest(f"{conflict} ({', '.join(origins)})") from None
 
     def describe(self) -> tuple[EffectiveSetting, ...]:
         """Return every setting with its value and where it came from, secrets hidden."""
@@ -336,25 +218,25 @@ class DaemonSettings(BaseSettings):
                 name,
                 _format_value(name, getattr(self, name)),
                 self._sources_by_setting.get(name, "default"),
-                field.description or "",
+                setting.description,
             )
-            for name, field in type(self).model_fields.items()
+            for name, setting in self.list_settings().items()
         )
 
     @classmethod
-    def variable_of(cls, field: str) -> str:
+    def variable_of(cls, name: str) -> str:
         """Return the environment variable of a setting."""
-        return f"DRAY_{cls.program}_{field}".upper()
+        return f"DRAY_{cls.program}_{name}".upper()
 
     @classmethod
-    def flag_of(cls, field: str) -> str:
+    def flag_of(cls, name: str) -> str:
         """Return the flag of a setting."""
-        return _merge_flag_options(cls.model_fields[field]).name or "--" + field.replace("_", "-")
+        return cls.list_settings()[name].flag or "--" + name.replace("_", "-")
 
     @classmethod
     def _read_variables(cls, environ: Mapping[str, str]) -> dict[str, Any]:
         fields_by_variable = {
-            cls.variable_of(field): field for field in (*cls.model_fields, "config")
+            cls.variable_of(name): name for name in (*cls.list_settings(), "config")
         }
         prefix = cls.variable_of("")
         given = [name for name in environ if name.startswith(prefix)]
@@ -374,7 +256,7 @@ class DaemonSettings(BaseSettings):
             values = parse_toml(content)
         except ValueError as error:
             raise InvalidRequest(f"{path} is not TOML: {error}") from error
-        _reject_unknown_settings(values, cls.model_fields, str(path))
+        _reject_unknown_settings(values, cls.list_settings(), str(path))
         return values
 
     @classmethod
@@ -393,9 +275,9 @@ class DaemonSettings(BaseSettings):
         parser.add_argument(
             "--config", metavar="FILE", help=f"TOML file; default /etc/dray/{cls.program}.toml"
         )
-        for name, field in cls.model_fields.items():
-            if not _is_secret(field):
-                _add_flag(parser, cls.flag_of(name), name, field)
+        for name, setting in cls.list_settings().items():
+            if setting.type is not SECRET:
+                _add_flag(parser, cls.flag_of(name), name, setting)
         return parser
 
 
@@ -407,36 +289,18 @@ class _RaisingArgumentParser(argparse.ArgumentParser):
         raise InvalidRequest(message, hint=f"see `{self.prog} --help`")
 
 
-def _add_flag(parser: argparse.ArgumentParser, flag: str, name: str, field: FieldInfo) -> None:
-    options = _merge_flag_options(field)
-    text = (field.description or "").replace("%", "%%")
-    if field.is_required():
+def _add_flag(parser: argparse.ArgumentParser, flag: str, name: str, setting: Setting) -> None:
+    text = setting.description.replace("%", "%%")
+    if setting.default is MISSING:
         text += " Required."
-    elif field.default not in (None, (), False, ""):
-        text += f" Default {_format_value(name, field.default)}."
-    if field.annotation is bool:
+    elif setting.default:
+        text += f" Default {_format_value(name, setting.default)}."
+    if setting.type is SWITCH:
         parser.add_argument(flag, dest=name, action=argparse.BooleanOptionalAction, help=text)
         return
-    action = "append" if options.is_repeated else "store"
-    metavar = options.metavar or name.rpartition("_")[2].upper()
+    action = "append" if setting.type.is_repeated else "store"
+    metavar = setting.type.metavar or name.rpartition("_")[2].upper()
     parser.add_argument(flag, dest=name, action=action, metavar=metavar, help=text)
-
-
-def _merge_flag_options(field: FieldInfo) -> FlagOptions:
-    """Return the field's own `FlagOptions`, else the one of its type."""
-    flags = [item for item in field.metadata if isinstance(item, FlagOptions)]
-    merged = FlagOptions()
-    for flag in flags:  # the type's comes first
-        merged = FlagOptions(
-            flag.name or merged.name,
-            flag.metavar or merged.metavar,
-            flag.is_repeated or merged.is_repeated,
-        )
-    return merged
-
-
-def _is_secret(field: FieldInfo) -> bool:
-    return "SecretStr" in str(field.annotation)
 
 
 def _reject_unknown_settings(given: Iterable[str], known: Iterable[str], source: str) -> None:
@@ -452,52 +316,14 @@ def _reject_unknown_settings(given: Iterable[str], known: Iterable[str], source:
     )
 
 
-def _build_validation_error(
-    settings: type[DaemonSettings],
-    error: ValidationError,
-    values: Mapping[str, object],
-    sources: Mapping[str, str],
-) -> InvalidRequest:
-    """Build one error that describes each invalid setting, in declaration order."""
-    problems: dict[str, str] = {}
-    for detail in error.errors(include_url=False):
-        field = str(detail["loc"][0]) if detail["loc"] else ""
-        problems.setdefault(
-            field, _describe_problem(settings, field, detail, values.get(field), sources)
-        )
-    return InvalidRequest("; ".join(problems.values()), context={"field": ",".join(problems)})
-
-
-def _describe_problem(
-    settings: type[DaemonSettings],
-    field: str,
-    detail: ErrorDetails,
-    given: object,
-    sources: Mapping[str, str],
-) -> str:
-    context = detail.get("ctx", {})
-    if detail["type"] == "relation":
-        origins = [f"{name} from {sources.get(name, 'default')}" for name in context["fields"]]
-        return f"{context['text']} ({', '.join(origins)})"
-    if detail["type"] == "missing":
-        return f"{field} is not set: give {settings.flag_of(field)}, {settings.variable_of(field)}"
-    is_hidden = _is_secret(settings.model_fields[field])
-    value = _REDACTED_TEXT if is_hidden else _truncate(repr(given))
-    violation = _describe_violation(field, detail)
-    return f"{field}: {violation} ({value} from {sources.get(field, 'default')})"
-
-
-def _describe_violation(field: str, detail: ErrorDetails) -> str:
-    """Return what is wrong with a value, with the bound in the setting's own unit."""
-    context = detail.get("ctx", {})
-    words = {"ge": "at least", "le": "at most", "gt": "more than", "lt": "less than"}
-    for key, word in words.items():
-        if key in context:
-            return f"must be {word} {_format_value(field, context[key])}"
-    if "error" in context:
-        return str(context["error"])
-    message = detail["msg"]
-    return message[:1].lower() + message[1:]
+def _parse_value(name: str, setting: Setting, given: object) -> object:
+    """Parse a value and check its bounds, which an error gives in the setting's own unit."""
+    value: Any = setting.type.parse(given)
+    if setting.at_least is not None and value < setting.at_least:
+        raise InvalidRequest(f"must be at least {_format_value(name, setting.at_least)}")
+    if setting.at_most is not None and value > setting.at_most:
+        raise InvalidRequest(f"must be at most {_format_value(name, setting.at_most)}")
+    return value
 
 
 def _truncate(text: str) -> str:
@@ -509,7 +335,7 @@ def _format_value(name: str, value: object) -> str:
     match value:
         case None:
             return ""
-        case SecretStr():
+        case Secret():
             return _REDACTED_TEXT
         case bool():
             return "true" if value else "false"

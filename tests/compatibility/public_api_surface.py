@@ -96,7 +96,7 @@ def command_line() -> Described:
         renamed = [name for name in found if f"{name} ".startswith(f"{new} ")]
         found |= {old + name.removeprefix(new): found[name] for name in renamed}
     for settings in (NodeSettings, SchedulerSettings):
-        found[f"{settings.program} run"] = {"settings": sorted(settings.model_fields)}
+        found[f"{settings.program} run"] = {"settings": sorted(settings.list_settings())}
     return found
 
 

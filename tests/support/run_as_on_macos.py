@@ -29,7 +29,7 @@ LINUX_NAMES: Final = {
 }
 DAEMON_MODULES: Final = (
     *("acme", "apprise", "cronsim", "dns", "grpc_health", "grpc_reflection", "jwt", "numpy"),
-    *("prometheus_client", "psutil", "pydantic", "pydantic_settings", "re2", "structlog"),
+    *("prometheus_client", "psutil", "re2", "structlog"),
 )
 LINUX_TOOLS: Final = frozenset({"ip", "nft", "iptables", "systemctl", "wg", "nsenter", "unshare"})
 

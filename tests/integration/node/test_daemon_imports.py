@@ -18,7 +18,7 @@ UNUSED = {"rich", "pygments"}  # structlog would load them
         ("dray.node.server", {"cryptography.x509", "numpy"}),  # a certificate is read once
         # Only the leader plans, and a worker process calls DNS providers.
         ("dray.scheduler.server", {"numpy", "botocore", "hcloud", "dns"}),
-        ("dray.node.dns.child", {"cryptography", "google.protobuf", "grpc", "psutil", "pydantic"}),
+        ("dray.node.dns.child", {"cryptography", "google.protobuf", "grpc", "psutil"}),
     ],
 )
 def test_an_idle_daemon_imports_no_heavy_optional_modules(server: str, without: set[str]) -> None:

@@ -37,7 +37,7 @@ def of_scheduler() -> str:
 
 def of_node() -> str:
     """Return the settings of `dray node run`, except those that the scheduler has too."""
-    return table(_DAEMON_HEAD, _list_rows(NodeSettings, omitted=DaemonSettings.model_fields))
+    return table(_DAEMON_HEAD, _list_rows(NodeSettings, omitted=DaemonSettings.list_settings()))
 
 
 def of_command() -> str:

@@ -33,8 +33,8 @@ def test_the_settings_process_returns_the_same_values_as_load(
     monkeypatch.setenv("DRAY_SCHEDULER_ETCD_USER", "root")
     monkeypatch.setenv("DRAY_SCHEDULER_ETCD_PASSWORD", "s3cret")
     whole, plain = kind.load(flags), read(kind, *flags)
-    secrets = {"etcd_password"} & set(kind.model_fields)
-    for name in set(kind.model_fields) - secrets:
+    secrets = {"etcd_password"} & set(kind.list_settings())
+    for name in set(kind.list_settings()) - secrets:
         assert getattr(plain, name) == getattr(whole, name), name
     assert plain.tls_files is None
     for name in secrets:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import FrozenInstanceError
 from pathlib import Path
 from typing import Any
 
 import pytest
-from pydantic import ValidationError
 
 from dray.addresses import HostPort, ServiceUrl
 from dray.daemon.log import LogLevel
@@ -166,8 +166,10 @@ def test_a_wrong_setting_is_named_with_its_source(
         ("[node]\nname = 'x'", "dray.toml: node: no such setting"),
         ("name = ", "dray.toml is not TOML: Invalid value (at end of document)"),
         ("a = 1\nb = [", "is not TOML: "),
-        ("gossip_port = 'x'", "gossip_port: input should be a valid integer"),
-        ("gossip_port = 1.5", "gossip_port: input should be a valid integer"),
+        ("gossip_port = 'x'", "gossip_port: must be an integer"),
+        ("gossip_port = 1.5", "gossip_port: must be an integer"),
+        ("log_level = []", "log_level: must be one of debug, "),
+        ("docker_host = 5", "docker_host: must be a string"),
         ("scheduler = 5", "scheduler: '5' has no port"),
         ("labels = 5", "labels: must be a table or a list of KEY=VALUE (5 from "),
         ("restart_wait_s = inf", "restart_wait_s: "),
@@ -239,11 +241,11 @@ def test_settings_are_frozen_and_ignore_the_process_environment(
     """The object is frozen, and constructing it looks at no environment."""
     monkeypatch.setenv("NAME", "evil")
     monkeypatch.setenv("GOSSIP_PORT", "9")
-    with pytest.raises(ValidationError):
+    with pytest.raises(TypeError):
         NodeSettings()  # type: ignore[call-arg]
     settings = _node()
     assert settings.gossip_port == 7401
-    with pytest.raises(ValidationError):
+    with pytest.raises(FrozenInstanceError):
         settings.gossip_port = 1
 
 
@@ -254,7 +256,7 @@ def test_every_setting_has_a_description_and_its_flag_in_the_help(
     """Each has a sentence, and the help shows every flag with it."""
     text = settings._parser().format_help()
     flat = " ".join(text.split())
-    for name, field in settings.model_fields.items():
+    for name, field in settings.list_settings().items():
         assert field.description
         assert field.description.endswith(".")
         if name != "etcd_password":

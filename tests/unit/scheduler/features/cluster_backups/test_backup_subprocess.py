@@ -174,4 +174,4 @@ def test_the_backup_command_line_parses_and_uses_a_key_file_not_a_passphrase(pla
 
 def test_the_default_backup_directory_matches_the_host_layout():
     """`dray leave` removes them, and `dray cluster restore-state` keeps them."""
-    assert SchedulerSettings.model_fields["backup_dir"].default == HostLayout().backup_directory
+    assert SchedulerSettings.list_settings()["backup_dir"].default == HostLayout().backup_directory
