@@ -3,7 +3,8 @@
 `python -m benchmarks.client.daily_commands [--parts PART…]` (as root, with `mmdebstrap` and
 `micromamba`) runs the site of `cluster.visitor` on three managers, and under Compose on one of
 them. The two take turns, and times are medians. A command that changes containers is timed until
-it has exited and the site serves.
+it has exited and the site serves. `floor_s` is the time in which Python only imports gRPC and
+protobuf, which no command can beat.
 
 The part `distance` runs dray alone, with 30 services. It derives a command's round trips from how
 much longer it takes through a proxy that adds 100 ms to each, including the handshake of TCP.

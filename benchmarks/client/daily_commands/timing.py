@@ -32,6 +32,7 @@ SHORT_COMMANDS: Final = {
     "unchanged up": (["up"], 9),
 }
 LONG_TURNS: Final = 3
+FLOOR_PROGRAM: Final = "import grpc.aio, google.protobuf.descriptor_pool, os; os._exit(0)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +168,9 @@ def main() -> None:
     rows = {"first up": time_in_turns(tools, lambda tool: tool.change("up", path="/setup"), 1)}
     rows |= time_short_commands(tools) if "short" in parts else {}
     rows |= time_long_commands(tools) if "long" in parts else {}
-    result = {"rows": rows}
+    python = Tool([str(Path(dray).with_name("python")), "-c"], host, 0)
+    floor = time_in_turns({"floor_s": python}, lambda tool: tool.run(FLOOR_PROGRAM), turns=15)
+    result = {"rows": rows, **floor}
     if "distance" in parts:
         result["distance"] = count_round_trips(Path(directory, "large"), dray, host, image)
     print(json.dumps(result))
