@@ -75,8 +75,6 @@ def main() -> int:
     for name in args.names:
         if name not in by_name:
             parser.error(f"there is no benchmark {name}; choose from {', '.join(by_name)}")
-        if "DIRECTORY" in (command := by_name[name].command):
-            parser.error(f"{name} needs your files; run python -m benchmarks.{command}")
     chosen = [by_name[name] for name in args.names or routine]
     chosen = [benchmark for benchmark in chosen if benchmark.is_in_readme or not args.readme]
     for name, result in read_results(args.into).items() if args.skip_current else ():

@@ -461,29 +461,7 @@ FLEET: Final = Benchmark(
     baseline="50 nodes",
     subject="500 nodes",
 )
-PROJECTS: Final = Benchmark(
-    "projects",
-    "Public Compose projects",
-    "compatibility.projects DIRECTORY --into FILE",
-    60,
-    "Whole projects are deployed from a laptop to three nodes. None of their programs run: an "
-    "added file [replaces images, builds, entry points and health checks, and drops `ulimits` and "
-    "`privileged`](../compatibility/projects/stand_ins.py). They were prepared as their READMEs "
-    "say, with placeholders for certificates and downloads. Dify and Supabase are third parties' "
-    "copies, MediaCMS lacks five large files, and Sentry's external volumes were created on one "
-    "node. Unlike with Compose, small read-only copies have no write bits, and their directories "
-    "belong to root.",
-    (
-        Figure("projects tried", "", pick("summary", "projects")),
-        Figure(
-            "those that deploy unchanged, and can read and write the same files as with Compose",
-            "",
-            pick("summary", "passed"),
-        ),
-    ),
-    is_routine=False,
-)
 BENCHMARKS: Final = (
     *(PAGE_TIMES, DAILY_COMMANDS, PLAIN_UPDATES, OUTAGES, FAILOVERS, EVERYDAY, PROTECTION_COST),
-    *(IDLE_MANAGER, ENCRYPTION, DNS, ONE_NAME, FLEET, PROJECTS),
+    *(IDLE_MANAGER, ENCRYPTION, DNS, ONE_NAME, FLEET),
 )
