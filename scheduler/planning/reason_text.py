@@ -105,6 +105,11 @@ def _describe_node_reason(reason: reasons.NodeReason) -> str:
                 f"node {node} is down; its tasks are not replaced before "
                 f"{_format_time(due_unix_s)} (failover delay)"
             )
+        case reasons.HostStillResponds(node):
+            return (
+                f"dray on {node} is down; its tasks may still run, and stay with their project's "
+                "data until the host is switched off"
+            )
         case reasons.SingletonLease(node, until_unix_s):
             return (
                 f"node {node} is unreachable and may run the task until "

@@ -159,6 +159,13 @@ class FailoverDelay:
 
 
 @dataclass(frozen=True, slots=True)
+class HostStillResponds:
+    """A node is down but its host runs, so the service stays there with its project's data."""
+
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
 class SingletonLease:
     """An unreachable node may still run a singleton."""
 
@@ -210,6 +217,7 @@ NodeReason: TypeAlias = (
     | MemoryShortage
     | TooManyReplicas
     | FailoverDelay
+    | HostStillResponds
     | SingletonLease
     | DrainOverBudget
     | ReplacementStarting

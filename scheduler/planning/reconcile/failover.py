@@ -30,6 +30,8 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 
 PROJECT_WAIT_S: Final = 30.0  # by then a replica has taken over, if there is one
+# Likewise after a host without its daemon falls silent, for which a replica waits 30 s longer.
+SILENCED_HOST_WAIT_S: Final = 60.0
 
 
 def is_blocked_by_unresponsive_engine(
@@ -85,10 +87,8 @@ def find_starting_replacement(
     return present[0] if is_starting else None
 
 
-def find_project_wait_end(
-    context: PlanningContext, key: ServiceKey, node_id: NodeId
-) -> PlannerTime | None:
-    """Return until when a service waits with its project's data on a node that is down.
+def find_project_wait(context: PlanningContext, key: ServiceKey, node_id: NodeId) -> Reason | None:
+    """Return how long a service waits with its project's data on a node that is down.
 
     Elsewhere it could not reach that data, and a short outage would leave the project split. None:
     it does not wait, because the data has moved, the time is over, or it has a delay of its own.
@@ -96,21 +96,35 @@ def find_project_wait_end(
     snapshot, node = context.snapshot, context.node_observation(node_id)
     if node is None or not context.is_down(node_id) or node.is_leaving:
         return None
-    awaited = list_awaited_members(snapshot, key, node_id)
+    awaited = with_data = list_awaited_members(snapshot, key, node_id)
     if not awaited and _keeps_state_in_one_container(context, key):
         awaited = [key]  # its successor would start empty
     if not awaited or snapshot.services[key].spec.dray.failover_delay_s is not None:
         return None
     if _has_project_failed_over(context, key.project, node_id, node.condition_since_unix_s):
         return None
+    if with_data and node.is_host_up:  # the data stays, and the project may well be serving
+        return reasons.HostStillResponds(context.node_name(node_id))
     cluster, ends = snapshot.cluster, []
+    if with_data and node.host_silent_since_unix_s > node.condition_since_unix_s:
+        ends.append(node.host_silent_since_unix_s + SILENCED_HOST_WAIT_S)
     has_cluster_delay = cluster.failover_delay_s or cluster.has_explicit_failover_delay
     for member in awaited:
         has_own_delay = snapshot.services[member].spec.dray.failover_delay_s is not None
         has_delay = has_own_delay or has_cluster_delay or node.cut_off_zone
         due_unix_s = context.failover_due_unix_s(node_id, member) or NO_TIME
         ends.append(due_unix_s if has_delay else due_unix_s + PROJECT_WAIT_S)
-    return None if context.has_passed_else_wake_at(max(ends)) else max(ends)
+    return _describe_delay(context, node_id, max(ends))
+
+
+def _describe_delay(
+    context: PlanningContext, node_id: NodeId, due_unix_s: PlannerTime | None
+) -> Reason | None:
+    """Return the reason for a wait, unless it is over."""
+    if due_unix_s is None or context.has_passed_else_wake_at(due_unix_s):
+        return None
+    due_date = context.observed.wall_clock.to_date(due_unix_s)
+    return reasons.FailoverDelay(context.node_name(node_id), due_date)
 
 
 def _has_project_failed_over(
@@ -173,12 +187,10 @@ def list_failover_delays(context: PlanningContext, service: ServiceKey) -> Itera
         return  # no node is down, so skip scanning the tasks
     slots = context.assigned_tasks.get(service, {}).values()
     for node_id in sorted({item.node_id for items in slots for item in items}):
-        wait_end_unix_s = find_project_wait_end(context, service, node_id)
-        due_unix_s = wait_end_unix_s or context.failover_due_unix_s(node_id, service)
-        if due_unix_s is not None and not context.has_passed_else_wake_at(due_unix_s):
-            yield reasons.FailoverDelay(
-                context.node_name(node_id), context.observed.wall_clock.to_date(due_unix_s)
-            )
+        due_unix_s = context.failover_due_unix_s(node_id, service)
+        wait = find_project_wait(context, service, node_id)
+        if reason := wait or _describe_delay(context, node_id, due_unix_s):
+            yield reason
 
 
 def list_singleton_waits(context: PlanningContext, key: ServiceKey) -> Iterator[Reason]:

@@ -41,7 +41,7 @@ from dray.scheduler.planning.reconcile.actions import (
 )
 from dray.scheduler.planning.reconcile.failover import (
     awaits_handover,
-    find_project_wait_end,
+    find_project_wait,
     is_blocked_by_full_disk,
     is_blocked_by_unresponsive_engine,
 )
@@ -400,7 +400,7 @@ def _move_task_if_needed(
     """Return the move of a slot's only live task, if there is a reason for it."""
     reason = _reason_to_move(context, slot, keep)
     key = slot.key.service_key
-    if reason is None or find_project_wait_end(context, key, keep.node_id):
+    if reason is None or find_project_wait(context, key, keep.node_id):
         return []
     order = _update_order(context, slot, keep, reason)
     if reason is ActionReason.NODE_DRAINED and awaits_handover(

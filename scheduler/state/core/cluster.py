@@ -45,6 +45,7 @@ from dray.scheduler.planning.reason_text import describe, describe_all
 from dray.scheduler.planning.reasons import (
     ConfirmationPending,
     FailoverDelay,
+    HostStillResponds,
     OverlapDoesNotFit,
     Reason,
     needs_volume_recovery,
@@ -554,7 +555,8 @@ class ClusterState:
         """Return the leader's note on tasks that wait for a lost node: its volumes, or a delay."""
         notes = self._get_planning_notes(key)
         is_about_node = any(
-            isinstance(note, FailoverDelay) or needs_volume_recovery(note) for note in notes
+            isinstance(note, FailoverDelay | HostStillResponds) or needs_volume_recovery(note)
+            for note in notes
         )
         is_waiting = is_about_node and any(task.state is SlotState.UNKNOWN for task in tasks)
         return (describe_all(notes),) if is_waiting else ()

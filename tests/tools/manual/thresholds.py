@@ -76,6 +76,9 @@ def render_failover() -> str:
         "a service waits with its project's data, and a store without a volume for its node": (
             failover.PROJECT_WAIT_S
         ),
+        "a service waits with that data after a host without its daemon falls silent": (
+            failover.SILENCED_HOST_WAIT_S
+        ),
         "after the failover delay, a global service's task is kept for": (
             global_slots.NODE_RETURN_TIMEOUT_S
         ),
