@@ -46,6 +46,7 @@ from dray.scheduler.commands.core.rules.checks import (
     check_replica_capacity,
 )
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
+from dray.scheduler.commands.core.rules.file_reverts import check_revertible
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
 from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
 from dray.scheduler.commands.core.rules.replication import check_replication_conflicts
@@ -61,7 +62,6 @@ from dray.scheduler.state.core.lookup import (
     find_revision,
     find_service,
     refuse_if_unreadable,
-    revisions_of,
     services_of,
 )
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
@@ -839,7 +839,6 @@ def revert_service(
         dataclasses.replace(record.spec, services=(prepared,)),
     )
     edit = ServiceEdit(ChangeKind.UNCHANGED)
-    skipped = (item for item in revisions_of(snapshot, newest) if item.revision > older.revision)
     if service in changed:
         kind, changes = changed[service]
         if kind is ChangeKind.REPLACED and _has_same_task_spec(prepared, newest.spec):
@@ -848,12 +847,8 @@ def revert_service(
     elif newest.reverted_from and has_failed_rollout_or_job(snapshot, ServiceKey(project, service)):
         prepared = _with_force_counter(prepared, newest.spec.task.force + 1)  # retries that revert
         edit = ServiceEdit(ChangeKind.REPLACED, prepared, (), older.revision)
-    elif any(path.startswith("configs.") for item in skipped for path in item.changed_contents):
-        raise FailedPrecondition(
-            f"revision {older.revision} of {project}/{service} differs only in the content of a "
-            "mounted file, which belongs to the whole project",
-            hint=f"`dray revert -p {project}` brings back the files from before the last `dray up`",
-        )
+    if edit.kind is ChangeKind.UNCHANGED or (to_revision is None and service in changed):
+        check_revertible(snapshot, newest, older)
     kept = [old.spec for name, old in services_of(snapshot, project).items() if name != service]
     request = ProjectSpec(project, (prepared,))
     merged = with_merged_backups(

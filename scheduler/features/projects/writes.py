@@ -13,7 +13,15 @@ from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto, refuse_unknown_fields
 from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.errors import DrayError, InvalidRequest, NotLeader, RevisionConflict
-from dray.model import ConfigSpec, ContentRef, ProjectSource, ProjectSpec, SecretSpec, ServiceSpec
+from dray.model import (
+    ConfigSpec,
+    ContentRef,
+    ProjectSource,
+    ProjectSpec,
+    SecretSpec,
+    ServiceKey,
+    ServiceSpec,
+)
 from dray.scheduler.access.core.permissions import Right, Rule
 from dray.scheduler.application.feature import Application, Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
@@ -35,6 +43,7 @@ from dray.scheduler.commands.core.rules.directories import (
     check_run_mounts_directories,
     list_unused_directory_warnings,
 )
+from dray.scheduler.commands.core.rules.file_reverts import list_kept_file_warnings
 from dray.scheduler.commands.core.rules.places import (
     list_replaced_directory_warnings,
     list_tenant_directory_warnings,
@@ -366,12 +375,16 @@ class ProjectWriteHandlers(Handlers):
     async def revert_service(self, request: cluster_pb2.RevertServiceRequest) -> HandlerResult:
         """Make a new revision of a service with the content of an older one."""
         number = request.to_revision if request.HasField("to_revision") else None
+        warnings: list[str] = []
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return projects.revert_service(snapshot, request.project, request.service, number, call)
+            made = projects.revert_service(snapshot, request.project, request.service, number, call)
+            reverted = made.snapshot_after.services[ServiceKey(request.project, request.service)]
+            warnings[:] = list_kept_file_warnings(made.snapshot_after, reverted)
+            return made
 
         commit = partial(self._app.get(InventoryHandlers).commit_with_existing_data, request)
-        return await commit_revert(self._app, request, draft, commit)
+        return (await commit_revert(self._app, request, draft, commit)).with_warnings(warnings)
 
     @Rpc("RevertProject", Right.DEPLOY)
     async def revert_project(self, request: cluster_pb2.RevertProjectRequest) -> HandlerResult:

@@ -284,6 +284,19 @@ async def test_a_service_revert_that_would_keep_the_bad_config_is_refused() -> N
     assert "dray revert -p shop" in refusal.value.hint
 
 
+async def test_a_service_revert_does_not_skip_a_bad_config_for_an_earlier_change() -> None:
+    """It would undo a good release instead. With that revision's number, it warns."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        for version, config in (("1", b"good"), ("2", b"good"), ("2", b"bad")):
+            await deploy(made, client, release(version, config=config))
+        with pytest.raises(FailedPrecondition, match="revision 2 of shop/web differs only"):
+            await client.revert_service("shop", "web")
+        reply = await client.revert_service("shop", "web", to_revision=1)
+    (warning,) = reply.header.warnings
+    assert "keeps the current content of its mounted files" in warning
+
+
 async def test_a_project_revert_that_needs_a_deleted_secret_changes_nothing() -> None:
     """The earlier release needs a secret that is gone."""
     async with cluster() as made, made.client() as client:
