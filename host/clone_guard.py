@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 from dray.addresses import HostPort
 from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
-from dray.host.settings_files import read_environment_file
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.features.identity import clones
 from dray.node.session import channels
+from dray.utils.environment_file import read_environment_file
 
 if TYPE_CHECKING:
     from dray.node.commands.cleanup import NodeInstallation

@@ -11,13 +11,13 @@ from dray.addresses import HostPort
 from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
 from dray.host.settings_files import (
-    read_environment_file,
     read_node_settings,
     read_scheduler_settings,
 )
 from dray.host.store.members import has_etcd_data
 from dray.host.store.settings import read_member_name_and_address
 from dray.node.agent.disk.data_directory import DataDirectory
+from dray.utils.environment_file import read_environment_file
 
 if TYPE_CHECKING:
     from dray.scheduler.settings import SchedulerSettings

@@ -86,26 +86,14 @@ def read_node_settings(layout: HostLayout) -> NodeSettings:
     """Return the node daemon's settings. Blocks."""
     from dray.node.settings import NodeSettings
 
-    environment = read_environment_file(layout.settings_directory / "node.env")
-    return NodeSettings.load([], environment, default_file=layout.node_settings_file)
+    return NodeSettings.load([], {}, default_file=layout.node_settings_file)
 
 
 def read_scheduler_settings(layout: HostLayout) -> SchedulerSettings:
     """Return the scheduler's settings. Blocks."""
     from dray.scheduler.settings import SchedulerSettings
 
-    environment = read_environment_file(layout.settings_directory / "scheduler.env")
-    return SchedulerSettings.load([], environment, default_file=layout.scheduler_settings_file)
-
-
-def read_environment_file(file: Path) -> dict[str, str]:
-    """Return the variables of a unit's `EnvironmentFile`; none without one."""
-    pairs = (line.strip().partition("=") for line in _read_text_or_empty(file).splitlines())
-    return {
-        name.strip(): value.strip().strip("\"'")
-        for name, _, value in pairs
-        if value and name[0] not in "#;"
-    }
+    return SchedulerSettings.load([], {}, default_file=layout.scheduler_settings_file)
 
 
 def _read_text_or_empty(file: Path) -> str:

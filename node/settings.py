@@ -109,6 +109,7 @@ class NodeSettings(DaemonSettings):
     reserve_memory: int | None = declare(
         SIZE_BYTES,
         None,
+        at_least=0,
         description="Memory that tasks never get, such as 512MiB; by default 5 % of the host. "
         "With less, the daemon and Docker can run out of memory.",
     )
@@ -121,6 +122,7 @@ class NodeSettings(DaemonSettings):
     pool_size: int | None = declare(
         SIZE_BYTES,
         None,
+        at_least=0,
         description="Size up to which the file for replicated volumes grows, such as 50GiB; by "
         "default it grows while 4 GiB of its disk stay free, or a tenth of a small one.",
     )

@@ -72,8 +72,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.host.clone_guard import find_original_node_address
     from dray.host.export.record import record_returned_files
     from dray.host.leaving import existing_dray_paths
-    from dray.host.settings_files import read_environment_file
     from dray.node.commands import cleanup
+    from dray.utils.environment_file import read_environment_file
 
     node = cleanup.read_installation(
         read_environment_file(layout.settings_directory / "node.env"), layout.node_settings_file

@@ -1,8 +1,8 @@
 """Loads a daemon's settings from a TOML file, environment variables and flags.
 
-Each daemon has one frozen settings object, built from four sources in increasing precedence:
+Each daemon has one frozen settings object, built from five sources in increasing precedence:
 
-    defaults < TOML file < DRAY_<PROGRAM>_… variables < flags
+    defaults < TOML file < <program>.env beside it < DRAY_<PROGRAM>_… variables < flags
 
 Nothing else reads the environment. Keys that no setting has are errors in every source, so that a
 misspelt one never goes unnoticed. Every message names the setting, the value, where it came from
@@ -28,6 +28,7 @@ from dray.daemon.setting_types import PATH, SECRET, SWITCH, Secret, SettingType,
 from dray.errors import DrayError, InvalidRequest
 from dray.tls import TlsFiles
 from dray.units import format_bytes, format_duration
+from dray.utils.environment_file import read_environment_file
 from dray.utils.toml_text import parse_toml
 
 CONFIG_FILE_BYTES_MAX: Final = 1_048_576
@@ -171,12 +172,17 @@ class DaemonSettings:
         """
         environ = os.environ if environment is None else environment  # noqa: TID251 - settings
         flags = vars(cls._parser().parse_args(list(arguments)))
-        variables = cls._read_variables(environ)
+        variables = cls._read_variables(environ, "the environment")
         named = flags.pop("config", None) or variables.pop("config", None)
         fallback = default_file or Path(f"/etc/dray/{cls.program}.toml")
+        # systemd passes this file's variables on, but a shell and `dray daemon` do not.
+        unit_file = Path(named or fallback).parent / f"{cls.program}.env"
+        unit_variables = cls._read_variables(read_environment_file(unit_file), str(unit_file))
+        named = named or unit_variables.pop("config", None)
         file = Path(named) if named else (fallback if fallback.is_file() else None)
         layers: list[tuple[Mapping[str, Any], Callable[[str], str]]] = [
             (cls._read_file(file) if file else {}, lambda _name: str(file)),
+            (unit_variables, lambda _name: str(unit_file)),
             (variables, cls.variable_of),
             (flags, cls.flag_of),
         ]
@@ -234,13 +240,13 @@ class DaemonSettings:
         return cls.list_settings()[name].flag or "--" + name.replace("_", "-")
 
     @classmethod
-    def _read_variables(cls, environ: Mapping[str, str]) -> dict[str, Any]:
+    def _read_variables(cls, environ: Mapping[str, str], source: str) -> dict[str, Any]:
         fields_by_variable = {
             cls.variable_of(name): name for name in (*cls.list_settings(), "config")
         }
         prefix = cls.variable_of("")
         given = [name for name in environ if name.startswith(prefix)]
-        _reject_unknown_settings(given, fields_by_variable, "the environment")
+        _reject_unknown_settings(given, fields_by_variable, source)
         return {fields_by_variable[name]: environ[name] for name in given}
 
     @classmethod

@@ -22,7 +22,7 @@ from dray.host.leaving import (
     remove_dray_files,
     unused_path_for_kept_data,
 )
-from dray.host.settings_files import read_environment_file
+from dray.utils.environment_file import read_environment_file
 
 ALL = [
     *("drain", "remove", "leave the store"),

@@ -75,6 +75,18 @@ def test_flags_override_variables_and_variables_override_the_file(tmp_path: Path
     assert shown["scheduler"] == ("10.0.0.1:7400", "--scheduler")
 
 
+def test_the_units_variables_apply_without_systemd(tmp_path: Path) -> None:
+    """So `dray node config` in a shell shows what the daemon will get, and finds a typo."""
+    file, unit_file = _file(tmp_path, "gossip_port = 1\n"), tmp_path / "node.env"
+    unit_file.write_text("DRAY_NODE_GOSSIP_PORT=2\r\n", encoding="utf-8-sig")
+    shown = {each.name: (each.value, each.source) for each in _node("--config", file).describe()}
+    assert shown["gossip_port"] == ("2", str(unit_file))
+    assert _node("--config", file, DRAY_NODE_GOSSIP_PORT="3").gossip_port == 3
+    unit_file.write_text("DRAY_NODE_RESERVE_MEMORY=2XB\n")
+    with pytest.raises(InvalidRequest, match=r"reserve_memory: .*node\.env"):
+        _node("--config", file)
+
+
 def test_a_settings_file_accepts_native_toml_types(tmp_path: Path) -> None:
     """Lists, tables, numbers and times are read in TOML's own types as well."""
     file = _file(
@@ -170,6 +182,7 @@ def test_a_wrong_setting_is_named_with_its_source(
         ("gossip_port = 1.5", "gossip_port: must be an integer"),
         ("log_level = []", "log_level: must be one of debug, "),
         ("docker_host = 5", "docker_host: must be a string"),
+        ("reserve_memory = -1", "reserve_memory: must be at least 0"),
         ("scheduler = 5", "scheduler: '5' has no port"),
         ("labels = 5", "labels: must be a table or a list of KEY=VALUE (5 from "),
         ("restart_wait_s = inf", "restart_wait_s: "),
