@@ -37,12 +37,18 @@ def test_modules_import_without_extras() -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.parametrize("extra", ["node", "scheduler"])
-def test_a_missing_dependency_names_the_extra(extra: str) -> None:
+@pytest.mark.parametrize(
+    ("extra", "flags"),
+    [
+        ("node", "--scheduler=127.0.0.1:1 --name=n --advertise=127.0.0.1"),
+        ("scheduler", "--etcd=http://127.0.0.1:1 --listen=127.0.0.1:2 --advertise=127.0.0.1:2"),
+    ],
+    ids=["node", "scheduler"],
+)
+def test_a_missing_dependency_names_the_extra(extra: str, flags: str, tmp_path) -> None:
     """The error is one line with the command that installs it, not a traceback."""
-    done = run_without_extras(
-        f"from dray.cli.app import main; sys.exit(main(['{extra}', 'config'], {{}}))"
-    )
+    arguments = [extra, "run", f"--data={tmp_path}", *flags.split()]
+    done = run_without_extras(f"from dray.cli.app import main; sys.exit(main({arguments}, {{}}))")
     assert done.returncode == 1
     assert f"the {extra} cannot run: the Python module " in done.stderr
     assert f"pip install '.[{extra}]'" in done.stderr
