@@ -75,8 +75,11 @@ class ImageTraffic:
         self._pausing_until_s: dict[NodeId, float] = {}
 
     def is_copying(self, node_ids: Collection[NodeId]) -> bool:
-        """Return whether one of these nodes sends or receives an image."""
-        return any(export.source in node_ids for export in self._exports) or any(
+        """Return whether one of these nodes sends or receives an image.
+
+        A sender that waits for a slow link does not count, because its disk is nearly idle.
+        """
+        return any(item.source in node_ids and not item.is_slow() for item in self._exports) or any(
             arrival.done_bytes and arrival.node_id in node_ids for arrival in self._arrivals
         )
 

@@ -94,6 +94,13 @@ def test_a_node_copies_an_image_while_it_exports_it_or_its_bytes_arrive():
     assert not traffic.is_copying([N1, N2])
 
 
+def test_a_pause_does_not_wait_for_an_image_that_leaves_over_a_slow_link():
+    """It would delay the volume's first replica, and gain nothing."""
+    traffic = ImageTraffic()
+    with traffic.track_export(N1, "image", lambda: True):
+        assert not traffic.is_copying([N1])
+
+
 @pytest.mark.parametrize(
     ("node", "until_s", "waited_s"), [(N1, 15, 15), (N2, 15, 0), (N1, 999, SPARE_DELAY_MAX_S)]
 )
