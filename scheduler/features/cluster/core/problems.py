@@ -103,7 +103,7 @@ def _describe_absence(node: Node, *, is_host_up: bool) -> Problem:
     actions: tuple[NextAction, ...]
     if node.condition is NodeCondition.DOWN and is_host_up:
         headline = f"dray on {name} is down, but its host responds"
-        actions = (suggest("dray node doctor", f"on {name}; then start dray, or switch it off"),)
+        actions = (suggest("dray node doctor", f"on {name}; then start dray"),)
     elif node.condition is NodeCondition.DOWN:
         actions = (
             suggest(f"dray ps --node {name}", "see what ran there; then check the host"),
@@ -115,7 +115,9 @@ def _describe_absence(node: Node, *, is_host_up: bool) -> Problem:
             purpose = f"on {name}, if its address is no longer {node.info.advertise_address}"
             actions += (suggest("dray readdress", purpose),)
     cause = node.condition_reason
-    if node.condition is NodeCondition.ISOLATED:  # it still reports, and may know why
+    if node.condition is NodeCondition.DOWN and is_host_up:
+        cause = "its daemon has stopped or hangs; its containers may still run and serve"
+    elif node.condition is NodeCondition.ISOLATED:  # it still reports, and may know why
         broken = (fault for fault in node.faults if fault.kind is FaultKind.NETWORK_BROKEN)
         cause = next((fault.message.partition("; ")[0] for fault in broken), cause)
     elif node.condition is NodeCondition.UNKNOWN:  # its reason would repeat the headline
