@@ -169,6 +169,7 @@ def _make_packages(root: Path, folder: Path) -> None:
             *("--python-version", python_of(root), "--target", str(folder)),
             *("-r", str(CHECKOUT / "pyproject.toml"), "--extra", "all"),
             *("-c", str(CHECKOUT / "requirements.lock")),
+            "pydantic-settings",  # for the daemons of earlier commits
         ]
     )
     _compile(folder, root)
