@@ -256,8 +256,9 @@ def _find_node_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
         node is not None and node.condition is NodeCondition.DOWN
     )
     if is_lost:
-        effect = "may still run" if node is not None and node.is_host_up else "has lost its node"
-        lost = _blame_lost_data(state, key, None) or replace(cause, effect=effect)
+        lost = _blame_lost_data(state, key, None) or replace(cause, effect="has lost its node")
+        if node is not None and node.is_host_up:
+            lost = replace(lost, effect="may still run")
         return replace(lost, needed_nodes=lost.needed_nodes or cause.needed_nodes)
     # Its containers may well run; the node has a problem of its own if it is at fault.
     is_judged = node is not None and (

@@ -128,7 +128,9 @@ def test_a_site_that_still_runs_is_only_affected_by_its_database():
 
 def test_a_host_that_responds_is_not_called_down():
     """Its database may still write, so neither a failover nor its removal is suggested."""
-    cause = run_diagnosis(build_shop(condition=DOWN, is_host_up=True)).problems[0]
+    diagnosis = run_diagnosis(build_shop(condition=DOWN, is_host_up=True))
+    assert any("shop/db may still run" in line for line in show(diagnosis))
+    cause = diagnosis.problems[0]
     assert cause.headline == "dray on n2 is down, but its host responds"
     assert [action.command for action in cause.actions] == ["dray node doctor"]
 
