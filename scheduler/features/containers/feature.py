@@ -288,7 +288,6 @@ class ContainerHandlers(RelayHandlers):
             if not (may_be_starting or (with_exited and _has_exited(state, assigned))):
                 _check_running(state, assigned, f"task {target.task_id}")
             return assigned
-        find_service(state.snapshot, target.project, target.service)
         return _running_task_of_slot(state, target, with_exited=with_exited)
 
 
@@ -296,6 +295,7 @@ def _running_task_of_slot(
     state: ClusterState, target: TaskTarget, *, with_exited: bool
 ) -> AssignedTask:
     """Return the running task of a slot, or of the lowest one that has one."""
+    record = find_service(state.snapshot, target.project, target.service)
     name = f"{target.project}/{target.service}"
     wanted = f"{name}.{target.slot}" if target.slot else name
     tasks = [
@@ -315,6 +315,8 @@ def _running_task_of_slot(
         _check_running(state, tasks[0], wanted)
     if with_exited and (kept := _find_kept_task(state, target)):
         return kept
+    if record.spec.is_stopped:
+        raise NotFound(f"{name} is stopped", hint=f"`dray start {name}` starts it")
     raise NotFound(f"{wanted} has no task", hint="see `dray ps`")
 
 

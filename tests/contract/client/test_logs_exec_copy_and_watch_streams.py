@@ -368,6 +368,18 @@ async def test_an_exec_that_cannot_start_raises_an_error_for_its_cause() -> None
         assert isinstance(await refusal(ExecStart(WEB, ("ls",))), NotLeader)
 
 
+async def test_an_exec_in_a_stopped_service_says_how_to_start_it() -> None:
+    """Compose also names the state."""
+    async with cluster() as made, made.client() as client:
+        await two_running(made, client)
+        await client.scale_services("shop", {"web": 0})
+        await made.assign({1: [], 2: []})
+        async with client.exec(ExecStart(WEB, ("ls",))) as session:
+            with pytest.raises(NotFound, match="shop/web is stopped") as caught:
+                await anext(session.output())
+        assert "dray start shop/web" in caught.value.hint
+
+
 async def pieces(*archive: bytes) -> AsyncIterator[bytes]:
     """Yield pieces of an archive."""
     for piece in archive:
