@@ -9,7 +9,7 @@ def read_environment_file(file: Path) -> dict[str, str]:
     """Return a file's variables; none if it is missing or only root may read it. Blocks."""
     try:
         text = file.read_text(encoding="utf-8-sig", errors="replace")
-    except OSError:
+    except OSError:  # it is optional, and systemd has read it for a daemon that may not
         return {}
     pairs = (line.strip().partition("=") for line in text.splitlines())
     return {
