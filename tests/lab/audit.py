@@ -1,7 +1,6 @@
 """Finds what of a lab is still on the machine."""
 
 import os
-import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -35,8 +34,8 @@ class Traces:
         cgroups: Its cgroups.
         processes: What ran in them.
         namespaces: What those processes were in, less what this process shares.
-        taken_at_ticks: When, in clock ticks since boot. The kernel gives the number out again
-            at once, so a process that started later and has one of these is in another one.
+        holders: Each of those with a process that was in it, also from outside the cgroups. The
+            kernel reuses a namespace's number at once, so only these pairs identify one later.
     """
 
     number: int
@@ -44,11 +43,17 @@ class Traces:
     cgroups: CgroupTree
     processes: frozenset[ProcessId]
     namespaces: frozenset[str]
-    taken_at_ticks: int
+    holders: frozenset[tuple[str, ProcessId]]
 
     @staticmethod
     def of(number: int, directory: Path, cgroups: CgroupTree) -> "Traces":
         """Take the traces of a lab."""
+        held = [  # read first, so that no number in it is one that the lab has released since
+            (name, ProcessId(pid, start))
+            for pid in _processes()
+            if (start := process_start(pid)) is not None
+            for name in namespaces_of(pid)
+        ]
         pids = cgroups.processes()
         starts = {pid: process_start(pid) for pid in pids}
         identities = frozenset(
@@ -57,9 +62,8 @@ class Traces:
         namespaces = {name for pid in pids for name in namespaces_of(pid)} - namespaces_of(
             os.getpid()
         )
-        now_s = time.clock_gettime(time.CLOCK_BOOTTIME)
-        ticks = int(now_s * os.sysconf("SC_CLK_TCK")) + 1
-        return Traces(number, directory, cgroups, identities, frozenset(namespaces), ticks)
+        holders = frozenset((name, process) for name, process in held if name in namespaces)
+        return Traces(number, directory, cgroups, identities, frozenset(namespaces), holders)
 
     def remaining(self) -> list[str]:
         """Return what is left of the lab, as words; nothing after a good end."""
@@ -67,10 +71,12 @@ class Traces:
         if self.directory.exists():
             left.append(f"directory {self.directory}")
         left += [f"process {process.pid}" for process in self.processes if process.is_alive]
+        left += [
+            f"namespace {name} (process {process.pid})"
+            for name, process in self.holders
+            if process.is_alive and name in namespaces_of(process.pid)
+        ]
         for pid in _processes():
-            if (process_start(pid) or 0) <= self.taken_at_ticks:
-                names = namespaces_of(pid) & self.namespaces
-                left += [f"namespace {name} (process {pid})" for name in names]
             left += [f"mount {point} (process {pid})" for point in self._mounts_of(pid)]
         left += [f"interface {name}" for name in self._interfaces()]
         return left
