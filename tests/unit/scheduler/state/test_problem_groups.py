@@ -132,6 +132,8 @@ def test_a_host_that_responds_is_not_called_down():
     assert any("shop/db may still run" in line for line in show(diagnosis))
     cause = diagnosis.problems[0]
     assert cause.headline == "dray on n2 is down, but its host responds"
+    assert cause.cause.startswith("its daemon has stopped or hangs")
+    assert not any("switch it off" in action.purpose for action in cause.actions)
     assert [action.command for action in cause.actions] == ["dray node doctor"]
 
 
