@@ -118,6 +118,8 @@ def _use(cluster: Cluster) -> None:
     cluster.try_dray("up", "-p", "broken", "-f", _broken(cluster), "--timeout", "5s")
     cluster.up("name: gone\nservices: {a: {image: dray-test/web:1}}", "--timeout", "60s")
     cluster.dray("down", "-p", "gone", "--timeout", "60s")
+    cluster.up("name: idle\nservices: {a: {image: dray-test/web:1}}", "--timeout", "60s")
+    cluster.dray("stop", "idle/a", "--timeout", "60s")  # a kept task
     webhook = f"http://{cluster.lab.host(1).address}:8080/"  # the shop
     cluster.dray("alert", "add", webhook, "--name", "hook", "-p", "extras", "--no-logs")
     cluster.dray("alert", "silence", "broken/a", "--for", "2h")

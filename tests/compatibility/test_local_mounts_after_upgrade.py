@@ -29,7 +29,7 @@ FIRST = "3e6b784"
 WITHOUT_DIRECTORIES = ("6a298c4b", "8a848b55", "8eed1854")
 # From another computer, those releases refused all other kinds.
 COPYABLE = ("missing", "config", "ro-file", "ro-key", "ro-small", "ro-tree", "ro-empty", "replicas")
-COMMITS = (FIRST, *WITHOUT_DIRECTORIES, "70e288b2", "85678aa7")
+COMMITS = (FIRST, *WITHOUT_DIRECTORIES, "70e288b2", "85678aa7", "df158fcf")
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
@@ -103,7 +103,8 @@ async def test_an_unchanged_up_stores_no_revision_and_moves_no_file(tmp_path, re
         await pin_other_volumes(rig.made)
         before = await observe()
         assert {key.service for key in before[0]} == set(kinds)
-        assert not any(record.spec.local_paths for record in before[0].values())
+        has_places = any(record.spec.local_paths for record in before[0].values())
+        assert has_places == (release[0] == "df158fcf")
         status, _, messages = await run_command(rig.made, "up", "-d", "-f", file)
         assert status == 0, messages
         for now, then in zip(await observe(), before, strict=True):
