@@ -62,6 +62,7 @@ __all__ = [
     "AttemptReports",
     "BundleArchive",
     "DaemonLogsQuery",
+    "DamagedObject",
     "Down",
     "EncryptionReport",
     "EvidenceReport",
@@ -235,14 +236,38 @@ class UsageReport:
 
 
 @dataclass(frozen=True, slots=True)
+class DamagedObject:
+    """Something on a node that is damaged, or for which its Docker Engine keeps failing.
+
+    Attributes:
+        kind: "container", "volume", "image", "network" or "file".
+        name: Its name on the node.
+        cause: What fails, on one line.
+        project: The project of a task's container; empty: it is none.
+        service: The service of a task's container; empty: it is none.
+        is_abandoned: No task uses it any more. It stays with its files until a user removes it.
+    """
+
+    kind: str
+    name: str
+    cause: str
+    project: str = ""
+    service: str = ""
+    is_abandoned: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class FaultReport:
     """All faults of the node, sent when one appears, changes or goes.
 
     Attributes:
         faults: All of them; empty: none.
+        damaged_objects: At most 100; they are no faults of the node as a whole. Since wire minor
+            20.
     """
 
     faults: tuple[Fault, ...] = ()
+    damaged_objects: tuple[DamagedObject, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -832,24 +832,74 @@ class EncryptionReport(_message.Message):
 Global___EncryptionReport: _TypeAlias = EncryptionReport  # noqa: Y015
 
 @_typing.final
+class DamagedObject(_message.Message):
+    """Something on a node that is damaged, or for which its Docker Engine keeps failing.
+    python: required=kind,name,cause
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    IS_ABANDONED_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """"container", "volume", "image", "network" or "file"."""
+    name: _builtins.str
+    """Its name on the node."""
+    cause: _builtins.str
+    """What fails, on one line."""
+    project: _builtins.str
+    """The project of a task's container; empty: it is none."""
+    service: _builtins.str
+    """The service of a task's container; empty: it is none."""
+    is_abandoned: _builtins.bool
+    """No task uses it any more. It stays with its files until a user removes it."""
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        name: _builtins.str = ...,
+        cause: _builtins.str = ...,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        is_abandoned: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "is_abandoned", b"is_abandoned", "kind", b"kind", "name", b"name", "project", b"project", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DamagedObject: _TypeAlias = DamagedObject  # noqa: Y015
+
+@_typing.final
 class FaultReport(_message.Message):
     """All faults of the node, sent when one appears, changes or goes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     FAULTS_FIELD_NUMBER: _builtins.int
+    DAMAGED_OBJECTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.Fault]:
         """All of them; empty: none."""
+
+    @_builtins.property
+    def damaged_objects(self) -> _containers.RepeatedCompositeFieldContainer[Global___DamagedObject]:
+        """At most 100; they are no faults of the node as a whole. Since wire minor 20."""
 
     def __init__(
         self,
         *,
         faults: _abc.Iterable[_state_pb2.Fault] | None = ...,
+        damaged_objects: _abc.Iterable[Global___DamagedObject] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["faults", b"faults"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged_objects", b"damaged_objects", "faults", b"faults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
