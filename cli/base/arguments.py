@@ -162,6 +162,11 @@ def select_files(args: argparse.Namespace) -> FileSelection:
     )
 
 
+def has_compose_meaning(args: argparse.Namespace) -> bool:
+    """Return whether the command runs as part of `dray compose`."""
+    return getattr(args, "is_compose", False)
+
+
 def add_wait_flags(parser: argparse.ArgumentParser) -> None:
     """Add `--detach` and `--timeout`."""
     parser.add_argument("-d", "--detach", action="store_true", help="do not wait for the result")

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import add_stop_flags, read_stop_grace_s
+from dray.cli.base.arguments import add_stop_flags, has_compose_meaning, read_stop_grace_s
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.base.targets import add_project_flags, parse_services
@@ -95,10 +95,19 @@ async def _remove_project_or_services(
                     return ExitCode.CONVERGED
                 write = Write(if_revision=await _store_selected_volumes(client, local))
             names = [name for name in names if name in deployed]
-            if not names:
-                specs = [service.record.spec for service in deployed.values()]
+            specs = [service.record.spec for service in deployed.values()]
+            if not names and has_compose_meaning(args) and (kept := _list_kept(args, local, specs)):
+                if not (names := sorted(deployed.keys() - {spec.name for spec in kept})):
+                    context.warn("nothing to remove")
+                    return ExitCode.CONVERGED
+            elif not names:
                 flags = _check_unselected(args, context, local, specs)
                 selection = _build_selection(local) if args.volumes and flags else None
+        elif has_compose_meaning(args) and not (
+            args.volumes or await _is_deployed(client, project)
+        ):
+            context.warn("nothing to remove")
+            return ExitCode.CONVERGED
         tasks = [] if args.detach else await list_tasks_to_stop(client, project, names or None)
         hooks = await HookWatch.begin(client, project)
         if names:
@@ -145,18 +154,29 @@ def _check_unselected(
     deployed: list[ServiceSpec],
 ) -> str:
     """Name what `docker compose` would keep, and return the flags that would select everything."""
-    from dray.compose.variables import is_enabled
-
-    unselected = list_unselected(local, deployed)
     flags = []
     if local.declared_services - {service.name for service in local.project.services}:
         flags.append("--profile '*'")
-    if args.remove_orphans or is_enabled(local.compose_variables, "COMPOSE_REMOVE_ORPHANS"):
-        unselected = [spec for spec in unselected if spec.name in local.declared_services]
-    else:
+    if not _removes_orphans(args, local):
         flags.append("--remove-orphans")
-    warn_about_unselected(context, "down", unselected)
+    warn_about_unselected(context, "down", _list_kept(args, local, deployed))
     return " ".join(flags)
+
+
+def _removes_orphans(args: argparse.Namespace, local: Loaded) -> bool:
+    from dray.compose.variables import is_enabled
+
+    return args.remove_orphans or is_enabled(local.compose_variables, "COMPOSE_REMOVE_ORPHANS")
+
+
+def _list_kept(
+    args: argparse.Namespace, local: Loaded, deployed: list[ServiceSpec]
+) -> list[ServiceSpec]:
+    """Return the services that `docker compose down` would keep."""
+    unselected = list_unselected(local, deployed)
+    if _removes_orphans(args, local):
+        return [spec for spec in unselected if spec.name in local.declared_services]
+    return unselected
 
 
 def _build_selection(local: Loaded) -> ServiceSelection:

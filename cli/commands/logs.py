@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
-from dray.cli.base.arguments import parse_past_time
+from dray.cli.base.arguments import has_compose_meaning, parse_past_time
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.base.targets import (
@@ -144,14 +144,19 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
 
     is_color = context.is_color and (context.out.isatty() or context.settings.ansi == "always")
     printer = LogLineFormatter(
-        has_prefix=not args.no_log_prefix, has_time=args.timestamps, is_color=is_color
+        has_prefix=not args.no_log_prefix,
+        has_time=args.timestamps,
+        is_color=is_color,
+        is_compose=has_compose_meaning(args),
     )
     has_defaults = not (args.tail or args.since is not None or query.follow or query.has_filter)
     line_counts: Counter[tuple[object, str]] = Counter()  # by slot and task
     declared = get_declared_services(args)
-    stream = _LogStream(context, outlasts_stop=not declared)
+    stream = _LogStream(context, outlasts_stop=not (declared or has_compose_meaning(args)))
     async with contextlib.aclosing(stream.read(query)) as received:
         batches = received if query.previous else _drop_one_offs(received, context, query, declared)
+        if has_compose_meaning(args) and not (query.previous or query.revision):
+            batches = _drop_replaced(batches, context, query.project)
         async for lines in batches:
             printer.widen_prefix(lines)
             get_raw_stream(context.out).writelines(printer.format_line(line) for line in lines)
@@ -192,6 +197,28 @@ async def _drop_one_offs(
             command = f"dray logs {query.project}/{max(hidden)}"
             context.warn(f"note: one-off runs are left out; `{command}` shows one")
         yield tuple(line for line in lines if not line.slot or line.slot.service not in hidden)
+
+
+async def _drop_replaced(
+    batches: AsyncIterator[tuple[LogLine, ...]], context: Context, project: str
+) -> AsyncIterator[tuple[LogLine, ...]]:
+    """Yield the lines, except those of a replica's earlier containers, which Compose has lost."""
+    from dray.cli.base.connection import open_client
+    from dray.cli.views.compose.containers import index_by_slot
+    from dray.cli.workflows.listings.containers import fetch_containers
+
+    async with open_client(context) as client:
+        current = index_by_slot(await fetch_containers(client, project))
+
+    def is_current(line: LogLine) -> bool:
+        container = current.get(line.slot) if line.slot else None
+        if container is None or container.task is None:
+            return True
+        is_own = line.task_id == (container.task.job_result or container.task).task_id
+        return is_own or line.unix_ns / 1e9 >= container.started_unix_s
+
+    async for lines in batches:
+        yield tuple(filter(is_current, lines))
 
 
 def _select_default_services(
@@ -337,6 +364,7 @@ def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:
     is_search = args.since is not None or args.until is not None or bool(args.grep)
     is_piped = not args.access and not context.out.isatty()
     tail = args.tail or ("all" if is_search or is_piped else TAIL_LINES_DEFAULT)
+    tail = "all" if tail.startswith("-") and tail[1:].isdecimal() else tail  # as in Docker
     if tail != "all" and not (tail.isdecimal() and int(tail) <= TAIL_LINES_MAX):
         raise UsageError(f"--tail takes 0 to {TAIL_LINES_MAX} or all, not {tail!r}")
     return LogQuery(

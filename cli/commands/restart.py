@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.base.arguments import add_format_flag, add_stop_flags, read_stop_grace_s
+from dray.cli.base.arguments import (
+    add_format_flag,
+    add_stop_flags,
+    has_compose_meaning,
+    read_stop_grace_s,
+)
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_service_arguments, parse_services
 from dray.cli.workflows.compose.deployed_comparison import (
+    drop_unselected,
     list_unselected,
     load_local_project,
     warn_about_unselected,
@@ -72,11 +78,14 @@ async def _restart_services(
         if not names or set(names) - deployed.keys():  # otherwise it would change nothing
             local = await asyncio.to_thread(load_local_project, args, context, project)
         if local is not None:
-            selected = select_services(project, deployed, names, local)
+            named = select_services(project, deployed, names, local)
+            selected = drop_unselected(args, local, named)
             if not selected:
                 context.warn("nothing to restart")
                 return ExitCode.CONVERGED
             names = [name for name in names if name in selected]
+            if len(selected) < len(named):
+                names = [n for n, item in selected.items() if item.record.spec.dray.run is None]
         if not (args.in_place and are_containers_kept(deployed.values())):
             preview = client.restart_services(
                 project,
@@ -92,7 +101,7 @@ async def _restart_services(
         )
         restarted = [deployed[name] for name in changes if name in deployed]
         stopped = list_stopped_replicas(restarted)
-        for name in sorted(stopped.keys() - set(names)):
+        for name in () if has_compose_meaning(args) else sorted(stopped.keys() - set(names)):
             del stopped[name]
             context.warn(f"note: {name} stays stopped; `dray start {project}/{name}` starts it")
         if stopped:

@@ -17,6 +17,7 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_service_arguments, parse_services
 from dray.cli.workflows.compose.deployed_comparison import (
+    drop_unselected,
     list_unselected,
     load_if_different,
     warn_about_unselected,
@@ -69,14 +70,18 @@ async def _start_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
     from dray.cli.base.connection import open_client
-    from dray.cli.workflows.wait.converged import report_changes_and_wait, wait_and_report_outcome
+    from dray.cli.workflows.wait.converged import (
+        report_changes_and_wait,
+        track_starts,
+        wait_and_report_outcome,
+    )
     from dray.deploy.rollout.progress import RolloutTracker
     from dray.model import ServiceModeKind
 
     async with open_client(context) as client:
         deployed = await fetch_services(client, project)
         local = None if names else await load_if_different(args, context, project, deployed)
-        services = select_services(project, deployed, names)
+        services = drop_unselected(args, local, select_services(project, deployed, names))
         replicas = await _choose_replicas(client, context, services, is_named=bool(names))
         dependencies = find_dependencies(deployed, names)
         replicas |= list_stopped_replicas(dependencies.values())
@@ -104,7 +109,7 @@ async def _start_services(
         if status or args.detach or not active:
             return status
         context.warn(f"started earlier, but not ready: {', '.join(active)}; waiting")
-        progress = RolloutTracker(active, is_scaling=True)
+        progress = RolloutTracker(active, is_scaling=True, starts=track_starts(args))
         return await wait_and_report_outcome(client, context, project, progress, args.timeout)
 
 

@@ -20,6 +20,7 @@ from dray.cli.base.arguments import (
     add_format_flag,
     add_show_values_flag,
     add_stop_flags,
+    has_compose_meaning,
     parse_duration_s,
     parse_scale_argument,
     read_stop_grace_s,
@@ -32,6 +33,8 @@ from dray.errors import FailedPrecondition, InvalidCompose
 
 if TYPE_CHECKING:
     from dray.cli.workflows.file_sync.core import WatchRule
+    from dray.cli.workflows.foreground.session import Foreground
+    from dray.cli.workflows.services.exited import ExitedServices
     from dray.client import Client
     from dray.deploy.deployment import Deployment
     from dray.model import ProjectSpec
@@ -216,7 +219,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
     from dray.deploy.deployment import Deployment
     from dray.deploy.options import DeployOptions
 
-    args.detach = args.detach and not args.wait
+    args.detach = args.detach and not (args.wait or has_compose_meaning(args))
     options = DeployOptions(
         services=args.services,
         no_deps=args.no_deps,
@@ -296,6 +299,24 @@ def _confirm_source_change(args: argparse.Namespace, context: Context, change: s
     return args.yes or args.dry_run or not is_terminal or ask_yes_no(context, "Replace it?")
 
 
+async def _prepare_exited(
+    args: argparse.Namespace, context: Context, deployment: Deployment, client: Client
+) -> tuple[Foreground | None, ExitedServices]:
+    """Return what follows an attached `up`, and the exited services that run again."""
+    from dray.cli.workflows.services.exited import ExitedServices, find_exited_services
+
+    if args.is_attached:
+        from dray.cli.workflows.foreground.session import Foreground
+
+        foreground = Foreground(client, context, args, deployment.loaded)
+        exited = ExitedServices(replaced=frozenset(await foreground.prepare()))
+        deployment.loaded = foreground.adapt(deployment.loaded)
+        return foreground, exited
+    if has_compose_meaning(args) and not (deployment.is_first or args.no_start):
+        return None, await find_exited_services(client, deployment.loaded.project)
+    return None, ExitedServices()
+
+
 async def _apply(
     args: argparse.Namespace, context: Context, deployment: Deployment, client: Client
 ) -> int:
@@ -308,16 +329,9 @@ async def _apply(
         from dray.cli.workflows.ingress import auto_enable
 
         needs_proxies = await auto_enable.is_awaiting_host_name(client)
-    foreground = None
-    if args.is_attached:
-        from dray.cli.workflows.foreground.session import Foreground
-
-        foreground = Foreground(client, context, args, deployment.loaded)
-    rerun = await foreground.prepare() if foreground else ()
-    if foreground:
-        deployment.loaded = foreground.adapt(deployment.loaded)
+    foreground, exited = await _prepare_exited(args, context, deployment, client)
     hooks = await HookWatch.begin(client, project.name) if deployment.has_pre_stop else None
-    reply = await deployment.apply(client, expects_proxies=needs_proxies, rerun=rerun)
+    reply = await deployment.apply(client, expects_proxies=needs_proxies, rerun=exited.replaced)
     # Imported only now, so that the deployment does not wait for the reporting code.
     from dray.cli.views.changes import ChangesView, change_lines
     from dray.cli.workflows.wait.converged import report_changes_and_wait
@@ -327,7 +341,10 @@ async def _apply(
     if args.dry_run:
         return _print_dry_run_plan(context, project, reply, show_values=show_values)
     proxies = await auto_enable.start_proxies(client, context) if needs_proxies else None
-    await deployment.note_exited_containers(client, reply.services)
+    if has_compose_meaning(args):
+        reply = await exited.start_again(client, project.name, reply)
+    else:
+        await deployment.note_exited_containers(client, reply.services)
     if foreground:
         context.err.writelines(
             f"{line}\n"
@@ -353,13 +370,14 @@ async def _apply(
         context.warn("did not wait for the containers to start; --wait does")
     else:
         status = await _wait_for_orphans(client, context, project.name, reply, args.timeout)
-    await deployment.warn_if_unprotected(client, wait=not args.detach)
+    is_awaited = args.wait or not (args.detach or has_compose_meaning(args))
+    await deployment.warn_if_unprotected(client, wait=is_awaited)
     if proxies is not None and not args.detach:
         status = (
             await auto_enable.wait_for_proxies(client, context, proxies, args.timeout) or status
         )
     if status is ExitCode.CONVERGED:
-        await _report_addresses(client, context, project, is_running=not args.detach)
+        await _report_addresses(client, context, project, is_running=is_awaited)
     return status
 
 

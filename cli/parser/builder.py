@@ -226,6 +226,11 @@ def build_verb_parser(verb: str) -> _VerbParser:
     return parser
 
 
+def build_empty_parser(prog: str) -> argparse.ArgumentParser:
+    """Return a parser without arguments, in which a flag replaces an earlier one of its name."""
+    return _Parser(prog=prog, conflict_handler="resolve")
+
+
 def _add_global_flags(parser: argparse.ArgumentParser) -> None:
     """Add the global flags, which are accepted before and after the verb."""
     parser.add_argument(

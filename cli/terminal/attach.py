@@ -7,6 +7,7 @@ import contextlib
 import errno
 import os
 import signal
+import stat
 import sys
 import termios
 import tty
@@ -177,10 +178,12 @@ async def _write_output(outputs: AsyncIterator[ExecOutput]) -> int:
 
 
 async def _read_chunk(descriptor: int) -> bytes:
-    try:
+    mode = os.fstat(descriptor).st_mode
+    if stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) or os.isatty(descriptor):
         return await _read_when_ready(asyncio.get_running_loop(), descriptor)
-    except PermissionError:  # epoll takes no plain files: they can always be read
-        return await asyncio.to_thread(os.read, descriptor, STDIN_READ_BYTES_MAX)
+    # Files and devices such as /dev/null can always be read. epoll refuses both, and kqueue refuses
+    # devices and never reports the end of a file.
+    return await asyncio.to_thread(os.read, descriptor, STDIN_READ_BYTES_MAX)
 
 
 async def _read_when_ready(loop: asyncio.AbstractEventLoop, descriptor: int) -> bytes:

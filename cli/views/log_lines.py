@@ -58,12 +58,15 @@ def _name_source(line: LogLine) -> str:
 class LogLineFormatter:
     """Formats log lines, each prefixed with its slot in a colour that is stable per slot."""
 
-    def __init__(self, *, has_prefix: bool, has_time: bool, is_color: bool) -> None:
-        """Choose what comes before a line."""
+    def __init__(
+        self, *, has_prefix: bool, has_time: bool, is_color: bool, is_compose: bool = False
+    ) -> None:
+        """Choose what comes before a line; with `is_compose`, it is written as Compose does."""
+        self._is_compose = is_compose
         self._shows_prefix = has_prefix
         self._shows_timestamps = has_time
         self._is_color = is_color
-        self._prefix_width = _PREFIX_WIDTH_MIN
+        self._prefix_width = 0 if is_compose else _PREFIX_WIDTH_MIN
         self._unterminated_line_source: _LogSource | None = (
             None  # the source of an unterminated line
         )
@@ -94,9 +97,14 @@ class LogLineFormatter:
             name = _name_source(line)
             self._prefix_width = max(self._prefix_width, len(name))
             head = f"{name:<{self._prefix_width}} | "
+            if self._is_compose:
+                head = f"{'-'.join(name.rsplit('.', 1)):<{self._prefix_width}}  | "
             if self._is_color:
                 color = _PREFIX_ANSI_COLORS[zlib.crc32(name.encode()) % len(_PREFIX_ANSI_COLORS)]
                 head = f"\x1b[{color}m{head}\x1b[0m"
-        if self._shows_timestamps:
+        if self._shows_timestamps and self._is_compose:
+            seconds, nanoseconds = divmod(line.unix_ns, 10**9)
+            head += f"{format_timestamp(seconds).removesuffix('000Z')}{nanoseconds:09}Z "
+        elif self._shows_timestamps:
             head += f"{format_timestamp(line.unix_ns / 1e9)} "
         return head

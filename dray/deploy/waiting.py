@@ -131,6 +131,9 @@ def describe_failure(
         case WaitOutcome.CRASH_LOOP:
             text = f"{service} is in a crash loop; the cluster keeps restarting it"
             return text, {f"dray explain {service}": "says why", **retry}
+        case WaitOutcome.NOT_READY:
+            text = f"{service} is unhealthy or has failed; the cluster keeps trying"
+            return text, {f"dray explain {service}": "says why", **retry}
         case WaitOutcome.CRASHED:
             text = f"{service} has crashed after its update had completed, and is not rolled back"
             return text, {f"dray revert {service}": "rolls it back", **retry}

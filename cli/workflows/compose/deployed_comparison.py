@@ -1,7 +1,8 @@
 """Compares a deployed project with its Compose file, for `down`, `stop`, `start` and `restart`.
 
 These commands need no file, and act on the whole deployed project. `docker compose` leaves out the
-services that the file and its active profiles do not have, so those are named.
+services that the file and its active profiles do not have, so those are named, and `dray compose`
+leaves them out too.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from dray.cli.base.arguments import has_compose_meaning
 from dray.cli.base.targets import get_declared_services
 from dray.errors import DrayError, FailedPrecondition
 
@@ -45,7 +47,7 @@ def load_local_project(
 
     environment, files = dict(context.settings.environment), DiskFiles()
     sources = SecretSources.for_inspection(environment)
-    selection = select_files(argparse.Namespace(**vars(args), allow_ignored=True))
+    selection = select_files(argparse.Namespace(**vars(args) | {"allow_ignored": True}))
     try:
         request = build_load_request(selection, environment, str(Path.cwd()), files, sources)
     except DrayError as error:
@@ -87,6 +89,16 @@ def list_unselected(local: Loaded | None, deployed: Iterable[ServiceSpec]) -> li
         return []
     selected = {service.name for service in local.project.services}
     return [spec for spec in deployed if spec.name not in selected and spec.dray.run is None]
+
+
+def drop_unselected(
+    args: argparse.Namespace, local: Loaded | None, services: Mapping[str, Service]
+) -> dict[str, Service]:
+    """Return the services, but for `dray compose` only those that it would select by itself."""
+    specs = (service.record.spec for service in services.values())
+    is_limited = has_compose_meaning(args) and not args.services
+    dropped = {spec.name for spec in list_unselected(local, specs)} if is_limited else ()
+    return {name: service for name, service in services.items() if name not in dropped}
 
 
 def warn_about_unselected(context: Context, verb: str, unselected: Iterable[ServiceSpec]) -> None:

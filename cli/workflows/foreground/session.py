@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from dray.cli.base.arguments import has_compose_meaning
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.views.log_lines import LogLineFormatter
@@ -48,6 +49,7 @@ class Foreground:
             has_prefix=not args.no_log_prefix,
             has_time=args.timestamps,
             is_color=context.is_color and context.out.isatty(),
+            is_compose=has_compose_meaning(args),
         )
         self._logs = LogPrinter(client, context, LogQuery(self._project, attached), formatter)
         self._earlier: Sequence[Task] = ()
@@ -90,6 +92,8 @@ class Foreground:
         else:
             if never_ran := policy.monitored - {ended.slot.service for ended in self._exits}:
                 warn(f"{min(never_ran)} did not run; see `dray ps -a -p {self._project}`")
+            elif has_compose_meaning(self._args) and not policy.code_from:
+                return ExitCode.CONVERGED  # the exits have been printed
             elif status and not policy.code_from:
                 warn(f"a container has failed, which counts as exit code {status:d}")
             return status

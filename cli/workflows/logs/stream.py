@@ -109,16 +109,30 @@ async def _find_log_end(client: Client, query: LogQuery) -> Literal["exited", "s
         return "exited"
     try:
         async with asyncio.timeout(IDLE_CHECK_INTERVAL_S):  # new lines wait meanwhile
-            services = (await client.list_services(query.project)).services
+            end = await _find_end_of_services(client, query)
+            return None if end == "stopped" and await _has_stopping_task(client, query) else end
     except (DrayError, TimeoutError) as error:
         return "stopped" if isinstance(error, NotFound) else None  # the stream reports the others
-    followed = [
-        service
-        for service in services
-        if not query.services
-        or service.record.spec.name in query.services
-        or job_of_run(service.record.spec.name) in query.services
-    ]
+
+
+def _is_followed(query: LogQuery, service: str) -> bool:
+    return not query.services or service in query.services or job_of_run(service) in query.services
+
+
+async def _has_stopping_task(client: Client, query: LogQuery) -> bool:
+    """Return whether a container still runs; a removed service is gone before its containers."""
+    tasks = (await client.list_tasks(query.project, with_ended=True)).tasks
+    return any(
+        task.state is SlotState.STOPPING and _is_followed(query, task.slot.service)
+        for task in tasks
+    )
+
+
+async def _find_end_of_services(
+    client: Client, query: LogQuery
+) -> Literal["exited", "stopped"] | None:
+    services = (await client.list_services(query.project)).services
+    followed = [service for service in services if _is_followed(query, service.record.spec.name)]
     rollouts = {service.rollout.state for service in followed if service.rollout}
     if not all(map(has_exited, followed)) or rollouts & _UPDATING_STATES:
         return None

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from dray.cli.base.arguments import has_compose_meaning
 from dray.errors import DrayError
 from dray.views import ChangeKind
 
@@ -35,8 +36,10 @@ async def write_restart(
         if (name in names or not names) and service.record.spec.dray.run is None
     ]
     # An edit replaces the containers, so --in-place sends none, and need not wait for the check.
+    # Scripts for Compose restart a service in order to apply an edit.
+    sends_edits = has_compose_meaning(args) or not args.in_place
     has_copies = any(spec.task.container.configs or spec.task.container.secrets for spec in specs)
-    reply = await restart(names, write) if args.in_place or not has_copies else None
+    reply = None if sends_edits and has_copies else await restart(names, write)
     changes: dict[str, ServiceChange] = {}
     if has_copies:
         from dray.cli.workflows.compose import edited_copies
@@ -46,7 +49,7 @@ async def write_restart(
         except DrayError as error:
             context.warn(f"warning: edited files are not sent: {error.message}")
         else:
-            replaced = () if args.in_place else [spec.name for spec in specs]
+            replaced = [spec.name for spec in specs] if sends_edits else ()
             sent = await edited_copies.send_edits_of_server(client, edited, replaced, write)
             for name in edited.names if sent is None else ():
                 context.warn(

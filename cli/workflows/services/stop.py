@@ -11,6 +11,7 @@ from dray.cli.base.arguments import read_stop_grace_s
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.compose.deployed_comparison import (
+    drop_unselected,
     list_unselected,
     load_if_different,
     warn_about_unselected,
@@ -58,7 +59,9 @@ async def stop_services(
         if is_command:
             local = await load_if_different(args, context, project, deployed, others)
         services = select_services(project, deployed, others, local) if others or not names else {}
-        stoppable, is_partial = _select_stoppable(context, project, services)
+        stoppable, is_partial = _select_stoppable(
+            context, project, drop_unselected(args, local, services)
+        )
         if is_command and (replicas := dict.fromkeys(stoppable, 0)):
             dry_run = client.scale_services(project, replicas, Write(dry_run=True), is_stop=True)
             await confirm_deleted_databases(context, dry_run)

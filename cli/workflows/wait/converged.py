@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
+from dray.cli.base.arguments import has_compose_meaning
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import OutputFormat
 from dray.cli.views.changes import ChangesView, change_lines, change_summary_lines
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.rollout.releases import describe_releases
+from dray.deploy.rollout.starts import StartTracker
 from dray.deploy.waiting import (
     describe_failure,
     list_failure_reasons,
@@ -18,6 +21,7 @@ from dray.deploy.waiting import (
     wait_with_timeout,
 )
 from dray.utils.terminal_text import can_redraw, hides_progress
+from dray.views import ChangeKind
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -68,12 +72,25 @@ async def report_changes_and_wait(
     wanted = select_awaited_revisions(view.changes)
     if args.detach or not wanted:
         return ExitCode.CONVERGED
-    progress = RolloutTracker(wanted, is_promotion=is_promotion, is_scaling=is_scaling)
+    replaced = {change.service for change in view.changes if change.kind is ChangeKind.REPLACED}
+    progress = RolloutTracker(
+        wanted,
+        is_promotion=is_promotion,
+        is_scaling=is_scaling,
+        starts=track_starts(args, replaced),
+    )
     status = await wait_and_report_outcome(client, context, project, progress, args.timeout)
     if is_release and status is not ExitCode.CONVERGED:
         for line in describe_releases(project, view.changes, progress.services):
             print(line, file=context.err)
     return status
+
+
+def track_starts(args: argparse.Namespace, replaced: Collection[str] = ()) -> StartTracker | None:
+    """Return what ends the wait of `dray compose` once the containers have started."""
+    if not has_compose_meaning(args):
+        return None
+    return StartTracker(replaced, needs_health=getattr(args, "wait", False))
 
 
 async def wait_and_report_outcome(

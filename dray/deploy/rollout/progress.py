@@ -9,6 +9,7 @@ from typing import Final
 
 from dray.cluster import older_wording
 from dray.deploy.rollout.stability import CrashTracker, TaskStabilityTracker
+from dray.deploy.rollout.starts import StartTracker
 from dray.deploy.rollout.status_lines import (
     ServiceLog,
     describe_brief_status,
@@ -43,6 +44,8 @@ class WaitOutcome(enum.Enum):
     """A service cannot converge until a user frees its port, or fixes a route or dependency."""
     CRASHED = 8
     """A new release has crashed after its update had completed."""
+    NOT_READY = 9
+    """A container that is waited for is unhealthy or has failed, and the wait allows no retry."""
 
 
 _OUTCOME_BY_ROLLOUT_STATE: Final = {
@@ -92,6 +95,7 @@ class RolloutTracker:
         is_promotion: bool = False,
         is_scaling: bool = False,
         ignores_ports: bool = False,
+        starts: StartTracker | None = None,
     ) -> None:
         """Wait for these services, by name, to converge at these revisions or newer ones.
 
@@ -99,12 +103,14 @@ class RolloutTracker:
         promotion (`is_promotion`). A command that only sets replica counts (`is_scaling`) does not
         fail because of a rollback: it waits for the replicas of the restored revision. With
         `ignores_ports`, a service need not have its ports: they are taken over afterwards.
+        With `starts`, the wait may also end when that says so.
         """
         self._requested_revisions = dict(wanted)
         self._awaited_revisions = dict(wanted)  # with the failed jobs that those wait for
         self._is_promotion = is_promotion
         self._is_scaling = is_scaling
         self._ignores_ports = ignores_ports
+        self._starts = starts
         self._services: dict[str, Service] = {}
         self._logs: dict[str, ServiceLog] = {}
         self._crash_tracker = CrashTracker()
@@ -118,6 +124,8 @@ class RolloutTracker:
         for change in changes:
             if change.task is not None:
                 self._stability.observe(change.task, now_s, is_deleted=change.is_deleted)
+                if self._starts is not None:
+                    self._starts.observe(change.task, is_deleted=change.is_deleted)
             service = change.service
             if service is None:
                 continue
@@ -163,10 +171,13 @@ class RolloutTracker:
         """Drop all service state, because the watch was reset and will resend it."""
         self._services.clear()
         self._stability.clear()
+        if self._starts is not None:
+            self._starts.clear()
 
     def needs_task_states(self) -> bool:
         """Return whether the outcome depends on changes of tasks, besides those of services."""
-        return any(map(self._is_scaled_after_rollback, self._requested_revisions))
+        is_scaled = any(map(self._is_scaled_after_rollback, self._requested_revisions))
+        return is_scaled or self._starts is not None
 
     def _is_scaled_after_rollback(self, name: str) -> bool:
         service = self._services.get(name)
@@ -185,7 +196,7 @@ class RolloutTracker:
             name: self._outcome_of(name, number) for name, number in self._awaited_revisions.items()
         }
         failed = {name for name, result in by_name.items() if result is WaitOutcome.FAILED}
-        given_up = (WaitOutcome.ROLLED_BACK, WaitOutcome.PAUSED)
+        given_up = (WaitOutcome.ROLLED_BACK, WaitOutcome.PAUSED, WaitOutcome.NOT_READY)
         blocking = {name for name, result in by_name.items() if result in given_up}
         blocking |= {name for name in failed if self._is_job(name)}
         hopeless = self._find_blocked_dependents(failed, blocking)
@@ -198,6 +209,7 @@ class RolloutTracker:
             WaitOutcome.PAUSED,  # worse than a rollback, after which the old revision serves
             WaitOutcome.ROLLED_BACK,
             WaitOutcome.FAILED,
+            WaitOutcome.NOT_READY,
             WaitOutcome.CRASH_LOOP,
             WaitOutcome.CRASHED,
             WaitOutcome.BLOCKED,
@@ -262,6 +274,19 @@ class RolloutTracker:
             return WaitOutcome.CRASHED
         if service.is_converged or (is_own and self._awaits_promotion(service)):
             return WaitOutcome.CONVERGED
+        return self._judge_start(service, revision) or self._judge_unconverged(name, service)
+
+    def _judge_start(self, service: Service, revision: int) -> WaitOutcome | None:
+        if self._starts is None:
+            return None
+        others = [item for name, item in self._services.items() if name in self._awaited_revisions]
+        if self._starts.has_started(service, revision, others):
+            return WaitOutcome.CONVERGED
+        if self._starts.has_failed(service, revision, others) and not is_job_finished(service):
+            return WaitOutcome.NOT_READY
+        return None
+
+    def _judge_unconverged(self, name: str, service: Service) -> WaitOutcome:
         if (
             self._crash_tracker.has_crash_looped_too_long(name)
             and find_running_update(service) is None

@@ -1,0 +1,213 @@
+"""Run a command of `docker compose` with Compose's meaning, output and exit codes.
+
+Scripts that were written for Compose keep working with it. The commands also take the flags of
+dray's own commands of the same name.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from dray.cli.base.arguments import add_compose_flags, parse_duration_s, parse_scale_argument
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.settings import OutputFormat
+from dray.cli.parser.aliases import raise_unknown_arguments
+from dray.cli.parser.builder import build_empty_parser, import_command
+from dray.cli.parser.compose_syntax import parse_compose_words
+from dray.cli.parser.tree import VERBS
+from dray.errors import DrayError
+
+EXAMPLES = {
+    "dray compose -f prod.yaml up -d": "deploy, and return when the containers have started",
+    "dray compose ps --format json": "list the containers with Compose's keys",
+}
+
+COMPOSE_VERSION: Final = "5.5.1"  # the release that `tests/differential` compares with
+# Compose has no limit. This one outlasts slow starts, and still ends a wait for a missing node.
+WAIT_TIMEOUT_S: Final = 1_800.0
+
+# The commands that are dray's own, with the flags that `_adapt_flags` changes.
+_SHARED_COMMANDS: Final = (
+    *("build", "config", "cp", "create", "down", "exec", "kill", "logs", "port", "pull", "push"),
+    *("restart", "rm", "run", "start", "stats", "stop", "up", "volumes", "wait", "watch"),
+    *("events", "images", "ls", "top"),
+)
+# The functions in `dray.cli.workflows.listings` that print Compose's lists.
+_LISTINGS: Final = {
+    "ps": ("containers", "print_containers"),
+}
+_COMMANDS: Final = sorted((*_SHARED_COMMANDS, *_LISTINGS, "scale", "version"))
+# These print only progress, which Compose writes to standard error.
+_PROGRESS_COMMANDS: Final = frozenset({"create", "down", "kill", "restart", "start", "stop"})
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that Compose takes before its command."""
+    add_compose_flags(parser)
+    for flag, metavar in (("--ansi", "WHEN"), ("--progress", "MODE")):
+        text = "as before any command of dray"
+        parser.add_argument(flag, metavar=metavar, default=argparse.SUPPRESS, help=text)
+    parser.add_argument(
+        "--dry-run",
+        dest="is_dry_run",
+        action="store_true",
+        help="preview `up`, `create` or `pull`; other commands refuse it",
+    )
+    parser.add_argument(
+        "--all-resources", action="store_true", help="with `config`, keep unused resources"
+    )
+    parser.add_argument("--compatibility", action="store_true", help="no effect")
+    parser.add_argument("--parallel", type=int, metavar="N", help="no effect")
+    hidden = argparse.SUPPRESS  # Compose has deprecated these
+    parser.add_argument("--verbose", action="store_true", help=hidden)
+    parser.add_argument(
+        "--no-ansi", dest="ansi", action="store_const", const="never", default=hidden, help=hidden
+    )
+    parser.add_argument("compose_verb", nargs="?", metavar="COMMAND", help=", ".join(_COMMANDS))
+    parser.add_argument(
+        "words", nargs=argparse.REMAINDER, metavar="ARGUMENT …", help="as for Compose"
+    )
+
+
+def run(args: argparse.Namespace, context: Context) -> int:
+    """Run the command. As in Compose, every failure of its own has the exit code 1."""
+    try:
+        status = _run_command(args, context)
+    except DrayError as error:
+        context.warn(str(error))
+        return ExitCode.REFUSED
+    is_own = isinstance(status, ExitCode)  # otherwise it is a container's
+    return (
+        ExitCode.REFUSED if is_own and ExitCode.REFUSED < status < ExitCode.INTERRUPTED else status
+    )
+
+
+def _run_command(args: argparse.Namespace, context: Context) -> int:
+    verb = {"convert": "config", None: "help"}.get(args.compose_verb, args.compose_verb)
+    if verb == "help":
+        from dray.cli.parser.builder import build_parser
+
+        build_parser().parse_args(["compose", "--help"])
+    if verb not in _COMMANDS or (verb in _SHARED_COMMANDS and verb not in VERBS):
+        from dray.cli.parser.foreign_command_hints import suggest_equivalent
+
+        hint = suggest_equivalent(verb, ())[1] or "see `dray compose --help`"
+        raise UsageError(f"there is no command {verb!r}", hint=hint)
+    words = ["--dry-run", *args.words] if args.is_dry_run else args.words
+    if unknown := parse_compose_words(build_command_parser(verb), words, args):
+        raise_unknown_arguments(verb, unknown)
+    args.is_compose = True
+    form = getattr(args, "format", None)  # DRAY_FORMAT is for dray's own commands
+    settings = replace(
+        context.settings,
+        output_format=OutputFormat(form) if form else None,
+        is_color=context.is_color and not getattr(args, "no_color", False),
+    )
+    is_background = verb == "up" and (args.detach or args.wait or args.no_start)
+    is_progress = not form and (is_background or verb in (*_PROGRESS_COMMANDS, "scale"))
+    context = Context(settings, context.err if is_progress else context.out, context.err)
+    return _find_function(verb)(args, context)
+
+
+def _find_function(verb: str) -> Callable[[argparse.Namespace, Context], int]:
+    function: Callable[[argparse.Namespace, Context], int]
+    if verb in _LISTINGS:
+        module, name = _LISTINGS[verb]
+        function = getattr(importlib.import_module(f"dray.cli.workflows.listings.{module}"), name)
+        return function
+    own = {"run": _run_service, "scale": _scale, "up": _up, "version": _print_version}
+    function = own.get(verb) or import_command(verb).run
+    return function
+
+
+def build_command_parser(verb: str) -> argparse.ArgumentParser:
+    """Return the parser of one of Compose's commands."""
+    parser = build_empty_parser(f"dray compose {verb}")
+    if verb == "version":
+        parser.add_argument("-f", "--format", dest="template", choices=("pretty", "json"))
+        parser.add_argument("--short", action="store_true", help="print only the number")
+    else:
+        import_command("up" if verb == "scale" else verb).add_arguments(parser)
+        _adapt_flags(verb, parser)
+    return parser
+
+
+def _adapt_flags(verb: str, parser: argparse.ArgumentParser) -> None:
+    """Give Compose's meaning to the flags that have another one in dray's own command."""
+    if "--stop-timeout" in parser._option_string_actions:
+        parser.add_argument(
+            "--timeout",
+            dest="stop_timeout",
+            type=parse_duration_s,
+            metavar="SECONDS",
+            help="as -t",
+        )
+    parser.set_defaults(timeout=WAIT_TIMEOUT_S)
+    match verb:
+        case "up" | "scale":
+            parser.add_argument("--menu", action="store_true", help="no effect")
+            parser.set_defaults(no_start=False)
+        case "restart":
+            parser.set_defaults(in_place=True)
+        case "run":
+            parser.add_argument(
+                "-p", dest="publish", action="append", default=[], help="as --publish"
+            )
+            parser.set_defaults(may_be_port=False)
+        case "logs":
+            parser.set_defaults(tail="all")
+        case "ps":
+            parser.add_argument(
+                "--format",
+                dest="template",
+                default="",
+                help="table, json, a Go template, or `table` and a template",
+            )
+            parser.add_argument("--no-trunc", action="store_true", help="abbreviate nothing")
+            for flag, action, text in (
+                ("--orphans", "store_true", "also list services that the file lacks (default)"),
+                ("--orphans=false", "store_false", "leave those out"),
+            ):
+                parser.add_argument(flag, dest="with_orphans", action=action, help=text)
+            parser.set_defaults(with_orphans=True)
+            parser.epilog = None
+
+
+def _up(args: argparse.Namespace, context: Context) -> int:
+    # Nodes always pull an image that they lack, so `never` can only keep the deployed ones.
+    args.build |= args.pull == "build"
+    args.pull = {"never": "missing", "policy": "", "build": ""}.get(args.pull, args.pull)
+    status: int = import_command("up").run(args, context)
+    return status
+
+
+def _scale(args: argparse.Namespace, context: Context) -> int:
+    """Apply the file with other numbers of replicas."""
+    try:
+        args.scales = [parse_scale_argument(text) for text in args.services]
+    except argparse.ArgumentTypeError as error:
+        raise UsageError(str(error)) from error
+    if not args.scales:
+        raise UsageError("no service was given", hint="write SERVICE=REPLICAS")
+    args.services, args.detach = [name for name, _ in args.scales], True
+    return _up(args, context)
+
+
+def _run_service(args: argparse.Namespace, context: Context) -> int:
+    if not args.target:  # `dray run` would start the daemons
+        raise UsageError("no service was given", hint="dray compose run SERVICE COMMAND …")
+    status: int = import_command("run").run(args, context)
+    return status
+
+
+def _print_version(args: argparse.Namespace, context: Context) -> int:
+    """Print the release whose meaning the commands have, where scripts look for it."""
+    version = f"{COMPOSE_VERSION}-dray"
+    text = f'{{"version":"v{version}"}}' if args.template == "json" else ""
+    print(version if args.short else text or f"Docker Compose version v{version}", file=context.out)
+    return ExitCode.CONVERGED

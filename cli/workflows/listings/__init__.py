@@ -1,0 +1,1 @@
+"""Lists containers, images, processes, volumes and events as `docker compose` does."""
