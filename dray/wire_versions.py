@@ -41,3 +41,4 @@ class WireMinor(enum.IntEnum):
     RETURN_PATH = 18  # nodes keep a forwarded client's address
     KEPT_CONTAINERS = 19  # a task starts its stopped container again
     LIVE_COPY = 19  # a volume is copied into the pool while its services run
+    PORTABLE_FILES = 20  # litter and the modes of a file system without any change no task or file

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final, NamedTuple
 
+from dray.cluster.litter import is_litter
 from dray.errors import InvalidRequest
 
 FILES_MAX: Final = 250_000  # of one directory, with subdirectories and links
@@ -25,6 +26,8 @@ RECOVERY_DAYS: Final = 14  # for which a node keeps the files that an update rep
 RETIRED_NOTE: Final = "DRAY-RETIRED.txt"  # marks a server's directory that its data has left
 # Files that only keep an empty directory in version control, or that a file manager has left.
 PLACEHOLDER_FILE_NAMES: Final = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
+SHARED_WRITE_BITS: Final = 0o022  # of the group and of others
+_MODE_RECORD: Final = struct.Struct("!6sH")  # a path's digest and its mode: 2 MB for `FILES_MAX`
 FRAME_HEADER: Final = struct.Struct("!32sQ")  # the digest and the size of the content that follows
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 _VOLUME_NAME_END: Final = re.compile(r"-[0-9a-f]{8}$")
@@ -51,6 +54,8 @@ class EntryFlag(enum.IntFlag):
     """A container mounts the file itself, and would not see one that took its name."""
     OWNER_CHOSEN = 8
     """Its owner is not merely that of the checkout."""
+    MODE_GUESSED = 16
+    """Its file system has no modes, so an existing file keeps its own."""
 
 
 class Entry(NamedTuple):
@@ -120,10 +125,40 @@ class Manifest:
         )
         return sha256(Manifest(tuple(entries)).encode()).hexdigest()
 
+    def compute_portable_digest(self) -> str:
+        """Return a digest of a read-only tree that also ignores litter and the umask."""
+        entries = (
+            entry._replace(mode=entry.mode & ~SHARED_WRITE_BITS)
+            for entry in self.entries
+            if entry.flags & EntryFlag.MOUNTED or not is_litter(entry.path)
+        )
+        return Manifest(tuple(entries)).compute_ownerless_digest()
+
     def list_contents(self) -> list[tuple[str, int]]:
         """Return the digest and size of each distinct content that nodes need, sorted."""
         entries = () if self.is_baseline else self.entries
         return sorted({(e.content, e.size_bytes) for e in entries if e.size_bytes})
+
+
+def encode_modes(manifest: Manifest) -> bytes:
+    """Return the modes of a version's entries, in a form that fits into one message."""
+    return b"".join(_MODE_RECORD.pack(_digest_path(e.path), e.mode) for e in manifest.entries)
+
+
+class ModeTable:
+    """The modes that `encode_modes` has encoded."""
+
+    def __init__(self, encoded: bytes = b"") -> None:
+        """Index them; without an argument, no mode is known."""
+        self._modes: dict[bytes, int] = dict(_MODE_RECORD.iter_unpack(encoded))
+
+    def find(self, path: str) -> int | None:
+        """Return the mode of an entry; None: the version has none at that path."""
+        return self._modes.get(_digest_path(path))
+
+
+def _digest_path(path: str) -> bytes:
+    return sha256(path.encode(errors="surrogatepass")).digest()[:6]
 
 
 def parse_manifest(data: bytes) -> Manifest:

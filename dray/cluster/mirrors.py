@@ -6,6 +6,7 @@ import json
 from hashlib import sha256
 
 from dray.cluster.directories import EntryKind, Manifest
+from dray.cluster.litter import is_litter
 from dray.model import BindOptions, Mount, MountKind, ServerDirectory
 
 
@@ -30,8 +31,9 @@ def mount_server_directory(directory: ServerDirectory, bind: Mount) -> Mount:
 
 
 def digest_contents(manifest: Manifest) -> str:
-    """Return a digest of the names and contents of a version's files and links."""
-    files = [(e.path, e.content) for e in manifest.entries if e.kind is not EntryKind.DIRECTORY]
+    """Return a digest of the names and contents of a version's files and links, but no litter."""
+    entries = (entry for entry in manifest.entries if entry.kind is not EntryKind.DIRECTORY)
+    files = [(entry.path, entry.content) for entry in entries if not is_litter(entry.path)]
     return sha256(json.dumps(files).encode()).hexdigest()
 
 

@@ -102,6 +102,12 @@ class NoticeKind(enum.Enum):
         "copied into volumes, so these paths do not show what containers write: {names}",
         "note",
     )
+    UNKNOWN_MODES = _Style(
+        Importance.ADVICE,
+        "all files of this checkout show mode {names}, so deployed files keep their modes, and new "
+        "ones get the usual ones; if these modes are intended, run `chmod -x` on the Compose file",
+        "note",
+    )
     MISSING_FILE = _Style(
         Importance.ADVICE, "missing, so created as directories despite their names: {names}"
     )

@@ -14,6 +14,7 @@ from dray.access.registry_logins import has_default_proxy
 from dray.cluster.label_proxies import is_label_proxy_service
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose import Loaded
+from dray.deploy.directories.modes import find_uniform_mode, guess_mode, is_mode_unknown
 from dray.deploy.host_notes import check_host_assumptions
 from dray.model import EndpointMode, PullPolicy, ServiceSpec
 
@@ -122,7 +123,11 @@ def _check_file_modes(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterat
 
 def _is_executable(path: str) -> bool:
     with contextlib.suppress(OSError):  # a missing file needs no note
-        return bool(os.stat(path).st_mode & stat.S_IXUSR)
+        mode = os.stat(path).st_mode
+        if mode & stat.S_IXUSR and is_mode_unknown(mode, find_uniform_mode(os.path.dirname(path))):
+            with open(path, "rb") as file:
+                mode = guess_mode(mode, file.read(4))
+        return bool(mode & stat.S_IXUSR)
     return False
 
 

@@ -47,7 +47,7 @@ from dray.deploy.recreation import (
 )
 from dray.deploy.removed import retry_after_removal
 from dray.deploy.rollout.exits import has_ended, list_ended_services
-from dray.deploy.source import build_source, describe_source_change
+from dray.deploy.source import build_source, describe_source_change, inherit_remotes
 from dray.deploy.volume_checks import (
     check_existing_compose_volumes,
     check_protection,
@@ -203,6 +203,7 @@ class Deployment:
         )
         self.notices.add(list_open_databases(self._deployed, self.loaded.project))
         self._source_change = describe_source_change(name, old_source, self._source)
+        self._source = inherit_remotes(old_source, self._source)
         return self._source_change
 
     async def _use_stored_secrets(self, client: Client, deployed: ProjectSpec | None) -> None:

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import functools
 import os
 import stat
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
 from dray.cluster.directories import PLACEHOLDER_FILE_NAMES
+from dray.cluster.litter import is_litter
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.mounts.directory_plan import (
     list_server_directories,
@@ -26,11 +29,13 @@ from dray.compose.mounts.local_mounts import (
     LocalMountSources,
     MountSource,
     MountSourceKind,
+    make_config_key,
     replace_mounts_with_copies,
 )
 from dray.compose.mounts.mount_plan import ClusterFacts, iter_bind_mounts, plan_mounts
 from dray.compose.mounts.places import PLACE_NAMES, record_places
 from dray.convert.wire import CONTENT_BYTES_MAX
+from dray.deploy.directories.modes import find_uniform_mode, guess_mode, is_mode_unknown
 from dray.deploy.directories.owners import settle_copy_owners
 from dray.deploy.mount_notes import list_mount_notes
 from dray.deploy.trusted_ranges import check_trusted_ranges
@@ -39,6 +44,7 @@ from dray.files import DiskFiles
 from dray.machine.local_addresses import parse_local_addresses
 from dray.model import LocalPlace
 from dray.views.text import join_truncated
+from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -50,6 +56,8 @@ if TYPE_CHECKING:
     from dray.views import Node
 
 
+_NameFilter = Callable[[str], bool]
+_COPY_MODE_BITS = 0o555  # a copy is never writable
 _NODES_SHOWN_MAX = 5
 _SUBDIRECTORIES_MAX = 1000  # that are walked below one mounted directory
 
@@ -62,8 +70,9 @@ class _OutsideLinkError(_NotCopyableError):
     """A directory has a link that leads to no file inside it."""
 
 
-def read_mount_source(path: str) -> MountSource:
+def read_mount_source(path: str, *, with_litter: bool = False) -> MountSource:
     """Inspect a bind mount's local source, and read its files if they are small enough to copy."""
+    is_ignored: _NameFilter = (lambda _: False) if with_litter else is_litter
     try:
         mode = os.stat(path).st_mode
     except (FileNotFoundError, NotADirectoryError):
@@ -83,9 +92,10 @@ def read_mount_source(path: str) -> MountSource:
     try:
         if kind is MountSourceKind.FILE:
             return MountSource(kind, {"": _read_file(path)})
-        if PLACEHOLDER_FILE_NAMES.issuperset(os.listdir(path)):
+        if all(name in PLACEHOLDER_FILE_NAMES or is_ignored(name) for name in os.listdir(path)):
             kind = MountSourceKind.EMPTY_DIRECTORY
-        return MountSource(kind, _read_directory(path), has_only_files=_has_only_files(path))
+        files = _read_directory(path, is_ignored)
+        return MountSource(kind, files, has_only_files=_has_only_files(path, is_ignored))
     except _NotCopyableError as error:
         is_small = isinstance(error, _OutsideLinkError) and _is_copyable_without_links(path)
         return MountSource(kind, not_copyable_reason=str(error), has_outside_links=is_small)
@@ -96,7 +106,7 @@ def read_mount_source(path: str) -> MountSource:
 def list_copyable_files(directory: str) -> tuple[str, ...] | None:
     """Return the relative paths of all files below a directory; None if it cannot be copied."""
     try:
-        return _list_files(directory)
+        return _list_files(directory, is_litter)
     except (_NotCopyableError, OSError):  # the caller treats the directory as not copyable
         return None
 
@@ -111,21 +121,23 @@ def _read_file(path: str) -> LocalFile:
     if len(content) > CONTENT_BYTES_MAX:
         raise _NotCopyableError(f"is larger than {CONTENT_BYTES_MAX // 1000} kB")
     status = os.stat(path)
-    return LocalFile(content, status.st_mode & 0o555, status.st_uid, status.st_gid)
+    return LocalFile(content, status.st_mode & _COPY_MODE_BITS, status.st_uid, status.st_gid)
 
 
 def _is_copyable_without_links(directory: str) -> bool:
     try:
-        _read_directory(directory, skips_links=True)
+        _read_directory(directory, is_litter, skips_links=True)
     except (_NotCopyableError, OSError):  # the caller already has a reason to report
         return False
     return True
 
 
-def _read_directory(directory: str, *, skips_links: bool = False) -> dict[str, LocalFile]:
+def _read_directory(
+    directory: str, is_ignored: _NameFilter, *, skips_links: bool = False
+) -> dict[str, LocalFile]:
     files: dict[str, LocalFile] = {}
     size_bytes = 0
-    for name in _list_files(directory, skips_links=skips_links):
+    for name in _list_files(directory, is_ignored, skips_links=skips_links):
         try:
             files[name] = _read_file(os.path.join(directory, name))
         except _NotCopyableError as error:
@@ -136,15 +148,47 @@ def _read_directory(directory: str, *, skips_links: bool = False) -> dict[str, L
     return files
 
 
-def _has_only_files(directory: str) -> bool:
-    return not any(
-        (parent != directory and not (names or subdirectories))
-        or any(os.path.islink(os.path.join(parent, name)) for name in names)
-        for parent, subdirectories, names in os.walk(directory)
-    )
+def _has_only_files(directory: str, is_ignored: _NameFilter) -> bool:
+    for parent, subdirectories, all_names in os.walk(directory):
+        subdirectories[:] = filterfalse(is_ignored, subdirectories)
+        names = list(filterfalse(is_ignored, all_names))
+        is_empty = parent != directory and not (names or subdirectories)
+        if is_empty or any(os.path.islink(os.path.join(parent, name)) for name in names):
+            return False
+    return True
 
 
-def _list_files(directory: str, *, skips_links: bool = False) -> tuple[str, ...]:
+def _build_reader(
+    directory: str, cluster: ClusterFacts, uniform_mode: int
+) -> Callable[[str], MountSource]:
+    """Return how to read mount sources; without real modes, a copy keeps its deployed one."""
+    if not uniform_mode:
+        return functools.partial(read_mount_source, with_litter=cluster.needs_verbatim_files)
+    deployed_modes = {
+        copy.source: copy.mode
+        for service in (cluster.deployed_project.services if cluster.deployed_project else ())
+        for copy in (*service.task.container.configs, *service.task.container.secrets)
+    }
+
+    def settle_mode(path: str, file: LocalFile) -> LocalFile:
+        if not is_mode_unknown(file.mode, uniform_mode & _COPY_MODE_BITS):
+            return file
+        key = make_config_key(os.path.normpath(path), directory)
+        mode = deployed_modes.get(key, guess_mode(file.mode, file.content))
+        return dataclasses.replace(file, mode=mode)
+
+    def read(path: str) -> MountSource:
+        if not (source := read_mount_source(path)).files:
+            return source
+        files = {n: settle_mode(os.path.join(path, n), file) for n, file in source.files.items()}
+        return dataclasses.replace(source, files=files)
+
+    return read
+
+
+def _list_files(
+    directory: str, is_ignored: _NameFilter, *, skips_links: bool = False
+) -> tuple[str, ...]:
     """List the files below a directory; a link counts if it leads to one of them.
 
     Any other link would lead elsewhere in a container, and a copy of its target could expose a
@@ -157,7 +201,7 @@ def _list_files(directory: str, *, skips_links: bool = False) -> tuple[str, ...]
         if count > _SUBDIRECTORIES_MAX:
             raise _NotCopyableError(f"has more than {_SUBDIRECTORIES_MAX:,} directories")
         with os.scandir(parent) as entries:
-            for entry in entries:
+            for entry in (entry for entry in entries if not is_ignored(entry.name)):
                 name = os.path.relpath(entry.path, directory)
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(entry.path)
@@ -205,10 +249,13 @@ async def resolve_local_mounts(
         if options.all_notices:
             notices.add(list_mount_notes(written, written, files, {}, services))
         return loaded, None
+    cluster = await fetch_cluster_facts(client, deployed)
+    uniform_mode = await asyncio.to_thread(_check_modes, notices, directory, cluster)
+    read = _build_reader(directory, cluster, uniform_mode)
+    files = LocalMountSources(directory, read, loaded.local_sources, os.path.islink)
     loaded = await asyncio.to_thread(
         _keep_imported_mounts, notices, loaded, files, deployed, services
     )
-    cluster = await fetch_cluster_facts(client, deployed)
     cluster = await _add_directory_facts(client, written.name, cluster, options, output)
     cluster = _add_requested_places(cluster, written, files, options)
     from dray.deploy.directories.checkout import CheckoutDirectories
@@ -219,7 +266,7 @@ async def resolve_local_mounts(
             mount_generated_files, loaded.project, loaded.config, files, cluster, kept_sources
         )
         plan = await asyncio.to_thread(plan_directories, project, files, cluster, kept_sources)
-        directories = CheckoutDirectories(plan, files, cluster, options, output)
+        directories = CheckoutDirectories(plan, files, cluster, options, output, None, uniform_mode)
         node_paths = await directories.locate(client, services) | cluster.node_paths
         found, notes = await check_server_directories(client, plan, files, cluster, services)
         if (found := dataclasses.replace(found, node_paths=node_paths)) == cluster:
@@ -242,6 +289,14 @@ async def resolve_local_mounts(
     project = await asyncio.to_thread(record_places, written, project, files)
     _check_requested_places(project, files, options)
     return dataclasses.replace(loaded, project=project), directories if plan.paths else None
+
+
+def _check_modes(notices: NoticeLog, directory: str, cluster: ClusterFacts) -> int:
+    """Return the `uniform_mode` of a checkout, and tell the user that its modes are ignored."""
+    uniform_mode = 0 if cluster.needs_verbatim_files else find_uniform_mode(directory)
+    if uniform_mode and not cluster.is_only_this_host:
+        notices.add([Notice(NoticeKind.UNKNOWN_MODES, f"{uniform_mode:o}")])
+    return uniform_mode
 
 
 def _keep_imported_mounts(
@@ -414,7 +469,14 @@ def build_cluster_facts(
         for info in connected
         if info.boot_id == boot_id and (is_direct or info.advertise_address in addresses)
     )
-    return ClusterFacts(deployed, next(local_nodes, ()), has_one_node, is_local)
+    is_upgraded = all(info.wire_minor >= WireMinor.PORTABLE_FILES for info in connected)
+    return ClusterFacts(
+        deployed,
+        next(local_nodes, ()),
+        has_one_node,
+        is_local,
+        needs_verbatim_files=not is_upgraded,
+    )
 
 
 def _read_proc_file(name: str) -> str:

@@ -80,7 +80,14 @@ class NoticeLog:
             # A variable that was set for some of the services is new when it is unset again.
             changed = set(filter(is_variable_digest, digests ^ self._stored))
             digests = (digests | self._stored) - changed
-        texts = (*source.files, *source.env_files, source.directory, source.git_url, "")
+        texts = (
+            *source.files,
+            *source.env_files,
+            source.directory,
+            *source.git_remotes,
+            source.git_url,
+            "",
+        )
         used_bytes = sum(len(text.encode()) + _FIELD_OVERHEAD_BYTES for text in texts)
         count_max = max(0, (SOURCE_BYTES_MAX - used_bytes) // DIGEST_BYTES)
         return replace(source, notice_digests=b"".join(sorted({_MARKER, *digests})[:count_max]))

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from dray.model import ProjectSpec, ServiceSpec
+from dray.cluster.litter import is_copied_litter
+from dray.model import FileMount, ProjectSpec, ServiceSpec
 from dray.views import ServiceChange
 
 
@@ -25,12 +26,25 @@ def force_replacement(
 
 def keep_deployed_services(project: ProjectSpec, deployed: ProjectSpec) -> ProjectSpec:
     """Return a project whose deployed services change nothing but their number of replicas."""
-    stored = {old.name: old for old in deployed.services}
+    stored = {old.name: _omit_absent_litter(old, project) for old in deployed.services}
     services = []
     for spec in project.services:
         old = stored.get(spec.name, spec)
         services.append(old.scaled(spec.mode.replicas) if old.mode.kind is spec.mode.kind else old)
     return replace(project, services=tuple(services))
+
+
+def _omit_absent_litter(service: ServiceSpec, project: ProjectSpec) -> ServiceSpec:
+    """Leave out the litter whose content is no longer sent; the scheduler keeps it mounted."""
+    container = service.task.container
+    sent = {file.key for file in project.configs} | {file.key for file in project.secrets}
+
+    def is_kept(file: FileMount) -> bool:
+        return file.source in sent or not is_copied_litter(container, file.target)
+
+    configs, secrets = filter(is_kept, container.configs), filter(is_kept, container.secrets)
+    kept = replace(container, configs=tuple(configs), secrets=tuple(secrets))
+    return replace(service, task=replace(service.task, container=kept))
 
 
 def omit_files_of_others(project: ProjectSpec, others: Iterable[ServiceSpec]) -> ProjectSpec:

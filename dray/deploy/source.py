@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import hashlib
 import os.path
+from dataclasses import replace
 from pathlib import PurePosixPath
 from typing import Final
 
 from dray.compose import FileSystem, LoadRequest
 from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.deploy.files import DEFAULT_FILE_NAMES, PIPE_PATH_PREFIXES
+from dray.deploy.git_remotes import are_same_repository, read_remotes
 from dray.model import ProjectSource
 
 _PART_BYTES_MAX: Final = SOURCE_BYTES_MAX // 3
+_REMOTES_BYTES_MAX: Final = SOURCE_BYTES_MAX // 4
 _PATH_OVERHEAD_BYTES: Final = 3  # protobuf's tag and length
 
 
@@ -31,11 +34,31 @@ def build_source(request: LoadRequest, files: FileSystem) -> ProjectSource:
         return relative if is_inside else _name_outside_file(path, directory)
 
     env_files = tuple(map(name_file, request.env_files or ()))
-    return ProjectSource(
+    source = ProjectSource(
         _fit_names(tuple(map(name_file, request.files))),
         _fit_names(() if env_files == (".env",) else env_files),
         _fit_names((os.path.relpath(directory, root),))[0] if root else "",
     )
+    return _add_remotes(source, read_remotes(root, files) if root else ())
+
+
+def inherit_remotes(old: ProjectSource | None, new: ProjectSource) -> ProjectSource:
+    """Return a source to store; files that know no repository do not make a project forget its."""
+    return new if old is None or new.git_remotes else _add_remotes(new, old.git_remotes)
+
+
+def _add_remotes(source: ProjectSource, remotes: tuple[str, ...]) -> ProjectSource:
+    """Return a source with the first of some remotes, as many as fit into it."""
+    used_bytes = _measure_names((*source.files, *source.env_files, source.directory))
+    while remotes and _measure_names(remotes) > min(
+        _REMOTES_BYTES_MAX, SOURCE_BYTES_MAX - used_bytes
+    ):
+        remotes = remotes[:-1]
+    return replace(source, git_remotes=remotes)
+
+
+def _measure_names(names: tuple[str, ...]) -> int:
+    return sum(len(name.encode()) + _PATH_OVERHEAD_BYTES for name in names)
 
 
 def _name_outside_file(path: str, directory: str) -> str:
@@ -65,9 +88,14 @@ def describe_source_change(project: str, old: ProjectSource | None, new: Project
     is_moved = are_both_in_git and old.directory != new.directory
     has_same_files = _are_same_files(old.files, new.files)
     has_same_files &= _are_same_files(old.env_files, new.env_files)
-    if has_same_files and not is_moved and old.git_url == new.git_url:
+    are_both_cloned = bool(old.git_remotes and new.git_remotes)
+    is_unrelated = are_both_cloned and not are_same_repository(old.git_remotes, new.git_remotes)
+    if has_same_files and not (is_moved or is_unrelated) and old.git_url == new.git_url:
         return ""
-    before, now = (_format_source(source, with_directory=is_moved) for source in (old, new))
+    before, now = (
+        _format_source(source, with_directory=is_moved, with_remote=is_unrelated)
+        for source in (old, new)
+    )
     return f"project {project} was deployed from {before}, not from {now}"
 
 
@@ -81,12 +109,13 @@ def _are_same_files(old: tuple[str, ...], new: tuple[str, ...]) -> bool:
     )
 
 
-def _format_source(source: ProjectSource, *, with_directory: bool) -> str:
+def _format_source(source: ProjectSource, *, with_directory: bool, with_remote: bool) -> str:
     def join_names(names: tuple[str, ...]) -> str:
         return " + ".join("a pipe" if name == "-" else name for name in names)
 
     text = join_names(source.files) or "the files"
     text += f" with {join_names(source.env_files)}" if source.env_files else ""
     text += f" in {source.directory}/" if with_directory else ""
-    text += f" of {source.git_url}" if source.git_url else ""
+    repository = source.git_remotes[0] if with_remote else source.git_url
+    text += f" of {repository}" if repository else ""
     return "".join(character if character.isprintable() else "?" for character in text)

@@ -246,6 +246,8 @@ class ProjectSource:
             a client sent them.
         notice_digests: Four bytes for each warning that held when the files were deployed; empty:
             unknown.
+        git_remotes: The remotes of the checkout as HOST/PATH, without credentials; `origin` comes
+            first. Empty: unknown.
     """
 
     files: tuple[str, ...] = ()
@@ -253,6 +255,7 @@ class ProjectSource:
     directory: str = ""
     git_url: str = ""
     notice_digests: bytes = b""
+    git_remotes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -169,6 +169,10 @@ class DirectoryReport:
             in.
         is_outdated: With `is_in_place`: the path is a file that was replaced or edited, and running
             containers still have the earlier one. Since wire minor 19.
+        portable_digest: Like `ownerless_digest`, but also without file managers' litter and the
+            write permissions of the group and of others. Since wire minor 20.
+        modes: With `portable_digest`: for each entry, six bytes of its path's SHA-256 and two of
+            its mode.
     """
 
     node: str = ""
@@ -191,6 +195,8 @@ class DirectoryReport:
     ownerless_digest: str = ""
     host_path: str = ""
     is_outdated: bool = False
+    portable_digest: str = ""
+    modes: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)

@@ -285,6 +285,8 @@ class DirectoryReport(_message.Message):
     OWNERLESS_DIGEST_FIELD_NUMBER: _builtins.int
     HOST_PATH_FIELD_NUMBER: _builtins.int
     IS_OUTDATED_FIELD_NUMBER: _builtins.int
+    PORTABLE_DIGEST_FIELD_NUMBER: _builtins.int
+    MODES_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """Name of the node; the scheduler fills it in."""
     lacks_manifest: _builtins.bool
@@ -309,6 +311,12 @@ class DirectoryReport(_message.Message):
     """With `is_in_place`: the path is a file that was replaced or edited, and running containers
     still have the earlier one. Since wire minor 19.
     """
+    portable_digest: _builtins.str
+    """Like `ownerless_digest`, but also without file managers' litter and the write permissions of the
+    group and of others. Since wire minor 20.
+    """
+    modes: _builtins.bytes
+    """With `portable_digest`: for each entry, six bytes of its path's SHA-256 and two of its mode."""
     @_builtins.property
     def conflicts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Paths that were edited locally, and that dray may not replace; at most 100. Nothing was changed."""
@@ -368,10 +376,12 @@ class DirectoryReport(_message.Message):
         ownerless_digest: _builtins.str = ...,
         host_path: _builtins.str = ...,
         is_outdated: _builtins.bool = ...,
+        portable_digest: _builtins.str = ...,
+        modes: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "differing", b"differing", "mirror", b"mirror", "removed", b"removed", "replaced", b"replaced"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "changed_count", b"changed_count", "conflicts", b"conflicts", "differing", b"differing", "host_path", b"host_path", "is_in_place", b"is_in_place", "is_outdated", b"is_outdated", "kept", b"kept", "lacks_manifest", b"lacks_manifest", "left_unix_s", b"left_unix_s", "mirror", b"mirror", "missing", b"missing", "node", b"node", "ownerless_digest", b"ownerless_digest", "problem", b"problem", "recovery_path", b"recovery_path", "removed", b"removed", "replaced", b"replaced", "unknown_digests", b"unknown_digests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "adjusted", b"adjusted", "changed_count", b"changed_count", "conflicts", b"conflicts", "differing", b"differing", "host_path", b"host_path", "is_in_place", b"is_in_place", "is_outdated", b"is_outdated", "kept", b"kept", "lacks_manifest", b"lacks_manifest", "left_unix_s", b"left_unix_s", "mirror", b"mirror", "missing", b"missing", "modes", b"modes", "node", b"node", "ownerless_digest", b"ownerless_digest", "portable_digest", b"portable_digest", "problem", b"problem", "recovery_path", b"recovery_path", "removed", b"removed", "replaced", b"replaced", "unknown_digests", b"unknown_digests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

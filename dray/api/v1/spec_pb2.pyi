@@ -3655,6 +3655,7 @@ class ProjectSource(_message.Message):
     DIRECTORY_FIELD_NUMBER: _builtins.int
     GIT_URL_FIELD_NUMBER: _builtins.int
     NOTICE_DIGESTS_FIELD_NUMBER: _builtins.int
+    GIT_REMOTES_FIELD_NUMBER: _builtins.int
     directory: _builtins.str
     """The project directory relative to the root of its git repository, "." for the root itself.
     Empty: unknown.
@@ -3675,6 +3676,12 @@ class ProjectSource(_message.Message):
     def env_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The env files that were named instead of `.env`, in the same form."""
 
+    @_builtins.property
+    def git_remotes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The remotes of the checkout as HOST/PATH, without credentials; `origin` comes first. Empty:
+        unknown. A scheduler before `wire_minor` 20 drops them.
+        """
+
     def __init__(
         self,
         *,
@@ -3683,10 +3690,11 @@ class ProjectSource(_message.Message):
         directory: _builtins.str = ...,
         git_url: _builtins.str = ...,
         notice_digests: _builtins.bytes = ...,
+        git_remotes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory", b"directory", "env_files", b"env_files", "files", b"files", "git_url", b"git_url", "notice_digests", b"notice_digests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory", b"directory", "env_files", b"env_files", "files", b"files", "git_remotes", b"git_remotes", "git_url", b"git_url", "notice_digests", b"notice_digests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

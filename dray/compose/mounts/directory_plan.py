@@ -327,8 +327,8 @@ class _DirectoryPlanner:
         if source.files is None:
             return source.kind is not MountSourceKind.OTHER
         old = self._deployed_mounts.get((bind.service.name, bind.mount.target))
-        if old is not None and old.kind is MountKind.TMPFS and not old.files_digest:
-            return False  # its containers stay
+        if old is not None and old.kind is MountKind.TMPFS:
+            return bool(old.files_digest)  # its containers stay
         return not source.has_only_files and not self._cluster.is_only_this_host
 
     def _list_mount_points(self, bind: ServiceBindMount) -> Iterator[tuple[str, bool]]:

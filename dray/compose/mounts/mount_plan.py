@@ -63,6 +63,8 @@ class ClusterFacts:
         server_path: The project's directory there; empty: the local one.
         copied_paths: Read-only directories that are copied, although a server has them.
         moved_paths: Read-only directories of `server_node` that replace what is deployed.
+        needs_verbatim_files: A node runs a release that would take missing litter, or a guessed
+            mode, for an edit.
     """
 
     deployed_project: ProjectSpec | None = None
@@ -78,6 +80,7 @@ class ClusterFacts:
     server_path: str = ""
     copied_paths: frozenset[str] = frozenset()
     moved_paths: frozenset[str] = frozenset()
+    needs_verbatim_files: bool = False
 
 
 @dataclass(slots=True)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cluster.directories import (
     RECOVERY_DAYS,
     RETIRED_NOTE,
+    ModeTable,
     identify_checkout,
     make_directory_key,
 )
@@ -32,8 +33,12 @@ from dray.deploy.directories.scan import (
     SourceFiles,
     read_version,
 )
-from dray.deploy.directories.shipping import Shipping
-from dray.deploy.directories.versions import assign_overwritten_paths, attach_versions
+from dray.deploy.directories.shipping import Shipping, inspect_version
+from dray.deploy.directories.versions import (
+    assign_overwritten_paths,
+    attach_versions,
+    list_tree_digests,
+)
 from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import FailedPrecondition
 from dray.model import (
@@ -65,13 +70,25 @@ class CheckoutDirectories:
         options: DeployOptions,
         output: DeployOutput,
         source: SourceFiles | None = None,
+        uniform_mode: int = 0,
     ) -> None:
-        """Read nothing yet; without `source`, the files are this host's."""
+        """Read nothing yet; without `source`, the files are this host's.
+
+        Args:
+            uniform_mode: As in `ScanOptions`.
+        """
         self._plan, self._files, self._cluster = plan, files, cluster
         self._options, self._output = options, output
         self._project, self._source = plan.project.name, source or DiskSource()
         origin = identify_checkout(files.project_directory)
-        self._scan_options = ScanOptions(files.project_directory, origin, options.send_data)
+        self._scan_options = ScanOptions(
+            files.project_directory,
+            origin,
+            options.send_data,
+            is_verbatim=cluster.needs_verbatim_files,
+            uniform_mode=uniform_mode,
+        )
+        self._deployed_modes: dict[str, ModeTable] = {}  # of trees, by path
         self._scans: dict[tuple[str, ScanOptions], LocalVersion] = {}
         self._volumes = {volume.key: volume for volume in plan.project.volumes}
         self._selected: list[ShippedPath] | None = None  # the volumes that were located
@@ -113,6 +130,8 @@ class CheckoutDirectories:
         await self.locate(client, services)
         await asyncio.to_thread(self._refuse_foreign_retired)
         deployed = self._cluster.deployed_project
+        if self._scan_options.uniform_mode:
+            await self._fetch_deployed_modes(client)
         project, shipments = await asyncio.to_thread(
             attach_versions, self._plan, project, deployed, services, self._read, self._label
         )
@@ -174,6 +193,12 @@ class CheckoutDirectories:
             if self._locations.get(path.key, DirectoryReport()).is_outdated
             for name in path.services
         }
+
+    async def _fetch_deployed_modes(self, client: Client) -> None:
+        for path in self._plan.paths:
+            if digests := list_tree_digests(path, self._cluster.deployed_project):
+                report = await inspect_version(client, self._project, digests[0])
+                self._deployed_modes[path.path] = ModeTable(report.modes)
 
     def _list_overwritten(self) -> list[str]:
         """Return the paths of `--overwrite`, without those that only ask for a read-only copy."""
@@ -250,7 +275,8 @@ class CheckoutDirectories:
                 return None
         if (location.is_in_place and is_here) or self._is_retired(path):
             return None
-        return self._scan(path, options)
+        deployed_modes = self._deployed_modes.get(path.path)
+        return self._scan(path, replace(options, deployed_modes=deployed_modes))
 
     def _refuse_foreign_retired(self) -> None:
         """Refuse a directory whose data has left it under another project's name."""

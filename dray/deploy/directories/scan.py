@@ -15,14 +15,18 @@ from dray.cluster.directories import (
     EMPTY_DIGEST,
     FILES_MAX,
     MANIFEST_BYTES_MAX,
+    SHARED_WRITE_BITS,
     Entry,
     EntryFlag,
     EntryKind,
     Manifest,
+    ModeTable,
     is_public,
 )
+from dray.cluster.litter import is_litter
 from dray.compose.mounts.directory_plan import ShippedPath
 from dray.data.catalogue import SQLITE_JOURNAL_SUFFIXES, is_data_file, is_directory_marker
+from dray.deploy.directories.modes import guess_mode, is_mode_unknown
 from dray.deploy.directories.owners import choose_writer_user, find_common_user
 from dray.errors import FailedPrecondition
 
@@ -87,12 +91,18 @@ class ScanOptions:
         origin: As in `Manifest`.
         sends_data: It also has what looks like data.
         is_baseline: As in `Manifest`.
+        is_verbatim: It has litter and the modes of any umask, as earlier releases expect.
+        uniform_mode: What a file system without modes shows for all files; 0: it has modes.
+        deployed_modes: Those of the deployed tree, which files of that mode keep.
     """
 
     project_directory: str
     origin: str
     sends_data: bool = False
     is_baseline: bool = False
+    is_verbatim: bool = False
+    uniform_mode: int = 0
+    deployed_modes: ModeTable | None = None
 
 
 @dataclass(slots=True)
@@ -196,7 +206,7 @@ class _Scan:
         pending = [("", shipped.path, status, False)]
         while pending:
             name, path, status, is_data = pending.pop()
-            self._entries[name] = self._make_entry(name, EntryKind.DIRECTORY, status)
+            self._entries[name] = self._make_entry(name, path, EntryKind.DIRECTORY, status)
             try:
                 names = source.list_names(path)
             except PermissionError:  # a local container has taken it for itself
@@ -217,18 +227,16 @@ class _Scan:
         databases = set()
         for child in sorted(names):  # a database comes before its journal
             name, path = posixpath.join(parent, child), posixpath.join(directory, child)
-            if name in self._shipped.volumes or (
-                child == ".git" and name not in self._shipped.parts
-            ):
+            if name in self._shipped.volumes or self._is_ignored(name, child):
                 continue
             if len(self._entries) >= FILES_MAX:
                 raise _build_limit_error(f"{FILES_MAX:,} files")
             status = self._source.read_status(path)
             if stat.S_ISDIR(status.mode):
-                self._entries[name] = self._make_entry(name, EntryKind.DIRECTORY, status)
+                self._entries[name] = self._make_entry(name, path, EntryKind.DIRECTORY, status)
                 yield name, path, status, is_data
             elif stat.S_ISLNK(status.mode):
-                entry = self._make_entry(name, EntryKind.LINK, status)
+                entry = self._make_entry(name, path, EntryKind.LINK, status)
                 self._entries[name] = entry._replace(content=self._source.read_link(path), mode=0)
             elif stat.S_ISREG(status.mode):  # a socket or a pipe belongs to a local process
                 is_journal = any(
@@ -238,12 +246,19 @@ class _Scan:
                     databases.add(child)
                 self._add_file(name, path, status, is_data=is_database)
 
+    def _is_ignored(self, name: str, base_name: str) -> bool:
+        """Return whether a file belongs to git or to a file manager, and no service mounts it."""
+        is_foreign = base_name == ".git" or (is_litter(base_name) and not self._options.is_verbatim)
+        return is_foreign and name not in self._shipped.parts
+
     def _is_data_file(self, path: str, status: Status) -> bool:
-        head = next(self._source.read_pieces(path), b"") if status.size_bytes else b""
-        return is_data_file(posixpath.basename(path), head)
+        return is_data_file(posixpath.basename(path), self._read_head(path, status))
+
+    def _read_head(self, path: str, status: Status) -> bytes:
+        return next(self._source.read_pieces(path), b"") if status.size_bytes else b""
 
     def _add_file(self, name: str, path: str, status: Status, *, is_data: bool) -> None:
-        entry = self._make_entry(name, EntryKind.FILE, status)._replace(content=EMPTY_DIGEST)
+        entry = self._make_entry(name, path, EntryKind.FILE, status)._replace(content=EMPTY_DIGEST)
         is_mounted = self._shipped.is_file or name in self._shipped.parts
         flags = entry.flags | (EntryFlag.MOUNTED if is_mounted else 0)
         if is_data and not self._options.sends_data:
@@ -271,17 +286,27 @@ class _Scan:
         file = entry._replace(kind=EntryKind.FILE, content=EMPTY_DIGEST, mode=0o644)
         self._entries[name] = file if is_file else entry
 
-    def _make_entry(self, name: str, kind: EntryKind, status: Status) -> Entry:
+    def _make_entry(self, name: str, path: str, kind: EntryKind, status: Status) -> Entry:
         is_chosen = status.owner not in (None, self._checkout_owner)
         flags = EntryFlag.OWNER_CHOSEN if is_chosen and self._shipped.key else EntryFlag.NONE
         uid, gid = (None if is_chosen else self._reader) or status.owner or (0, 0)
         mode = stat.S_IMODE(status.mode)
+        if kind is not EntryKind.LINK and is_mode_unknown(mode, self._options.uniform_mode):
+            mode = self._replace_unknown_mode(name, path, status)
+            flags |= EntryFlag.MODE_GUESSED if self._shipped.key else EntryFlag.NONE
         self._has_chosen_owner |= is_chosen and not is_public(mode)
         # Nobody writes to a tree, but a tmpfs takes the mode of its mount point.
         is_writable = self._shipped.key or name in self._shipped.mount_points
-        if mode in (0o664, 0o775) and not is_writable:
-            mode &= ~stat.S_IWGRP  # another checkout's umask must replace no task
+        if not is_writable and (mode in (0o664, 0o775) or not self._options.is_verbatim):
+            mode &= ~SHARED_WRITE_BITS  # another checkout's umask must replace no task
         return Entry(name, kind, "", 0, mode, uid, gid, flags)
+
+    def _replace_unknown_mode(self, name: str, path: str, status: Status) -> int:
+        deployed = self._options.deployed_modes
+        if deployed is not None and (mode := deployed.find(name)) is not None:
+            return mode
+        is_directory = stat.S_ISDIR(status.mode)
+        return guess_mode(status.mode, None if is_directory else self._read_head(path, status))
 
 
 def _build_limit_error(limit: str) -> FailedPrecondition:

@@ -14,7 +14,7 @@ from collections.abc import (
 from typing import Final, Protocol
 
 from dray import views
-from dray.cluster.directories import Manifest, encode_frame_header, select_contents
+from dray.cluster.directories import Manifest, ModeTable, encode_frame_header, select_contents
 from dray.compose.mounts.directory_plan import set_mount_versions
 from dray.deploy.directories.messages import (
     build_conflict_error,
@@ -70,16 +70,15 @@ class Shipping:
         self._checks: dict[str, Sequence[views.DirectoryReport]] = {}  # of volumes, by label
 
     async def keep_equal_trees(self, calls: DirectoryCalls, project: ProjectSpec) -> ProjectSpec:
-        """Return the project with those deployed trees that differ only in their checkout's owner.
+        """Return the project with those deployed trees that differ only by their checkout.
 
         Another version would replace their containers.
         """
         kept = {}
         for shipment in (item for item in self._shipments if item.kept_digests):
-            wanted = await asyncio.to_thread(shipment.version.manifest.compute_ownerless_digest)
             for mount, digest in shipment.kept_digests.items():
-                report = (await calls.send_directory(self._project, digest, _pull(iter(())))).report
-                if report.ownerless_digest == wanted and not report.missing:
+                report = await inspect_version(calls, self._project, digest)
+                if not report.missing and await asyncio.to_thread(_is_same_tree, shipment, report):
                     kept[mount] = digest
         return set_mount_versions(project, kept) if kept else project
 
@@ -176,7 +175,7 @@ class Shipping:
 
     async def _send_manifest(self, calls: DirectoryCalls, shipment: Shipment) -> None:
         version = shipment.version
-        report = (await calls.send_directory(self._project, version.digest, _pull(iter(())))).report
+        report = await inspect_version(calls, self._project, version.digest)
         if report.lacks_manifest:
             frame = encode_frame_header(version.digest, len(version.encoded)) + version.encoded
             sending = calls.send_directory(
@@ -224,6 +223,24 @@ class Shipping:
             if left_bytes:
                 raise FailedPrecondition(f"{path} has changed while it was sent", hint="try again")
         yield bytes(buffer)
+
+
+async def inspect_version(
+    calls: DirectoryCalls, project: str, digest: str
+) -> views.DirectoryReport:
+    """Return what the node that receives a project's uploads has of a version."""
+    return (await calls.send_directory(project, digest, _pull(iter(())))).report
+
+
+def _is_same_tree(shipment: Shipment, deployed: views.DirectoryReport) -> bool:
+    manifest = shipment.version.manifest
+    if not deployed.portable_digest:  # an earlier release
+        return deployed.ownerless_digest == manifest.compute_ownerless_digest()
+    # The digest ignores who may write, which matters only where a tmpfs takes over the mode.
+    modes = ModeTable(deployed.modes)
+    points = (entry for entry in manifest.entries if entry.path in shipment.mount_points)
+    has_same_points = all(modes.find(entry.path) == entry.mode for entry in points)
+    return has_same_points and deployed.portable_digest == manifest.compute_portable_digest()
 
 
 async def update_reverted_volumes(

@@ -22,8 +22,9 @@ class Shipment:
         label: Its path, for messages.
         volume: None: it is a read-only tree.
         is_changed: The deployed project has another version, or none.
-        kept_digests: The deployed versions of a tree that stay if only their owner differs, by
+        kept_digests: The deployed versions of a tree that stay if only the checkout differs, by
             service and target.
+        mount_points: The paths in a tree at which containers have other mounts.
         overwrite: As in `DirectoryCommand`.
         first_warnings: They apply if the volume is new.
     """
@@ -33,6 +34,7 @@ class Shipment:
     volume: VolumeSpec | None = None
     is_changed: bool = True
     kept_digests: Mapping[tuple[str, str], str] = field(default_factory=dict)
+    mount_points: tuple[str, ...] = ()
     overwrite: tuple[str, ...] = ()
     first_warnings: tuple[str, ...] = ()
 
@@ -79,6 +81,7 @@ def attach_versions(
                 volumes.get(path.key),
                 is_changed=version.digest != old_digest,
                 kept_digests=_find_deployed_trees(path, version, deployed),
+                mount_points=tuple(path.mount_points),
                 first_warnings=tuple(warnings),
             )
             shipments.append(shipment)
@@ -88,6 +91,17 @@ def attach_versions(
             )
     project = replace(project, volumes=tuple(volumes.values()))
     return set_mount_versions(project, versions), shipments
+
+
+def list_tree_digests(path: ShippedPath, deployed: ProjectSpec | None) -> list[str]:
+    """Return the versions that the mounts of a tree have in the deployed project."""
+    return [
+        mount.files_digest
+        for service in (deployed.services if deployed else ())
+        for mount in service.task.container.mounts
+        if (service.name, mount.target) in path.mounts and mount.kind is MountKind.TMPFS
+        if mount.files_digest
+    ]
 
 
 def _find_deployed_trees(

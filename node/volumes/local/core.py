@@ -263,8 +263,14 @@ def _merge_attributes(
     is_chowned = own is None or (own.uid, own.gid) != (new.uid, new.gid)
     if new.flags & EntryFlag.OWNER_CHOSEN and is_chowned:
         merged = merged._replace(uid=new.uid, gid=new.gid)
-    is_chosen = new.mode != own.mode if own else new.mode not in default_modes
-    is_chosen = is_chosen or (new.kind is EntryKind.FILE and bool((new.mode ^ old.mode) & 0o100))
+    if new.flags & EntryFlag.MODE_GUESSED:
+        return merged
+    if own is not None and not own.flags & EntryFlag.MODE_GUESSED:
+        is_chosen = new.mode != own.mode
+    else:
+        is_chosen = new.mode not in default_modes
+    old_mode = present.mode if old.flags & EntryFlag.MODE_GUESSED else old.mode
+    is_chosen = is_chosen or (new.kind is EntryKind.FILE and bool((new.mode ^ old_mode) & 0o100))
     return merged._replace(mode=new.mode) if is_chosen else merged
 
 

@@ -12,7 +12,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
-from dray.cluster.directories import encode_frame_header, identify_checkout, select_contents
+from dray.cluster.directories import (
+    encode_frame_header,
+    encode_modes,
+    identify_checkout,
+    select_contents,
+)
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import (
@@ -209,9 +214,15 @@ class LocalDirectories:
         def read() -> DirectoryReport:
             if (manifest := store.read_manifest(digest)) is None:
                 return DirectoryReport(lacks_manifest=True)
-            is_tree = not manifest.origin
-            ownerless = manifest.compute_ownerless_digest() if is_tree else ""
-            return DirectoryReport(missing=store.list_missing(manifest), ownerless_digest=ownerless)
+            report = DirectoryReport(missing=store.list_missing(manifest))
+            if manifest.origin:  # only the versions of a read-only tree are compared
+                return report
+            return replace(
+                report,
+                ownerless_digest=manifest.compute_ownerless_digest(),
+                portable_digest=manifest.compute_portable_digest(),
+                modes=encode_modes(manifest),
+            )
 
         return await self._call(project, read)
 

@@ -46,6 +46,7 @@ from dray.scheduler.commands.core.rules.checks import (
     check_replica_capacity,
 )
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
+from dray.scheduler.commands.core.rules.deployed_litter import keep_deployed_litter
 from dray.scheduler.commands.core.rules.file_reverts import check_revertible
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
 from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
@@ -136,6 +137,10 @@ def apply_project(
     others = _specs_in_use(snapshot, project, call)
     requested_networks = {network.key for network in wanted.spec.networks}
     wanted = _complete_partial_apply(record, wanted, before, others)
+    if record is not None and not wanted.force_replace and wanted.reverted_from is None:
+        with_litter = keep_deployed_litter(record, before, wanted.spec, wanted.contents)
+        contents = _merged_contents(record, with_litter, wanted.contents)
+        wanted = dataclasses.replace(wanted, spec=with_litter, contents=contents)
     checked = _without_stored_network_options(wanted.spec, requested_networks)
     check_project(checked, before)
     check_encrypted_networks(snapshot.cluster, checked.networks)

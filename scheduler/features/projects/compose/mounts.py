@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from dray.cluster.directories import PLACEHOLDER_FILE_NAMES, make_directory_key
+from dray.cluster.litter import is_litter
 from dray.compose import Loaded, Problem
 from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath, plan_directories
 from dray.compose.mounts.generated_files import mount_generated_files
@@ -205,7 +206,8 @@ class _SourceReader:
         return MountSource(MountSourceKind.FILE, {"": self._read_file(path)})
 
     def _read_directory(self, directory: str) -> MountSource:
-        paths, kind = self._files.paths_by_directory[directory], MountSourceKind.DIRECTORY
+        kind, below = MountSourceKind.DIRECTORY, self._files.paths_by_directory[directory]
+        paths = [path for path in below if not is_litter(path.removeprefix(directory))]
         if len(paths) > COPIED_DIRECTORY_FILES_MAX:
             return MountSource(kind, None, f"has more than {COPIED_DIRECTORY_FILES_MAX} files")
         files = {}

@@ -18,6 +18,7 @@ from dray.cluster.directories import (
     parse_manifest,
 )
 from dray.deploy.directories import scan
+from dray.deploy.directories.modes import find_uniform_mode
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.node.volumes.local import merge
 from dray.node.volumes.local.files import ensure_tree
@@ -465,3 +466,34 @@ def test_a_read_only_tree_does_not_depend_on_the_umask_of_its_checkout(rig):
         (rig.local / "a").chmod(0o666 & ~umask)
         digests.add(rig.upload(key="").digest)
     assert len(digests) == 1
+
+
+@pytest.mark.parametrize(("origin", "deployed_mode"), [("ci", 0o600), ("ci", 0o755), ("a", 0o777)])
+def test_a_checkout_without_modes_changes_none_in_a_volume(rig, origin, deployed_mode):
+    """Neither by an edit, nor after it has sent 777 itself; its new files get the usual modes."""
+    write(rig.local, {"a": "1"})
+    (rig.local / "a").chmod(deployed_mode)
+    rig.up(origin=origin)
+    write(rig.local, {"a": "2", "d/my.cnf": "[mysqld]", "run": "#!/bin/sh", "d/.DS_Store": "x"})
+    for path in (rig.local, *rig.local.rglob("*")):
+        path.chmod(0o777)
+    rig.up(uniform_mode=0o777)
+    modes = {path.name: path.stat().st_mode & 0o777 for path in rig.volume.rglob("*")}
+    assert modes == {"a": deployed_mode, "d": 0o755, "my.cnf": 0o644, "run": 0o755}
+    assert read(rig.volume)["a"] == "2"
+
+
+def test_litter_is_sent_if_a_service_mounts_it(rig):
+    """To name a file is to ask for it."""
+    write(rig.local, {"desktop.ini": "1", "Thumbs.db": "2"})
+    rig.up(parts=["desktop.ini"])
+    assert read(rig.volume) == {"desktop.ini": "1"}
+
+
+def test_an_executable_compose_file_in_a_repository_with_modes_hides_none(tmp_path):
+    """Git's own files tell a file system without modes from a mode that was committed."""
+    write(tmp_path, {"docker/compose.yaml": "", ".git/HEAD": ""})
+    (tmp_path / "docker/compose.yaml").chmod(0o755)
+    assert find_uniform_mode(str(tmp_path / "docker")) == 0
+    (tmp_path / ".git/HEAD").chmod(0o755)
+    assert find_uniform_mode(str(tmp_path / "docker")) == 0o755

@@ -1,0 +1,125 @@
+"""One commit is the same deployment from CI, from a Mac, and from a Windows drive under WSL."""
+
+from __future__ import annotations
+
+import asyncio
+import stat
+
+import pytest
+
+from dray.convert import WIRE_MINOR
+from dray.node.volumes.local.store import VersionStore
+from dray.wire_versions import WireMinor
+from tests.contract.client.directory_nodes import COMPOSE, two_nodes
+from tests.contract.client.running_tasks import set_wire_minor
+
+MOUNTS = "./etc:/conf:ro, ./tree:/tree:ro, ./one/key:/key:ro"
+READ_ONLY_COMPOSE = COMPOSE.replace("'./conf:/conf'", MOUNTS)
+FILES = {"my.cnf": "[mysqld]", "key": "k", "run": "#!/bin/sh", "env.sh": "#!/bin/sh", "job": "true"}
+MODES = {"my.cnf": 0o644, "key": 0o600, "run": 0o755, "env.sh": 0o644, "job": 0o755}
+LITTER = (".DS_Store", "._my.cnf", "Thumbs.db", "key:Zone.Identifier", ".directory", ".Trashes/a")
+
+
+async def write_checkout(rig):
+    """Write small copies, a tree and a single file."""
+    files = {f"{top}/{name}": text for top in ("etc", "tree") for name, text in FILES.items()}
+    files |= {"compose.yaml": READ_ONLY_COMPOSE, "one/key": "k", "tree/big": "x" * 600_000}
+    await rig.write({f"laptop/{name}": text for name, text in files.items()})
+    await set_modes(rig)
+
+
+async def add_litter(rig):
+    """Do what file managers do."""
+    await rig.write({f"laptop/{top}/{name}": "x" for top in ("etc", "tree") for name in LITTER})
+    (rig.root / "laptop/etc/.directory").chmod(0o600)  # its copy is a secret
+
+
+async def set_modes(rig, uniform_mode=0):
+    """Give the checkout the modes of git, or one mode for everything."""
+
+    def chmod():
+        for path in (rig.root / "laptop", *(rig.root / "laptop").rglob("*")):
+            path.chmod(uniform_mode or (0o755 if path.is_dir() else MODES.get(path.name, 0o644)))
+
+    await asyncio.to_thread(chmod)
+
+
+async def deploy(rig, client, *flags):
+    """Return the service's record after `dray up`."""
+    status, messages = await rig.up(*flags)
+    assert status == 0, messages
+    return (await client.get_service("shop", "web")).service.record
+
+
+async def read_modes(rig, record):
+    """Return the modes of the service's copies, and of its tree's files, by their names."""
+    container = record.spec.task.container
+    files = (file for file in (*container.configs, *container.secrets) if file.target != "/key")
+    copies = {file.target.removeprefix("/conf/"): file.mode for file in files}
+    [digest] = (mount.files_digest for mount in container.mounts if mount.files_digest)
+    stores = (VersionStore(rig.root / name, "shop") for name in ("n1", "n2"))
+    manifest = await asyncio.to_thread(
+        next, filter(None, (s.read_manifest(digest) for s in stores))
+    )
+    return copies, {e.path: e.mode for e in manifest.entries if e.path not in ("", "big")}
+
+
+def as_copies(modes):
+    """Return the modes that read-only copies of these files have."""
+    return {name: mode & 0o555 for name, mode in modes.items()}
+
+
+@pytest.mark.parametrize("uniform_mode", [0o777, 0o700])
+async def test_litter_and_missing_modes_change_nothing_even_beside_an_edit(tmp_path, uniform_mode):
+    """A private file stays a secret, and no guess replaces a deployed mode."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await write_checkout(rig)
+        first = await deploy(rig, client)
+        await add_litter(rig)
+        assert await deploy(rig, client) == first
+        await set_modes(rig, uniform_mode)
+        assert await deploy(rig, client) == first
+        await rig.write({"laptop/etc/key": "new", "laptop/tree/key": "new"})
+        edited = await deploy(rig, client, "--force-recreate")
+        assert edited.spec.task.container.mounts != first.spec.task.container.mounts
+        assert edited.spec.task.container.secrets == first.spec.task.container.secrets
+        assert await read_modes(rig, edited) == (as_copies(MODES), MODES)
+        await set_modes(rig)
+        assert await deploy(rig, client) == edited
+        (tmp_path / "laptop/tree/env.sh").chmod(0o755)
+        assert (await read_modes(rig, await deploy(rig, client)))[1]["env.sh"] == 0o755
+
+
+async def test_new_files_of_a_checkout_without_modes_get_the_usual_ones(tmp_path):
+    """Only programs are executable, and `dray up` says so once."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await write_checkout(rig)
+        await set_modes(rig, 0o777)
+        assert "show mode 777" in (await rig.up())[1]
+        assert "show mode 777" not in (await rig.up())[1]
+        usual = dict.fromkeys(MODES, 0o644) | {"run": 0o755, "env.sh": 0o755}
+        assert await read_modes(rig, await deploy(rig, client)) == (as_copies(usual), usual)
+
+
+@pytest.mark.parametrize("uniform_mode", [0, 0o777])
+async def test_what_an_earlier_release_has_sent_stays_until_a_file_changes(tmp_path, uniform_mode):
+    """While a node runs that release, the files are sent as it expects them."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await write_checkout(rig)
+        await add_litter(rig)
+        if uniform_mode:
+            await set_modes(rig, uniform_mode)
+        set_wire_minor(rig.made, 2, WireMinor.PORTABLE_FILES - 1)
+        rig.made.lead()
+        first = await deploy(rig, client)
+        assert all(set(LITTER) < set(modes) for modes in await read_modes(rig, first))
+        set_wire_minor(rig.made, 2, WIRE_MINOR)
+        rig.made.lead()
+        assert await deploy(rig, client) == first
+        await rig.write({"laptop/etc/.DS_Store": "y", "laptop/tree/.DS_Store": "y"})
+        assert await deploy(rig, client, "--no-recreate") == first
+        assert await deploy(rig, client) == first
+        await rig.write({"laptop/etc/my.cnf": "new", "laptop/tree/my.cnf": "new"})
+        copies, tree = await read_modes(rig, await deploy(rig, client))
+        assert set(copies) == set(tree) == set(FILES)
+        assert not tree["my.cnf"] & stat.S_IWOTH
