@@ -19,6 +19,7 @@ from dray.api.v1 import cluster_pb2, node_pb2, spec_pb2, state_pb2, types_pb2
 from dray.client.alerts import AlertCalls
 from dray.client.dns import DnsCalls
 from dray.client.entry import EntryCalls
+from dray.client.images import ImageTagCalls
 from dray.client.large import ChunkedProjectCalls, split_into_apply_requests
 from dray.client.protection import ProtectionCalls
 from dray.client.takeovers import TakeoverCalls
@@ -57,6 +58,7 @@ class Client(
     WebCalls,
     EntryCalls,
     ProtectionCalls,
+    ImageTagCalls,
     ChunkedProjectCalls,
 ):
     """A client of one cluster.

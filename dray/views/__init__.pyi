@@ -99,7 +99,12 @@ from .images import ImageLayers as ImageLayers
 from .images import ImageLookup as ImageLookup
 from .images import ImageQuery as ImageQuery
 from .images import InspectImagesResponse as InspectImagesResponse
+from .images import ListRegistryLoginsResponse as ListRegistryLoginsResponse
+from .images import ListTagPinsResponse as ListTagPinsResponse
 from .images import LoadImageResponse as LoadImageResponse
+from .images import RegistryLogin as RegistryLogin
+from .images import SetTagPinsResponse as SetTagPinsResponse
+from .images import TagPin as TagPin
 from .ingress import CertificateStatus as CertificateStatus
 from .ingress import GetIngressResponse as GetIngressResponse
 from .ingress import RenewIngressCertificatesResponse as RenewIngressCertificatesResponse

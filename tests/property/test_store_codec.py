@@ -28,6 +28,7 @@ from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_tex
 from dray.scheduler.store.core import (
     alert_records,
     dns_records,
+    image_records,
     keys,
     records,
     usage_records,
@@ -76,6 +77,7 @@ RECORD_MODULES = [
         records,
         alert_records,
         dns_records,
+        image_records,
         volume_records,
         web_records,
         usage_records,

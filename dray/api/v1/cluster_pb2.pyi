@@ -7089,6 +7089,264 @@ class InspectImagesResponse(_message.Message):
 Global___InspectImagesResponse: _TypeAlias = InspectImagesResponse  # noqa: Y015
 
 @_typing.final
+class TagPin(_message.Message):
+    """What an image tag means in a project.
+    python: required=tag,pin
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TAG_FIELD_NUMBER: _builtins.int
+    PIN_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    EARLIER_DIGESTS_FIELD_NUMBER: _builtins.int
+    tag: _builtins.str
+    """The tag as `dray.images.full_name` writes it, such as "nginx:latest"."""
+    service: _builtins.str
+    """The service that gets this pin at its next deployment, in place of the one that it has; empty:
+    the pin is for services that are new to the tag.
+    """
+    @_builtins.property
+    def pin(self) -> _spec_pb2.ImagePin:
+        """Its digest."""
+
+    @_builtins.property
+    def earlier_digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Without `service`: what the tag has meant before, the oldest first, at most 8."""
+
+    def __init__(
+        self,
+        *,
+        tag: _builtins.str = ...,
+        pin: _spec_pb2.ImagePin | None = ...,
+        service: _builtins.str = ...,
+        earlier_digests: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["pin", b"pin"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier_digests", b"earlier_digests", "pin", b"pin", "service", b"service", "tag", b"tag"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TagPin: _TypeAlias = TagPin  # noqa: Y015
+
+@_typing.final
+class ListTagPinsRequest(_message.Message):
+    """Asks what the image tags of a project mean."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project, which need not exist."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListTagPinsRequest: _TypeAlias = ListTagPinsRequest  # noqa: Y015
+
+@_typing.final
+class ListTagPinsResponse(_message.Message):
+    """What the image tags of a project mean, beside the pins of its deployed services."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PINS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def pins(self) -> _containers.RepeatedCompositeFieldContainer[Global___TagPin]:
+        """The pins, the last changed one last."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        pins: _abc.Iterable[Global___TagPin] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "pins", b"pins"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListTagPinsResponse: _TypeAlias = ListTagPinsResponse  # noqa: Y015
+
+@_typing.final
+class SetTagPinsRequest(_message.Message):
+    """Changes what image tags mean in a project. No service changes until its next deployment."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    DIGESTS_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project, which need not exist."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written. `if_revision` is the project's."""
+
+    @_builtins.property
+    def digests(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """The digest by image reference, at most 1,000. An empty digest forgets what the tag means."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        digests: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digests", b"digests", "header", b"header", "project", b"project", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetTagPinsRequest: _TypeAlias = SetTagPinsRequest  # noqa: Y015
+
+@_typing.final
+class SetTagPinsResponse(_message.Message):
+    """Confirms a change of tags."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    OUTDATED_SERVICES_FIELD_NUMBER: _builtins.int
+    IS_REPEATED_FIELD_NUMBER: _builtins.int
+    is_repeated: _builtins.bool
+    """The same `request_id` had been carried out before."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def outdated_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The deployed services that get another image at their next deployment, sorted."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        outdated_services: _abc.Iterable[_builtins.str] | None = ...,
+        is_repeated: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_repeated", b"is_repeated", "outdated_services", b"outdated_services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetTagPinsResponse: _TypeAlias = SetTagPinsResponse  # noqa: Y015
+
+@_typing.final
+class ListRegistryLoginsRequest(_message.Message):
+    """Asks for the registry logins that a project has stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListRegistryLoginsRequest: _TypeAlias = ListRegistryLoginsRequest  # noqa: Y015
+
+@_typing.final
+class RegistryLogin(_message.Message):
+    """A stored login, without its content."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REGISTRY_FIELD_NUMBER: _builtins.int
+    STORED_UNIX_S_FIELD_NUMBER: _builtins.int
+    registry: _builtins.str
+    """The registry's host, such as "docker.io"."""
+    stored_unix_s: _builtins.float
+    """When the login was stored."""
+    def __init__(
+        self,
+        *,
+        registry: _builtins.str = ...,
+        stored_unix_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["registry", b"registry", "stored_unix_s", b"stored_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RegistryLogin: _TypeAlias = RegistryLogin  # noqa: Y015
+
+@_typing.final
+class ListRegistryLoginsResponse(_message.Message):
+    """The registry logins of a project."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    LOGINS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def logins(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegistryLogin]:
+        """The logins, sorted by registry."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        logins: _abc.Iterable[Global___RegistryLogin] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "logins", b"logins"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListRegistryLoginsResponse: _TypeAlias = ListRegistryLoginsResponse  # noqa: Y015
+
+@_typing.final
 class GetUsageHistoryRequest(_message.Message):
     """python module: dray.views.usage
 

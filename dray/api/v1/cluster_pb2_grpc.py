@@ -410,6 +410,21 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesResponse.FromString,
                 _registered_method=True)
+        self.ListTagPins = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListTagPins',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListTagPinsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListTagPinsResponse.FromString,
+                _registered_method=True)
+        self.SetTagPins = channel.unary_unary(
+                '/dray.api.v1.ClusterService/SetTagPins',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsResponse.FromString,
+                _registered_method=True)
+        self.ListRegistryLogins = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListRegistryLogins',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRegistryLoginsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRegistryLoginsResponse.FromString,
+                _registered_method=True)
         self.ListStorage = channel.unary_stream(
                 '/dray.api.v1.ClusterService/ListStorage',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListStorageRequest.SerializeToString,
@@ -1275,6 +1290,27 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListTagPins(self, request, context):
+        """Lists what the image tags of a project mean, also if the project is not deployed. Since 20.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetTagPins(self, request, context):
+        """Gives image tags of a project a new meaning, which its next deployment uses. Since 20.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListRegistryLogins(self, request, context):
+        """Lists the registries for which a project has a login; never the logins. Since 20.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListStorage(self, request, context):
         """Lists the images and volumes that a node's engine stores.
         """
@@ -2109,6 +2145,21 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.InspectImages,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesResponse.SerializeToString,
+            ),
+            'ListTagPins': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTagPins,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListTagPinsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListTagPinsResponse.SerializeToString,
+            ),
+            'SetTagPins': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetTagPins,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsResponse.SerializeToString,
+            ),
+            'ListRegistryLogins': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRegistryLogins,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRegistryLoginsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRegistryLoginsResponse.SerializeToString,
             ),
             'ListStorage': grpc.unary_stream_rpc_method_handler(
                     servicer.ListStorage,
@@ -4462,6 +4513,87 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/InspectImages',
             dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListTagPins(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListTagPins',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListTagPinsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListTagPinsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetTagPins(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/SetTagPins',
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRegistryLogins(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListRegistryLogins',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListRegistryLoginsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListRegistryLoginsResponse.FromString,
             options,
             channel_credentials,
             insecure,

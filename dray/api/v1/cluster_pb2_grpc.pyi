@@ -217,6 +217,12 @@ class ClusterServiceStub:
     """Has a node fetch an image from its registry, ahead of the tasks that need it there."""
     InspectImages: _grpc.UnaryStreamMultiCallable[_cluster_pb2.InspectImagesRequest, _cluster_pb2.InspectImagesResponse]
     """Has a node look images up in its engine or in their registries, without pulling them."""
+    ListTagPins: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListTagPinsRequest, _cluster_pb2.ListTagPinsResponse]
+    """Lists what the image tags of a project mean, also if the project is not deployed. Since 20."""
+    SetTagPins: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetTagPinsRequest, _cluster_pb2.SetTagPinsResponse]
+    """Gives image tags of a project a new meaning, which its next deployment uses. Since 20."""
+    ListRegistryLogins: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListRegistryLoginsRequest, _cluster_pb2.ListRegistryLoginsResponse]
+    """Lists the registries for which a project has a login; never the logins. Since 20."""
     ListStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.ListStorageRequest, _cluster_pb2.ListStorageResponse]
     """Lists the images and volumes that a node's engine stores."""
     MoveVolume: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.MoveVolumeRequest, _cluster_pb2.MoveVolumeResponse]
@@ -525,6 +531,12 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Has a node fetch an image from its registry, ahead of the tasks that need it there."""
     InspectImages: _aio.UnaryStreamMultiCallable[_cluster_pb2.InspectImagesRequest, _cluster_pb2.InspectImagesResponse]  # type: ignore[assignment]
     """Has a node look images up in its engine or in their registries, without pulling them."""
+    ListTagPins: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListTagPinsRequest, _cluster_pb2.ListTagPinsResponse]  # type: ignore[assignment]
+    """Lists what the image tags of a project mean, also if the project is not deployed. Since 20."""
+    SetTagPins: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetTagPinsRequest, _cluster_pb2.SetTagPinsResponse]  # type: ignore[assignment]
+    """Gives image tags of a project a new meaning, which its next deployment uses. Since 20."""
+    ListRegistryLogins: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListRegistryLoginsRequest, _cluster_pb2.ListRegistryLoginsResponse]  # type: ignore[assignment]
+    """Lists the registries for which a project has a login; never the logins. Since 20."""
     ListStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.ListStorageRequest, _cluster_pb2.ListStorageResponse]  # type: ignore[assignment]
     """Lists the images and volumes that a node's engine stores."""
     MoveVolume: _aio.UnaryUnaryMultiCallable[_cluster_pb2.MoveVolumeRequest, _cluster_pb2.MoveVolumeResponse]  # type: ignore[assignment]
@@ -1280,6 +1292,30 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.InspectImagesResponse], _abc.AsyncIterator[_cluster_pb2.InspectImagesResponse]]:
         """Has a node look images up in its engine or in their registries, without pulling them."""
+
+    @_abc_1.abstractmethod
+    def ListTagPins(
+        self,
+        request: _cluster_pb2.ListTagPinsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListTagPinsResponse, _abc.Awaitable[_cluster_pb2.ListTagPinsResponse]]:
+        """Lists what the image tags of a project mean, also if the project is not deployed. Since 20."""
+
+    @_abc_1.abstractmethod
+    def SetTagPins(
+        self,
+        request: _cluster_pb2.SetTagPinsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.SetTagPinsResponse, _abc.Awaitable[_cluster_pb2.SetTagPinsResponse]]:
+        """Gives image tags of a project a new meaning, which its next deployment uses. Since 20."""
+
+    @_abc_1.abstractmethod
+    def ListRegistryLogins(
+        self,
+        request: _cluster_pb2.ListRegistryLoginsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListRegistryLoginsResponse, _abc.Awaitable[_cluster_pb2.ListRegistryLoginsResponse]]:
+        """Lists the registries for which a project has a login; never the logins. Since 20."""
 
     @_abc_1.abstractmethod
     def ListStorage(

@@ -33,6 +33,7 @@ from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.features.images.cleanup import ImageCleanup
 from dray.scheduler.features.images.redundancy import create_redundancy
+from dray.scheduler.features.images.tags import TagHandlers
 from dray.scheduler.nodes.copies import CopyOrder, create_copier
 from dray.scheduler.state.core.lookup import find_node, services_of
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -218,7 +219,7 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
     }
 
 
-IMAGES: Final = Feature(handlers=(ImageHandlers,), leader_loops=_list_leader_loops)
+IMAGES: Final = Feature(handlers=(ImageHandlers, TagHandlers), leader_loops=_list_leader_loops)
 
 
 def build_load_relay(

@@ -28,6 +28,7 @@ from dray.names import NodeId, RequestId, SchedulerId
 from dray.scheduler.store.core import records
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.dns_records import DnsZoneRecord, DnsZoneStatus
+from dray.scheduler.store.core.image_records import TagPinsRecord
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
 from dray.scheduler.store.core.volume_records import (
@@ -98,6 +99,7 @@ class KeyKind(enum.Enum):
     PROJECT = "projects", 1, records.ProjectRecord, "projects"
     SYNC = "syncs", 1, records.SyncRecord, "syncs"
     TAKEOVER = "takeovers", 1, Takeover, "takeovers"
+    TAG_PINS = "tag-pins", 1, TagPinsRecord, "tag_pins", str, attrgetter("pins")
     BACKUP_TARGET = "backup-targets", 1, BackupTargetRecord, "backup_targets"
     BACKUP_STATUS = "status/backups", 2, BackupStatus, "backup_statuses", VolumeKey
     PROTECTION = "protection", 0, ProtectionRecord, "protection"
@@ -211,6 +213,11 @@ def sync_key(project: str) -> str:
 def takeover_key(project: str) -> str:
     """Return the key of a project's `Takeover`."""
     return _build_key(KeyKind.TAKEOVER, (project,))
+
+
+def tag_pins_key(project: str) -> str:
+    """Return the key of a project's `TagPinsRecord`."""
+    return _build_key(KeyKind.TAG_PINS, (project,))
 
 
 def backup_target_key(name: str) -> str:

@@ -61,7 +61,16 @@ from dray.scheduler.store.core.volume_records import (
     ProtectionRecord,
 )
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
-from dray.views import EntryDecision, EntrySettings, Reboot, Silence, Takeover, Upgrade, User
+from dray.views import (
+    EntryDecision,
+    EntrySettings,
+    Reboot,
+    Silence,
+    TagPin,
+    Takeover,
+    Upgrade,
+    User,
+)
 
 _Key = TypeVar("_Key")
 
@@ -139,6 +148,7 @@ class Snapshot:
         alert_targets: The URLs that are notified of problems, by name.
         silences: The silences, also expired ones, by the last part of their key.
         takeovers: The latest takeover from `docker compose`, by project.
+        tag_pins: What image tags mean, by project; also of projects that were removed.
         upgrade: The latest upgrade of dray, or None.
         reboot: The latest rolling reboot of the hosts, or None.
         clock_ahead_ms: The last leader's wall clock minus planner time.
@@ -206,6 +216,7 @@ class Snapshot:
     port_verdicts: Mapping[ServiceKey, PortsVerdict] = field(default_factory=dict)
     kept_tasks: Mapping[SlotKey, KeptTask] = field(default_factory=dict)
     database_pins: Mapping[SlotKey, DatabasePin] = field(default_factory=dict)
+    tag_pins: Mapping[str, tuple[TagPin, ...]] = field(default_factory=dict)
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
     protection: ProtectionRecord | None = None

@@ -2785,6 +2785,30 @@ class ProtectionRecord(_message.Message):
 Global___ProtectionRecord: _TypeAlias = ProtectionRecord  # noqa: Y015
 
 @_typing.final
+class TagPinsRecord(_message.Message):
+    """What the image tags of a project mean. It outlasts the project."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PINS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def pins(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_pb2.TagPin]:
+        """The last changed one last."""
+
+    def __init__(
+        self,
+        *,
+        pins: _abc.Iterable[_cluster_pb2.TagPin] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pins", b"pins"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TagPinsRecord: _TypeAlias = TagPinsRecord  # noqa: Y015
+
+@_typing.final
 class WebRecord(_message.Message):
     """The settings of the shared dashboard."""
 

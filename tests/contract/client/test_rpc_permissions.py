@@ -51,6 +51,8 @@ TABLE = {
     ),
     "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade CheckDrain "
     "GetReboot": READERS,
+    "ListTagPins ListRegistryLogins": f"{READERS} tenant",
+    "SetTagPins": WRITERS,
     "GetProtection": READERS,
     "ListDnsNames": READERS,
     "AddDnsNames RemoveDnsNames": "admin",

@@ -1,0 +1,104 @@
+"""Drafts the writes of what a project's image tags mean; `dray.cluster.tag_pins` has the rules."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from dray.cluster.tag_pins import ProjectTags
+from dray.errors import InvalidRequest
+from dray.images import full_name, is_digest, is_reference
+from dray.model import ImagePin, ServiceKey, ServiceRecord, StoreRevision
+from dray.names import check_project_name
+from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.image_records import TagPinsRecord
+from dray.scheduler.store.core.keys import project_key, tag_pins_key
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Compare, CompareField, Delete, Operation, Put
+from dray.views import SetTagPinsResponse
+
+TAGS_PER_REQUEST_MAX: Final = 1_000
+REMOVED_PROJECTS_MAX: Final = 1_000  # whose tags are kept; the longest unchanged one goes first
+RECORD_BYTES_MAX: Final = 262_144  # about 2,000 pins; it shares a transaction with the project's
+
+
+@dataclass(frozen=True, slots=True)
+class TagWrites:
+    """The part of a transaction that stores a project's tags; empty if they are unchanged."""
+
+    compares: tuple[Compare, ...] = ()
+    operations: tuple[Operation, ...] = ()
+
+
+def read_tags(snapshot: Snapshot, project: str) -> ProjectTags:
+    """Return what the tags of a project mean."""
+    deployed = {name: record.spec for name, record in services_of(snapshot, project).items()}
+    return ProjectTags(snapshot.tag_pins.get(project, ()), deployed)
+
+
+def follow_service_changes(
+    snapshot: Snapshot, project: str, changed: Mapping[ServiceKey, ServiceRecord | None]
+) -> TagWrites:
+    """Return the writes that go with new revisions, and with removals (None) of services."""
+    if not changed:
+        return TagWrites()
+    tags = read_tags(snapshot, project)
+    records = [record for record in changed.values() if record is not None]
+    reverted = {record.spec.name for record in records if record.reverted_from}
+    for key, record in changed.items():
+        if record is None and (old := snapshot.services.get(key)) is not None:
+            tags.record_removal(old.spec)
+    tags.record_revisions([record.spec for record in records], reverted)
+    return _build_writes(snapshot, project, tags)
+
+
+def set_tag_pins(
+    snapshot: Snapshot, project: str, digests: Mapping[str, str], call: WriteContext
+) -> Draft:
+    """Draft the write of a pull. An empty digest forgets what its tag means.
+
+    Raises:
+        InvalidRequest: A reference or a digest is malformed, or there are too many.
+    """
+    key = project_key(check_project_name(project))
+    revision = snapshot.mod_revisions.get(key, StoreRevision(0))
+    check_revision(f"project {project}", call.if_revision, revision)
+    if len(digests) > TAGS_PER_REQUEST_MAX:
+        message = f"the request has {len(digests)} tags; the limit is {TAGS_PER_REQUEST_MAX}"
+        raise InvalidRequest(message, context={"field": "digests"})
+    tags = read_tags(snapshot, project)
+    for reference, digest in digests.items():
+        if not is_reference(reference) or "@" in reference or (digest and not is_digest(digest)):
+            message = f"{reference[:100]!r} needs to be an image tag with a sha256 digest"
+            raise InvalidRequest(message, context={"field": "digests"})
+        if digest:
+            tags.move(full_name(reference), ImagePin(digest, call.now_unix_s))
+        else:
+            tags.forget(full_name(reference))
+    writes = _build_writes(snapshot, project, tags)
+    return Draft(
+        (Compare(key, CompareField.MOD_REVISION, revision), *writes.compares),
+        writes.operations,
+        dataclasses.replace(snapshot, tag_pins={**snapshot.tag_pins, project: tags.pins}),
+        SetTagPinsResponse(outdated_services=tuple(tags.list_outdated_services())),
+    )
+
+
+def _build_writes(snapshot: Snapshot, project: str, tags: ProjectTags) -> TagWrites:
+    key, pins = tag_pins_key(project), tags.pins
+    if pins == snapshot.tag_pins.get(project, ()) or key in snapshot.damaged:
+        return TagWrites()
+    while len(value := encode(TagPinsRecord(pins))) > RECORD_BYTES_MAX:
+        pins = pins[len(pins) // 8 + 1 :]  # a tag that is forgotten is resolved again
+    revision = snapshot.mod_revisions.get(key, StoreRevision(0))
+    operations: list[Operation] = [Put(key, value) if pins else Delete(key)]
+    removed = snapshot.tag_pins.keys() - snapshot.projects.keys() - {project}
+    if len(removed) >= REMOVED_PROJECTS_MAX:
+        operations.append(
+            Delete(min(map(tag_pins_key, removed), key=snapshot.mod_revisions.__getitem__))
+        )
+    return TagWrites((Compare(key, CompareField.MOD_REVISION, revision),), tuple(operations))
