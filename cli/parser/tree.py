@@ -9,6 +9,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
     "Project": {
         "up": "deploy or update a project from its Compose file",
         "build": "build the images of a project, without deploying them",
+        "pull": "pull newer images for the next deployment, or list them",
         "watch": "deploy a project, and update it when its files change",
         "down": "stop and remove a project, or some services",
         "ls": "list projects",
@@ -86,6 +87,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "user": "add, change and remove users",
         "deploy-key": "create, list and revoke keys for CI jobs",
         "secrets": "list secrets, or rotate the key that encrypts them",
+        "registry": "list or remove the registry logins of a project",
     },
     "Daemon and migration": {
         "daemon": "run this node's daemons, on a host without systemd",

@@ -123,6 +123,7 @@ class NoticeKind(enum.Enum):
         Importance.ADVICE, "nodes may run different images for {names}: no digest is known: {cause}"
     )
     STALE_IMAGE = _Style(Importance.UNMET)  # noqa: PIE796 - styles are compared by identity
+    NODE_IMAGE = _Style(Importance.ADVICE)  # noqa: PIE796 - styles are compared by identity
     LOCAL_IMAGE = _Style(
         Importance.ADVICE,
         "{names} are not sent to the nodes, and a rebuild replaces no container; `build` gives "

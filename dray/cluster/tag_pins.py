@@ -11,7 +11,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.images import full_name, is_sent
+from dray.images import full_name, is_imported, is_sent
 from dray.model import ImagePin, ServiceSpec
 from dray.views import TagPin
 
@@ -20,8 +20,9 @@ _ANY_SERVICE: Final = ""
 
 
 def get_tag(service: ServiceSpec) -> str:
-    """Return the normalized tag of a service's image, without a digest."""
-    return full_name(service.task.container.image.reference.partition("@")[0])
+    """Return the normalized tag of a service's image, without a digest or an import's suffix."""
+    name = service.task.container.image.reference.partition("@")[0]
+    return full_name(name.rpartition("-compose-dray-")[0] if is_imported(name) else name)
 
 
 def follows_tag(service: ServiceSpec) -> bool:
@@ -39,7 +40,8 @@ class ProjectTags:
         self._deployed = deployed
         self._followers: dict[str, list[ServiceSpec]] = {}
         for service in deployed.values():
-            if follows_tag(service) and service.dray.run is None:
+            was_imported = is_imported(service.task.container.image.reference)
+            if (follows_tag(service) or was_imported) and service.dray.run is None:
                 self._followers.setdefault(get_tag(service), []).append(service)
 
     @property
@@ -72,6 +74,16 @@ class ProjectTags:
         """Return what a tag has meant so far; nothing if only an earlier release has pinned it."""
         stored = self._pins.get((tag, _ANY_SERVICE))
         return (*stored.earlier_digests, stored.pin.digest) if stored else ()
+
+    def find_moved_tags(self, services: Iterable[ServiceSpec]) -> dict[str, str]:
+        """Return the new digests of the tags whose services have other pins than expected."""
+        return {
+            get_tag(service): service.image_pin.digest
+            for service in services
+            if (expected := self.find_next_pin(service))
+            and service.image_pin
+            and service.image_pin.digest != expected.digest
+        }
 
     def list_outdated_services(self) -> list[str]:
         """Return the deployed services for which another pin waits."""

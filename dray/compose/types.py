@@ -166,11 +166,15 @@ class Build:
         service: Whose image.
         image: The reference that the service runs and the build is tagged with.
         options: `build` as the canonical config has it.
+        runners: The services that run the image, however they spell its name.
+        bases: The services whose images it is built from; a deployment finds them.
     """
 
     service: str
     image: str
     options: Mapping[str, object]
+    runners: tuple[str, ...] = ()
+    bases: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

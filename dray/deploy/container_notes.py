@@ -91,9 +91,10 @@ def _check_empty_commands(services: Sequence[ServiceSpec]) -> Iterator[Notice]:
 
 
 def _check_local_images(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[Notice]:
-    images = (service.task.container.image for service in services)
+    built = {name for build in loaded.builds for name in build.runners}
+    images = (service.task.container.image for service in services if service.name not in built)
     local = {image.reference for image in images if image.pull_policy is PullPolicy.NEVER}
-    for reference in sorted(local - {build.image for build in loaded.builds}):
+    for reference in sorted(local):
         yield Notice(
             NoticeKind.LOCAL_IMAGE,
             reference,

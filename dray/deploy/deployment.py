@@ -14,15 +14,17 @@ from dray.access.registry_logins import read_registry_credentials
 from dray.access.secret_sources import SecretSources
 from dray.client import Client, Write
 from dray.cluster.notices import Notice, NoticeKind
+from dray.cluster.tag_pins import ProjectTags, follows_tag
 from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
 from dray.compose.stored_secrets import list_other_refusals, use_stored_secrets
 from dray.compose.variables import is_enabled
 from dray.deploy.container_notes import list_container_notices
 from dray.deploy.files import FileSelection, build_load_request
-from dray.deploy.images.build_command import order_builds_by_dependency
-from dray.deploy.images.image_pins import fetch_stored_services, pin_images
+from dray.deploy.images.build_graph import link_builds, order_builds_by_dependency, read_dockerfile
+from dray.deploy.images.image_pins import fetch_stored_services, fetch_tag_pins, pin_images
 from dray.deploy.images.image_transfer import send_images
+from dray.deploy.images.node_tags import follow_docker_pulls
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.local_files import resolve_local_mounts
 from dray.deploy.node_gaps import collect_gap_warnings
@@ -123,8 +125,8 @@ class Deployment:
         if list_other_refusals(loaded):
             self.notices.report()  # an unset variable may be the cause
             raise _build_compose_error(loaded.refusals)
-        self._declared_builds = loaded.builds
-        self.loaded = loaded
+        self._declared_builds = link_builds(loaded.builds, environment, read_dockerfile)
+        self.loaded = loaded = dataclasses.replace(loaded, builds=self._declared_builds)
         self.directory = request.project_directory or os.path.dirname(request.files[0])
         self._source = build_source(request, files)
         self._selected_services = frozenset(
@@ -143,6 +145,7 @@ class Deployment:
         self._deployed: ProjectSpec | None = None
         self._source_change = ""
         self._built_images: dict[str, LocalImage] = {}  # by reference
+        self._moved_tags: dict[str, str] = {}  # their new digests
         self._targets: Targets = {}
         self._directories: CheckoutDirectories | None = None
         self._kept_sources: set[str] = set()  # local paths that become no volumes
@@ -288,6 +291,7 @@ class Deployment:
             if not isinstance(error, Unavailable | DeadlineExceeded):  # else it may be stored
                 self._risks = []
             raise
+        await self._store_moved_tags(client)
         read_ago_s = time.monotonic() - self._read_at_s
         stale = list_stale_file_warnings(name, others, response.services)
         for warning in (*response.header.warnings, *stale):
@@ -415,6 +419,36 @@ class Deployment:
             project = force_replacement(project, self._deployed, {*self._recreated, *rerun})
         self.loaded = dataclasses.replace(self.loaded, project=project)
 
+    async def _pin_images(
+        self, client: Client, stored: Mapping[str, ServiceSpec], credentials: Mapping[str, bytes]
+    ) -> ProjectSpec:
+        """Return the project with the images that its tags mean."""
+        options, project = self._options, self.loaded.project
+        has_tags = any(map(follows_tag, project.services))
+        pins = await fetch_tag_pins(client, project.name) if has_tags else ()
+        if options.no_recreate:  # a pull goes on waiting for the deployed services
+            pins = tuple(pin for pin in pins if pin.service not in stored)
+        project = await pin_images(
+            client,
+            project,
+            credentials,
+            lambda notice: self.notices.add([notice]),
+            pull="missing" if options.no_recreate else options.pull,
+            recreated=self._recreated,
+            stored=stored,
+            tag_pins=pins,
+        )
+        tags = ProjectTags(pins, stored)
+        if not options.no_recreate and options.pull != "always":
+            project = await follow_docker_pulls(client, project, tags, credentials, self.notices)
+        self._moved_tags = tags.find_moved_tags(project.services) if pins else {}
+        return project
+
+    async def _store_moved_tags(self, client: Client) -> None:
+        """Store the new meanings that no revision records, as for a run or an unchanged service."""
+        if self._moved_tags and not self._options.dry_run:
+            await client.set_tag_pins(self.loaded.project.name, self._moved_tags)
+
     async def _send_images(self, client: Client) -> tuple[ProjectSpec, Mapping[str, bytes]]:
         """Send images and directories; return the project with pinned images, and the logins."""
         options, output, project = self._options, self._output, self.loaded.project
@@ -422,19 +456,10 @@ class Deployment:
         credentials = await asyncio.to_thread(
             read_registry_credentials, registries, self._environment, output.warn
         )
-        pull = "missing" if options.no_recreate else options.pull
         stored = {spec.name: spec for spec in self._deployed.services} if self._deployed else {}
         if self.may_pause:  # others may have deployed meanwhile
             stored = await fetch_stored_services(client, project.name)
-        project = await pin_images(
-            client,
-            project,
-            credentials,
-            lambda notice: self.notices.add([notice]),
-            pull=pull,
-            recreated=self._recreated,
-            stored=stored,
-        )
+        project = await self._pin_images(client, stored, credentials)
         self.notices.report()
         if not options.dry_run:  # these fail before anything is changed
             if not stored:

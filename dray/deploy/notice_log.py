@@ -57,6 +57,10 @@ class NoticeLog:
         for line in format_notices(filter(self._is_shown, pending), is_complete=self._shows_all):
             self._warn(line)
 
+    def is_new(self, notice: Notice) -> bool:
+        """Return whether the project's last deployment did not have a notice."""
+        return notice.digest not in self._stored
+
     def count_hidden(self) -> int:
         """Return how many more lines `--notes` would print."""
         return len(format_notices(item for item in self._notices if not self._is_shown(item)))

@@ -113,6 +113,7 @@ class RunDeployment(Deployment):
         except DrayError as error:
             add_source_position(error, self.loaded)
             raise
+        await self._store_moved_tags(client)
         for warning in response.header.warnings:
             self._output.warn(f"warning: {warning}")
         written = {spec.name: spec.mode.replicas for spec in project.services}

@@ -99,12 +99,7 @@ from .images import ImageLayers as ImageLayers
 from .images import ImageLookup as ImageLookup
 from .images import ImageQuery as ImageQuery
 from .images import InspectImagesResponse as InspectImagesResponse
-from .images import ListRegistryLoginsResponse as ListRegistryLoginsResponse
-from .images import ListTagPinsResponse as ListTagPinsResponse
 from .images import LoadImageResponse as LoadImageResponse
-from .images import RegistryLogin as RegistryLogin
-from .images import SetTagPinsResponse as SetTagPinsResponse
-from .images import TagPin as TagPin
 from .ingress import CertificateStatus as CertificateStatus
 from .ingress import GetIngressResponse as GetIngressResponse
 from .ingress import RenewIngressCertificatesResponse as RenewIngressCertificatesResponse
@@ -265,6 +260,11 @@ from .syncs import Sync as Sync
 from .syncs import SyncCredentials as SyncCredentials
 from .syncs import SyncSpec as SyncSpec
 from .syncs import SyncState as SyncState
+from .tags import ListRegistryLoginsResponse as ListRegistryLoginsResponse
+from .tags import ListTagPinsResponse as ListTagPinsResponse
+from .tags import RegistryLogin as RegistryLogin
+from .tags import SetTagPinsResponse as SetTagPinsResponse
+from .tags import TagPin as TagPin
 from .takeovers import ComposeAction as ComposeAction
 from .takeovers import ComposeCommand as ComposeCommand
 from .takeovers import ComposeContainer as ComposeContainer

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from dray.model import ImagePin
 from dray.model.values import StringMap
 from dray.views.header import NO_HEADER, ResponseHeader
 
@@ -19,12 +18,7 @@ __all__ = [
     "ImageLookup",
     "ImageQuery",
     "InspectImagesResponse",
-    "ListRegistryLoginsResponse",
-    "ListTagPinsResponse",
     "LoadImageResponse",
-    "RegistryLogin",
-    "SetTagPinsResponse",
-    "TagPin",
 ]
 
 
@@ -198,77 +192,3 @@ class InspectImagesResponse:
 
     header: ResponseHeader | None = None
     image: ImageInfo = ImageInfo()
-
-
-@dataclass(frozen=True, slots=True)
-class TagPin:
-    """What an image tag means in a project.
-
-    Attributes:
-        tag: The tag as `dray.images.full_name` writes it, such as "nginx:latest".
-        pin: Its digest.
-        service: The service that gets this pin at its next deployment, in place of the one that it
-            has; empty: the pin is for services that are new to the tag.
-        earlier_digests: Without `service`: what the tag has meant before, the oldest first, at most
-            8.
-    """
-
-    tag: str
-    pin: ImagePin
-    service: str = ""
-    earlier_digests: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class ListTagPinsResponse:
-    """What the image tags of a project mean, beside the pins of its deployed services.
-
-    Attributes:
-        header: The response header.
-        pins: The pins, the last changed one last.
-    """
-
-    header: ResponseHeader = NO_HEADER
-    pins: tuple[TagPin, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class SetTagPinsResponse:
-    """Confirms a change of tags.
-
-    Attributes:
-        header: The response header.
-        outdated_services: The deployed services that get another image at their next deployment,
-            sorted.
-        is_repeated: The same `request_id` had been carried out before.
-    """
-
-    header: ResponseHeader = NO_HEADER
-    outdated_services: tuple[str, ...] = ()
-    is_repeated: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class RegistryLogin:
-    """A stored login, without its content.
-
-    Attributes:
-        registry: The registry's host, such as "docker.io".
-        stored_unix_s: When the login was stored.
-    """
-
-    registry: str = ""
-    stored_unix_s: float = 0.0
-
-
-@dataclass(frozen=True, slots=True)
-class ListRegistryLoginsResponse:
-    """The registry logins of a project.
-
-    Attributes:
-        header: The response header.
-        logins: The logins, sorted by registry.
-    """
-
-    header: ResponseHeader = NO_HEADER
-    logins: tuple[RegistryLogin, ...] = ()

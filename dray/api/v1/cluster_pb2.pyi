@@ -7090,7 +7090,10 @@ Global___InspectImagesResponse: _TypeAlias = InspectImagesResponse  # noqa: Y015
 
 @_typing.final
 class TagPin(_message.Message):
-    """What an image tag means in a project.
+    """python module: dray.views.tags
+    Defines API responses about a project's image tags and registry logins.
+
+    What an image tag means in a project.
     python: required=tag,pin
     """
 

@@ -40,6 +40,7 @@ from dray.compose.schema.value_types import SupportStatus
 from dray.compose.schema.xdray_keys import X_DRAY_KEY
 from dray.compose.types import Build, KeyPath, Position, Problem
 from dray.errors import DrayError
+from dray.images import full_name
 from dray.model import MountKind, ProjectSpec, RestartAction, ServiceSpec, UpdateOrder
 from dray.names import check_project_name, dns_label
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
@@ -310,7 +311,24 @@ def _convert_project(
         if service.name in names:
             _report_engine_problems(root.child("services", service.name), service)
     builds = (_convert_build(service, raw_name) for _, service in services)
-    return project, tuple(build for build in builds if build is not None)
+    return project, _with_runners([build for build in builds if build is not None], project)
+
+
+def _with_runners(builds: list[Build], project: ProjectSpec) -> tuple[Build, ...]:
+    """Return the builds with the services that name their images, in any spelling."""
+    runners: dict[str, list[str]] = {}
+    for service in project.services if builds else ():
+        image = full_name(service.task.container.image.reference)
+        runners.setdefault(image, []).append(service.name)
+    return tuple(
+        Build(
+            build.service,
+            build.image,
+            build.options,
+            tuple(runners.get(full_name(build.image), ())),
+        )
+        for build in builds
+    )
 
 
 def _used_configs_and_secrets(

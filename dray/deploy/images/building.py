@@ -12,11 +12,8 @@ from typing import Any, Final, TextIO, TypeAlias, cast
 from dray.client import Client
 from dray.clock import SystemClock
 from dray.compose import Build, Loaded
-from dray.deploy.images.build_command import (
-    make_build_command,
-    order_builds_by_dependency,
-    select_builds,
-)
+from dray.deploy.images.build_command import make_build_command, select_builds
+from dray.deploy.images.build_graph import order_builds_by_dependency
 from dray.deploy.images.docker_client import (
     REMOTE_BUILD_HINT,
     LocalImage,
@@ -33,6 +30,7 @@ from dray.deploy.images.image_transfer import (
     get_content_reference,
     select_images_to_send,
     with_content_references,
+    with_reference,
 )
 from dray.deploy.images.platforms import (
     ServiceTargets,
@@ -115,6 +113,7 @@ def build_images(
     for name in filter(names_registry, local.keys() - {spec.image for spec in builds}):
         platforms = known.get(get_content_reference(name, local), ())
         local[name] = dataclasses.replace(local[name], platforms=platforms)
+    loaded = _follow_builds(output, loaded, selected, local, deployed, is_forced=options.build)
     return _use_images(output, loaded, local, targets), _tag_images(options, loaded.builds, local)
 
 
@@ -131,16 +130,58 @@ def use_shared_images(
 
     A reference that is deployed as written stays, so that its containers are kept.
     """
-    wanted = {spec.task.container.image.reference for spec in loaded.project.services}
-    wanted -= {spec.image for spec in loaded.builds}
-    for spec in deployed.services if deployed else ():
-        wanted.discard(spec.task.container.image.reference)
-    shared = tuple(b for b in builds if b.image in wanted and not names_registry(b.image))
+    written = (
+        {spec.task.container.image.reference for spec in deployed.services} if deployed else ()
+    )
+    wanted = {
+        spec.name
+        for spec in loaded.project.services
+        if spec.task.container.image.reference not in written
+    }
+    wanted -= {name for build in loaded.builds for name in build.runners}
+    shared = tuple(b for b in builds if wanted & {*b.runners} and not names_registry(b.image))
     try:
         local = _inspect_built_images(shared) if shared and has_docker_command() else {}
     except FailedPrecondition:  # no engine
         local = {}
+    loaded = _follow_builds(output, loaded, shared, local, deployed, is_forced=False)
     return _use_images(output, loaded, local, targets), _tag_images(options, shared, local)
+
+
+def _follow_builds(
+    output: DeployOutput,
+    loaded: Loaded,
+    builds: Iterable[Build],
+    local: Mapping[str, LocalImage],
+    deployed: ProjectSpec | None,
+    *,
+    is_forced: bool,
+) -> Loaded:
+    """Return the project in which the services that run a local build spell its name as it does.
+
+    A service that is deployed in its own spelling, as earlier releases did, keeps its containers
+    until there is a new build.
+    """
+    stored = {spec.name: spec for spec in deployed.services} if deployed else {}
+    in_use = {spec.task.container.image.reference for spec in stored.values()}
+    services = {spec.name: spec for spec in loaded.project.services}
+    for build in (build for build in builds if build.image in local):
+        is_new = is_forced or get_content_reference(build.image, local) not in in_use
+        for name in services.keys() & build.runners:
+            spec, old = services[name], stored.get(name)
+            written = spec.task.container.image.reference
+            if written != build.image and old and old.task.container.image.reference == written:
+                if old.image_pin and old.image_pin.digest == local[build.image].registry_digest:
+                    continue
+                if not is_new:
+                    output.warn(
+                        f"warning: {name} may not run the image that {build.service} has built; "
+                        "`dray up --build` updates it"
+                    )
+                    continue
+            services[name] = with_reference(spec, build.image)
+    project = dataclasses.replace(loaded.project, services=tuple(services.values()))
+    return dataclasses.replace(loaded, project=project)
 
 
 def _use_images(
@@ -189,17 +230,15 @@ def _inspect_built_images(builds: Iterable[Build]) -> dict[str, LocalImage]:
 
 def _list_users(build: Build, loaded: Loaded, targets: Targets) -> list[ServiceTargets]:
     """Return the targets of the services that run a build's image, or one that is built on it."""
-    images = {build.image} | {
-        other.image
+    dependents = (
+        other
         for other in loaded.builds
-        if other.options.get("additional_contexts")
+        if (other.bases or other.options.get("additional_contexts"))
         and build in order_builds_by_dependency(loaded.builds, {other.service})
-    }
-    return [
-        targets[spec.name]
-        for spec in loaded.project.services
-        if spec.name in targets and spec.task.container.image.reference in images
-    ]
+    )
+    runners = {name for user in (build, *dependents) for name in (user.service, *user.runners)}
+    selected = (spec.name for spec in loaded.project.services)
+    return [targets[name] for name in selected if name in targets and name in runners]
 
 
 def _list_requested_platforms(build: Build, loaded: Loaded) -> tuple[str, ...]:

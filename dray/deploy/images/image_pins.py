@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from dray.clock import Clock, SystemClock
 from dray.cluster.notices import Notice, NoticeKind
+from dray.cluster.tag_pins import ProjectTags, follows_tag, get_tag
 from dray.deploy.images.pin_rules import (
     ImageLookupResults,
     PinDecision,
@@ -22,10 +23,11 @@ from dray.deploy.images.pin_rules import (
     decide_pin,
     get_required_lookup,
     get_stored_pin,
+    is_in_use,
     keep_imported_image,
     list_registry_lookups,
 )
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, Unimplemented
 from dray.images import IMAGES_PER_QUERY_MAX, registry_of
 from dray.model import NodeCondition
 from dray.utils.concurrency import run_both
@@ -38,8 +40,10 @@ from dray.views import (
     ImageQuery,
     ListNodesResponse,
     ListRevisionsResponse,
+    ListTagPinsResponse,
     ListTasksResponse,
     SlotState,
+    TagPin,
 )
 
 if TYPE_CHECKING:
@@ -68,6 +72,7 @@ async def pin_images(
     clock: Clock | None = None,
     recreated: Collection[str] = (),
     stored: Mapping[str, ServiceSpec] | None = None,
+    tag_pins: Sequence[TagPin] | None = None,
 ) -> ProjectSpec:
     """Return the project with the pins that its services are to have.
 
@@ -78,6 +83,7 @@ async def pin_images(
         clock: None: the system's.
         recreated: Services that get what their tag means now, in place of an imported image.
         stored: The deployed services, if the caller has just read them.
+        tag_pins: Likewise, what the project's tags mean.
 
     Raises:
         FailedPrecondition: `pull` is "always", and the registry of an image gave no digest.
@@ -85,13 +91,62 @@ async def pin_images(
     now_unix_s = (clock or SystemClock()).unix_s()
     if stored is None:
         stored = await fetch_stored_services(client, project.name)
+    if tag_pins is None:
+        tag_pins = await fetch_tag_pins(client, project.name)
+    tags = ProjectTags(tag_pins, stored)
     if pull != "always":
-        project = await _keep_imported_images(client, project, stored, recreated, warn)
+        pulled = {pin.service for pin in tag_pins}
+        project = await _keep_imported_images(client, project, stored, {*recreated, *pulled}, warn)
+    # A service whose tag has a meaning counts as deployed with it.
+    known = {
+        service.name: dataclasses.replace(service, image_pin=pin)
+        for service in project.services
+        if (pin := tags.find_next_pin(service))
+    }
+    collector = ImageLookupCollector(client, project.name, credentials)
+    project = await _resolve_tags(collector, project, {**stored, **known}, warn, pull, now_unix_s)
+    unpinned = [
+        service
+        for service in project.services
+        if service.name in known
+        and (old := stored.get(service.name))
+        and old.image_pin is None
+        and _get_image_reference(old) == _get_image_reference(service)
+    ]
+    return with_pins(project, await _adopt_running_images(collector, unpinned, stored))
+
+
+async def _adopt_running_images(
+    collector: ImageLookupCollector,
+    services: Sequence[ServiceSpec],
+    stored: Mapping[str, ServiceSpec],
+) -> dict[str, ImagePin]:
+    """Return the pins, marked as adopted, of the services whose tasks already have that image."""
+    if not services:
+        return {}
+    needs = {service.name: PinLookup.NONE for service in services}
+    evidence = await collector.collect_results(services, stored, needs)
+    return {
+        service.name: dataclasses.replace(pin, is_adopted=True)
+        for service in services
+        if (pin := service.image_pin) and is_in_use(pin.digest, evidence[service.name])
+    }
+
+
+async def _resolve_tags(
+    collector: ImageLookupCollector,
+    project: ProjectSpec,
+    stored: Mapping[str, ServiceSpec],
+    warn: Callable[[Notice], None],
+    pull: str,
+    now_unix_s: float,
+) -> ProjectSpec:
+    """Return the project with the stored pins, and with new ones where they are missing or due."""
     needs = {
         service.name: get_required_lookup(service, stored.get(service.name), pull, now_unix_s)
         for service in project.services
     }
-    project = _with_pins(
+    project = with_pins(
         project,
         {
             service.name: get_stored_pin(service, stored.get(service.name))
@@ -103,7 +158,6 @@ async def pin_images(
     ]
     if not services_to_look_up:
         return project
-    collector = _ImageLookupCollector(client, project.name, credentials)
     evidence = await collector.collect_results(services_to_look_up, stored, needs)
     if collector.is_cluster_too_old:
         if pull == "always":
@@ -127,7 +181,27 @@ async def pin_images(
     for warning in dict.fromkeys(outcome.warning for outcome in outcomes.values()):
         if warning:
             warn(warning)
-    return _with_pins(project, {name: outcome.pin for name, outcome in outcomes.items()})
+    pins = {name: outcome.pin for name, outcome in outcomes.items()}
+    # A tag that one service's `pull_policy` has moved has moved for all of them.
+    moved = {
+        get_tag(service): pin
+        for service in services_to_look_up
+        if service.image_pin and (pin := pins[service.name]) and pin != service.image_pin
+    }
+    for service in filter(follows_tag, project.services):
+        if service.image_pin and (pin := moved.get(get_tag(service))):
+            pins[service.name] = (
+                service.image_pin if service.image_pin.digest == pin.digest else pin
+            )
+    return with_pins(project, pins)
+
+
+async def fetch_tag_pins(client: ImageCalls, project: str) -> tuple[TagPin, ...]:
+    """Return what the tags of a project mean, beside the pins of its services."""
+    try:
+        return (await client.list_tag_pins(project)).pins
+    except Unimplemented:  # an older release stores none
+        return ()
 
 
 async def fetch_registry_digests(
@@ -136,7 +210,7 @@ async def fetch_registry_digests(
     """Return the digests of those references that a node finds in their registries."""
     listed = (await client.list_nodes()).nodes
     ready = [node.record.name for node in listed if node.condition is NodeCondition.READY]
-    collector = _ImageLookupCollector(client, project, credentials)
+    collector = ImageLookupCollector(client, project, credentials)
     images = await collector.inspect_registry_images(ready[:REGISTRY_LOOKUP_NODES_MAX], references)
     return {reference: info.digests for reference, info in images.items() if info.digests}
 
@@ -187,7 +261,8 @@ async def _is_any_node_down(client: ImageCalls) -> bool:
     return any(node.condition is NodeCondition.DOWN for node in (await client.list_nodes()).nodes)
 
 
-def _with_pins(project: ProjectSpec, pins: Mapping[str, ImagePin | None]) -> ProjectSpec:
+def with_pins(project: ProjectSpec, pins: Mapping[str, ImagePin | None]) -> ProjectSpec:
+    """Return the project with other pins for some services."""
     services = tuple(
         dataclasses.replace(service, image_pin=pins.get(service.name, service.image_pin))
         for service in project.services
@@ -204,7 +279,7 @@ async def fetch_stored_services(client: ImageCalls, project: str) -> dict[str, S
     return {service.name: service for service in spec.services} if spec else {}
 
 
-class _ImageLookupCollector:
+class ImageLookupCollector:
     """Collects what nodes and registries know of images."""
 
     def __init__(self, client: ImageCalls, project: str, credentials: Mapping[str, bytes]) -> None:
@@ -247,7 +322,7 @@ class _ImageLookupCollector:
                         ImageLookup(_get_image_reference(service), image_id)
                     )
         responses = await asyncio.gather(
-            *(self._inspect_local_images(*item) for item in lookups_by_node.items())
+            *(self.inspect_local_images(*item) for item in lookups_by_node.items())
         )
         local = {
             node: images for node, images in zip(lookups_by_node, responses, strict=True) if images
@@ -288,9 +363,10 @@ class _ImageLookupCollector:
                 images.setdefault(task.slot.service, {}).setdefault(image_id, task.node_name)
         return images
 
-    async def _inspect_local_images(
+    async def inspect_local_images(
         self, node: str, lookups: Iterable[ImageLookup]
     ) -> dict[ImageLookup, ImageInfo]:
+        """Look images up in a node's engine; nothing if it does not respond."""
         images: dict[ImageLookup, ImageInfo] = {}
         await self._inspect_images_on_node(node, list(lookups), images, in_registry=False)
         return images
@@ -368,6 +444,10 @@ class ImageCalls(Protocol):
 
     async def get_project(self, project: str, /, *, with_environment: bool) -> GetProjectResponse:
         """Return a project's spec, or raise NotFound."""
+        ...
+
+    async def list_tag_pins(self, project: str, /) -> ListTagPinsResponse:
+        """Return what a project's tags mean."""
         ...
 
     async def list_nodes(self) -> ListNodesResponse:

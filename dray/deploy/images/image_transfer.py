@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from dray.client import Client
     from dray.compose import Build
-    from dray.model import ProjectSpec
+    from dray.model import ProjectSpec, ServiceSpec
     from dray.views import Node
 
 
@@ -60,20 +60,22 @@ def get_content_reference(reference: str, images: Mapping[str, LocalImage]) -> s
 
 def with_content_references(project: ProjectSpec, images: Mapping[str, LocalImage]) -> ProjectSpec:
     """Return the project with its built images referenced by content."""
+    services = (
+        with_reference(spec, get_content_reference(spec.task.container.image.reference, images))
+        for spec in project.services
+    )
+    return dataclasses.replace(project, services=tuple(services))
+
+
+def with_reference(service: ServiceSpec, reference: str) -> ServiceSpec:
+    """Return a service with another name for its image."""
     from dray.model import PullPolicy
 
-    services = []
-    for service in project.services:
-        container = service.task.container
-        image = dataclasses.replace(
-            container.image, reference=get_content_reference(container.image.reference, images)
-        )
-        if is_sent(image.reference):  # there is nowhere to pull it from
-            image = dataclasses.replace(image, pull_policy=PullPolicy.MISSING)
-        container = dataclasses.replace(container, image=image)
-        task = dataclasses.replace(service.task, container=container)
-        services.append(dataclasses.replace(service, task=task))
-    return dataclasses.replace(project, services=tuple(services))
+    image = dataclasses.replace(service.task.container.image, reference=reference)
+    if is_sent(reference):  # there is nowhere to pull it from
+        image = dataclasses.replace(image, pull_policy=PullPolicy.MISSING)
+    container = dataclasses.replace(service.task.container, image=image)
+    return dataclasses.replace(service, task=dataclasses.replace(service.task, container=container))
 
 
 async def send_images(

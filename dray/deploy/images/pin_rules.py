@@ -112,6 +112,8 @@ def list_registry_lookups(
 ) -> list[str]:
     """Return the references whose registry has to be asked."""
     reference = service.task.container.image.reference
+    if need is PinLookup.NONE:
+        return []
     if "@" in reference:
         return [reference]
     present = _get_images_in_use(evidence) if need is PinLookup.RUNNING_IMAGE else ()
@@ -154,20 +156,30 @@ def decide_pin(
             reference, evidence, "the nodes' image is not known to its registry"
         )
     if not newest:
-        problem = _get_registry_error(reference, evidence)
+        problem = get_registry_error(reference, evidence)
         if pin is not None:
             text = f"cannot check for a newer {reference}: {problem}"
             return PinDecision(pin, Notice(NoticeKind.STALE_IMAGE, reference, text), True)
         outcome = _decide_unpinned(reference, evidence, problem)
-        is_pulled = bool(outcome.warning) and not _is_present_but_never_pulled(evidence)
-        if need is PinLookup.LATEST_DIGEST and is_pulled:
+        if need is PinLookup.LATEST_DIGEST and not is_only_on_nodes(reference, evidence):
             text = f"cannot check for a newer {reference}: {problem}"
             return PinDecision(None, Notice(NoticeKind.STALE_IMAGE, reference, text), True)
         return outcome
     if pin is not None:
         return PinDecision(pin if pin.digest == newest else ImagePin(newest, now_unix_s))
-    is_in_use = is_same and all(newest in image.digests for image in _get_images_in_use(evidence))
-    return PinDecision(ImagePin(newest, now_unix_s, is_adopted=is_in_use))
+    is_adopted = is_same and is_in_use(newest, evidence)
+    return PinDecision(ImagePin(newest, now_unix_s, is_adopted))
+
+
+def is_in_use(digest: str, evidence: ImageLookupResults) -> bool:
+    """Return whether all tasks of a service without a pin have the image of a digest."""
+    return all(digest in image.digests for image in _get_images_in_use(evidence))
+
+
+def is_only_on_nodes(reference: str, evidence: ImageLookupResults) -> bool:
+    """Return whether an image was built or loaded on the nodes, so that no registry is expected."""
+    is_unremarkable = _decide_unpinned(reference, evidence, "").warning is None
+    return is_unremarkable or _is_present_but_never_pulled(evidence)
 
 
 def _pin_running_image(
@@ -187,7 +199,7 @@ def _pin_running_image(
         if digest := _get_registry_digest(candidate, evidence):
             return PinDecision(ImagePin(digest, now_unix_s, is_adopted=True))
     if shared:
-        return _decide_unpinned(reference, evidence, _get_registry_error(shared[0], evidence))
+        return _decide_unpinned(reference, evidence, get_registry_error(shared[0], evidence))
     if len({image.image_id for image in in_use}) > 1 and any(image.digests for image in in_use):
         text = (
             f"the nodes of {service.name} have different images for {reference}; "
@@ -252,7 +264,8 @@ def _get_registry_digest(reference: str, evidence: ImageLookupResults) -> str:
     return next(filter(is_digest, digests), "")
 
 
-def _get_registry_error(reference: str, evidence: ImageLookupResults) -> str:
+def get_registry_error(reference: str, evidence: ImageLookupResults) -> str:
+    """Return why the registry named no digest for a reference."""
     problem = evidence.registry_images.get(reference, ImageInfo()).problem
     return abbreviate_digests(problem) or "no node got a response from its registry"
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
@@ -39,7 +39,7 @@ _RUNNING_STATES: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
 
 
 @dataclass(frozen=True, slots=True)
-class _PendingPull:
+class PendingPull:
     """A new image, a service that needs it, and the nodes that run the old image."""
 
     image: ImageFetch
@@ -83,7 +83,7 @@ async def prepull_images(
     timeout_s = timeout_s or PREPULL_TIMEOUT_S
     semaphore = asyncio.Semaphore(CONCURRENT_PULLS_MAX)
 
-    async def fetch(pull: _PendingPull) -> None:
+    async def fetch(pull: PendingPull) -> None:
         async with semaphore:
             for first in range(0, len(pull.nodes), CONCURRENT_PULLS_MAX):
                 nodes = pull.nodes[first : first + CONCURRENT_PULLS_MAX]
@@ -102,12 +102,38 @@ async def prepull_images(
     return progress.warnings
 
 
+async def pull_on_nodes(
+    client: ImageCalls, output: DeployOutput, project: str, pulls: Sequence[PendingPull]
+) -> dict[ImageFetch, str]:
+    """Have nodes fetch images; return the reason for each image that no node has got."""
+    semaphore = asyncio.Semaphore(CONCURRENT_PULLS_MAX)
+    failures: dict[ImageFetch, str] = {}
+
+    async def fetch(pull: PendingPull) -> None:
+        failures[pull.image] = "no node has pulled it"
+        async with semaphore:
+            for first in range(0, len(pull.nodes), CONCURRENT_PULLS_MAX):
+                nodes = pull.nodes[first : first + CONCURRENT_PULLS_MAX]
+                batch = _PullBatch(client, progress, project, pull, nodes)
+                if await batch.try_on_nodes():
+                    failures.pop(pull.image, None)
+                elif batch.pull_errors and pull.image in failures:
+                    failures[pull.image] = batch.pull_errors[0]
+                    return  # the other nodes would fail the same way
+                for refusal in batch.pull_errors:
+                    progress.warn(refusal)
+
+    with TransferDisplay(output.err, is_color=output.is_color) as progress:
+        await gather_or_cancel(fetch(pull) for pull in pulls)
+    return failures
+
+
 async def _find_pending_pulls(
     client: ImageCalls,
     project: ProjectSpec,
     before: Mapping[str, ServiceSpec],
     credentials: Mapping[str, bytes],
-) -> list[_PendingPull]:
+) -> list[PendingPull]:
     """Return the images that are new to services that run."""
     changed = {
         spec.name: spec.pinned_image
@@ -126,7 +152,7 @@ async def _find_pending_pulls(
             services.setdefault(key, task.slot.service)
             nodes.setdefault(key, set()).add(task.node_name)
     return [
-        _PendingPull(
+        PendingPull(
             ImageFetch(reference, platform, credentials.get(registry_of(reference), b"")),
             service,
             tuple(sorted(nodes[reference, platform])),
@@ -156,7 +182,7 @@ class _PullBatch:
         client: ImageCalls,
         progress: TransferDisplay,
         project: str,
-        pending_pull: _PendingPull,
+        pending_pull: PendingPull,
         nodes: tuple[str, ...],
     ) -> None:
         self._client = client
@@ -166,7 +192,7 @@ class _PullBatch:
         self._nodes_awaiting_response = set(nodes)  # have not responded yet
         self._nodes = nodes
         self._pulling_nodes: set[str] = set()
-        self._pull_errors: list[str] = []
+        self.pull_errors: list[str] = []
         self._is_disk_full = False
 
     async def pull_on_nodes(self) -> bool:
@@ -175,16 +201,20 @@ class _PullBatch:
         Raises:
             FailedPrecondition: None has, and some have tried.
         """
-        has_any = any(await gather_or_cancel(self._pull_on_node(node) for node in self._nodes))
-        if self._pull_errors and not has_any:
+        has_any = await self.try_on_nodes()
+        if self.pull_errors and not has_any:
             raise FailedPrecondition(
-                f"{self._pull_errors[0]}; nothing was changed",
+                f"{self.pull_errors[0]}; nothing was changed",
                 hint=_FULL_DISK_HINT if self._is_disk_full else PULL_FAILURE_HINT,
                 context={"field": f"services.{self._pending_pull.service}.image"},
             )
-        for refusal in self._pull_errors:
+        for refusal in self.pull_errors:
             self._progress.warn(refusal)
         return has_any
+
+    async def try_on_nodes(self) -> bool:
+        """Like `pull_on_nodes`, but the refusals are left in `pull_errors`."""
+        return any(await gather_or_cancel(self._pull_on_node(node) for node in self._nodes))
 
     async def _pull_on_node(self, node: str) -> bool:
         image, name = self._pending_pull.image, self._pending_pull.display_name
@@ -200,7 +230,7 @@ class _PullBatch:
         except DrayError as error:
             if error.context.get("image") == image.reference:
                 reason = abbreviate_digests(error.message)
-                self._pull_errors.append(f"{node} cannot pull {name}: {reason}")
+                self.pull_errors.append(f"{node} cannot pull {name}: {reason}")
                 self._is_disk_full |= isinstance(error, ResourceExhausted)
             elif error.code is not ErrorCode.UNIMPLEMENTED:  # that one is of the last release
                 text = f"{node} could not pull {name} in advance: {error.message}"

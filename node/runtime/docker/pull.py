@@ -13,6 +13,7 @@ import os
 import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, TypeAlias, TypeVar
 
 from dray.errors import DeadlineExceeded, DrayError, PeerMisbehaved, Unavailable
@@ -235,15 +236,13 @@ class ImagePuller:
             )
         flight.report(PullProgress(0, 0, 0, 0, has_sizes=False))
         async with self._pull_semaphore:
-            if local_name:
-                failure = await self._pull_as(local_name, image, credentials, flight.report)
-            else:
-                failure = await retry_with_node_login(
-                    lambda login: self._pull_from_registry(image, login, flight.report),
-                    image.reference,
-                    credentials,
-                    self._read_node_login,
-                )
+            pull = partial(self._pull_as, local_name) if local_name else self._pull_from_registry
+            failure = await retry_with_node_login(
+                lambda login: pull(image, login, flight.report),
+                image.reference,
+                credentials,
+                None if local_name else self._read_node_login,  # a tenant may not use the node's
+            )
         if failure is not None:
             return failure
         fetched = await find_image(self._client, local_name or image.reference)
@@ -422,20 +421,33 @@ async def retry_with_node_login(
     credentials: RegistryCredentials | None,
     own_login: NodeLoginReader | None,
 ) -> _T | Refused:
-    """Make a request with a project's credentials and, if it is refused, with the node's."""
+    """Make a request with a project's login; if it is refused, with the node's, and with none.
+
+    Registries refuse a revoked login even for a public image. A retry that is denied too says
+    nothing new, so the first refusal is returned then.
+    """
     result = await request(credentials)
-    if not isinstance(result, Refused) or own_login is None:
-        return result
-    if result.kind not in _AUTH_RELATED_REFUSALS and not _RATE_LIMIT_PATTERN.search(result.message):
+    if not isinstance(result, Refused) or not _may_depend_on_login(result):
         return result
     registry = registry_of(reference)
     try:
-        entry = await asyncio.to_thread(own_login, registry)
+        entry = await asyncio.to_thread(own_login, registry) if own_login else b""
     except DrayError as error:
-        return replace(result, message=f"{result.message}; the node's login: {error.message}")
+        entry = b""
+        result = replace(result, message=f"{result.message}; the node's login: {error.message}")
     node_login = parse_credentials(entry, registry) if entry else None
-    if not isinstance(node_login, RegistryCredentials) or node_login == credentials:
+    if isinstance(node_login, RegistryCredentials) and node_login != credentials:
+        retried = await request(node_login)
+        if not isinstance(retried, Refused) or not _may_depend_on_login(retried):
+            return retried
+        result = result if retried.kind is RefusalKind.IMAGE_DENIED else retried
+    if credentials is None:
         return result
-    retried = await request(node_login)
-    is_denied = isinstance(retried, Refused) and retried.kind is RefusalKind.IMAGE_DENIED
-    return result if is_denied else retried
+    anonymous = await request(None)
+    is_refused = isinstance(anonymous, Refused) and _may_depend_on_login(anonymous)
+    return result if is_refused else anonymous
+
+
+def _may_depend_on_login(refused: Refused) -> bool:
+    is_limited = _RATE_LIMIT_PATTERN.search(refused.message) is not None
+    return refused.kind in _AUTH_RELATED_REFUSALS or is_limited

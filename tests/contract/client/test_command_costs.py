@@ -44,7 +44,7 @@ OWN_MODULES_MAX = {
     "status": (135, CLIENT),
     "logs web": (160, CLIENT | COMPOSE),
     "exec -T web true": (165, CLIENT | COMPOSE),
-    "up": (285, CLIENT | COMPOSE),
+    "up": (292, CLIENT | COMPOSE),
     "run -d shop/web true": (145, CLIENT),
     "stop -d": (195, CLIENT | COMPOSE),
     "start -d": (195, CLIENT | COMPOSE),
@@ -108,7 +108,8 @@ async def test_a_command_imports_only_what_it_needs(command, tmp_path):
         ("logs web", "GetClusterInfo StreamLogs"),
         (
             "up",
-            "GetProject ListNodes ListTasks InspectImages ListProtectedVolumes ApplyProject "
+            "GetProject ListTagPins ListNodes ListTasks InspectImages ListProtectedVolumes "
+            "ApplyProject "
             "ListProtectedVolumes ListTasks Watch ListServices ListNodes ListTasks ListProblems",
         ),
     ],

@@ -122,18 +122,18 @@ def _find_client_only_settings(loaded: Loaded) -> Iterator[Problem]:
 
 def _keep_built_images(loaded: Loaded, deployed: ProjectSpec, pull: str) -> ProjectSpec:
     """Keep the content-addressed references that `dray up` gave to builds of the same tags."""
-    built = {build.image for build in loaded.builds}
+    built = {name: build.image for build in loaded.builds for name in build.runners}
     images = {service.name: service.task.container.image for service in deployed.services}
 
     def convert(service: ServiceSpec) -> ServiceSpec:
         new, old = service.task.container.image, images.get(service.name)
         is_pulled = pull == "always" or (not pull and new.pull_policy is PullPolicy.ALWAYS)
-        if old is None or new.reference not in built:
+        if old is None or (name := built.get(service.name)) is None:
             return service
         image = dataclasses.replace(new, reference=old.reference)
-        if old.reference == sent_reference(new.reference, old.reference.rpartition("-")[2]):
+        if old.reference == sent_reference(name, old.reference.rpartition("-")[2]):
             image = dataclasses.replace(image, pull_policy=PullPolicy.MISSING)  # no registry has it
-        elif is_pulled or not old.reference.startswith(f"{new.reference}@"):
+        elif is_pulled or not old.reference.startswith(f"{name}@"):
             return service
         container = dataclasses.replace(service.task.container, image=image)
         task = dataclasses.replace(service.task, container=container)

@@ -242,6 +242,11 @@ class SchedulerImageCalls:
         find_project(snapshot, project)
         return views.GetProjectResponse(spec=project_spec(snapshot, project))
 
+    async def list_tag_pins(self, project: str) -> views.ListTagPinsResponse:
+        """Return what a project's tags mean."""
+        pins = self.app.environment.mirror.snapshot.tag_pins.get(project, ())
+        return views.ListTagPinsResponse(pins=pins)
+
     async def list_nodes(self) -> views.ListNodesResponse:
         """Return all nodes."""
         request = cluster_pb2.ListNodesRequest(header=self.header)

@@ -14,7 +14,15 @@ from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.image_pins import pin_images
 from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
 from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
-from dray.views import GetProjectResponse, ImageInfo, ImageQuery, ListTasksResponse, SlotState, Task
+from dray.views import (
+    GetProjectResponse,
+    ImageInfo,
+    ImageQuery,
+    ListTasksResponse,
+    SlotState,
+    TagPin,
+    Task,
+)
 from tests.support.builders import a_service, a_slot
 
 TAG = "example.com/app:latest"
@@ -39,6 +47,7 @@ class MovedTagClient:
 
     def __init__(self, stored: ServiceSpec | None = None) -> None:
         self.stored = stored
+        self.tag_pins = ()
         self.registry = {TAG: NEW, f"{TAG}@{OLD}": OLD, f"{TAG}@{NEW}": NEW}
         self.tagged: dict[str, ImageInfo] = {}
         self.running: dict[str, ImageInfo] = {}
@@ -65,6 +74,10 @@ class MovedTagClient:
         if self.stored is None:
             raise NotFound(name)
         return GetProjectResponse(spec=ProjectSpec(name, (self.stored,)))
+
+    async def list_tag_pins(self, project: str) -> SimpleNamespace:
+        """Return what pulls have stored."""
+        return SimpleNamespace(pins=self.tag_pins)
 
     async def list_nodes(self) -> SimpleNamespace:
         """Return both nodes."""
@@ -164,6 +177,15 @@ async def test_an_unpinned_running_service_is_pinned_to_the_digest_it_runs(polic
     assert pin == ImagePin(OLD, NOW_S, is_adopted=True)
     assert web(pin=pin).keeps_tasks_of(web())
     assert not web(pin=await cluster.up(pull="always")).keeps_tasks_of(web())
+
+
+async def test_a_pull_replaces_an_unpinned_service_only_if_it_runs_another_image() -> None:
+    """An earlier release, or an outage of the registry, has left it without a pin."""
+    cluster = MovedTagClient(web())
+    cluster.tag_pins = (TagPin(TAG, ImagePin(NEW), "web"),)
+    for image, is_kept in ((PULLED_NEW, True), (PULLED_OLD, False)):
+        cluster.running = {"n1": image}
+        assert await cluster.up() == ImagePin(NEW, is_adopted=is_kept)
 
 
 async def test_tasks_of_an_older_tag_do_not_decide_the_pin() -> None:

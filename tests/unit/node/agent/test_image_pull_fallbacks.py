@@ -273,6 +273,21 @@ async def test_the_nodes_own_login_is_tried_after_the_projects() -> None:
     assert refused.message == "unauthorized; the node's login: no helper for example.com"
 
 
+@pytest.mark.parametrize(
+    "own_login", [None, lambda _: b"", lambda _: LOGIN], ids=["tenant", "none", "own"]
+)
+async def test_a_pull_that_is_refused_with_a_login_is_tried_without_one(own_login) -> None:
+    """Also after the node's own; a private image keeps the first refusal, which names the cause."""
+    revoked, old = Refused(RefusalKind.IMAGE_DENIED, "revoked"), RegistryCredentials("me", "old")
+    hidden = Refused(RefusalKind.IMAGE_NOT_FOUND, "no such repository")
+    for anonymous, expected in (("image", "image"), (hidden, revoked)):
+
+        async def request(login, anonymous=anonymous):
+            return revoked if login else anonymous
+
+        assert await retry_with_node_login(request, PINNED, old, own_login) == expected
+
+
 @pytest.mark.parametrize("policy", [PullPolicy.MISSING, PullPolicy.NEVER, PullPolicy.ALWAYS])
 @pytest.mark.parametrize("owner", ["shop", "other"])
 async def test_a_task_may_use_a_spare_image_copy_only_of_its_own_project(

@@ -1,0 +1,215 @@
+"""A tag keeps its meaning until a pull, a build or `pull_policy` changes it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from dataclasses import replace
+
+import pytest
+
+from dray.client import Write
+from dray.compose.mounts.mount_plan import ClusterFacts
+from dray.deploy.images import node_tags
+from dray.errors import InvalidRequest, NotFound, RevisionConflict
+from dray.images import full_name
+from dray.names import RequestId
+from dray.scheduler.commands.core import tag_pins
+from dray.scheduler.store.core.keys import project_key
+from dray.scheduler.store.interface import Delete
+from dray.views import ImageInfo
+from tests.contract.client.commands import dray, run_command
+from tests.contract.client.rig import FakeRelay, cluster, project_of, running, with_nodes
+from tests.support.builders import a_service, a_slot, a_task, node_id
+
+TAG = "example.com/app:latest"
+ONE, TWO, THREE = (f"sha256:{digit * 64}" for digit in "123")
+SERVICES = {"web": {"image": TAG}, "worker": {"image": "example.com/app"}}
+
+
+@pytest.fixture(autouse=True)
+def _empty_host(tmp_path, monkeypatch):
+    """Work in a new directory, without a Docker Engine."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/docker.sock")
+
+
+class Shop:
+    """A project in a cluster whose nodes ask a scripted registry."""
+
+    def __init__(self, made, client, directory):
+        self.made, self.client, self.file = made, client, directory / "compose.yaml"
+        self.registry, self.node_tags, self.fetched, self.broken = {TAG: ONE}, {}, [], set()
+        self._open = made.first.relays.open
+        made.first.environment.relays.open = self.open
+
+    @contextlib.asynccontextmanager
+    async def open(self, node, request):
+        """Respond for a node."""
+        if image := request.fetch_image:
+            self.fetched.append((node, image.reference.partition("@")[2]))
+            error = NotFound("blob unknown", context={"image": image.reference})
+            yield FakeRelay([error] if self.fetched[-1][1] in self.broken else [], request)
+        elif query := request.inspect_images:
+            found = self.registry if query.in_registry else self.node_tags
+            digests = [found.get(full_name(lookup.reference)) for lookup in query.images]
+            infos = [
+                ImageInfo(index, digest, (digest,))
+                if digest
+                else ImageInfo(index, problem="denied")
+                for index, digest in enumerate(digests)
+            ]
+            yield FakeRelay([replace(i, image_id=i.image_id[-12:]) for i in infos], request)
+        else:
+            async with self._open(node, request) as relay:
+                yield relay
+
+    async def write(self, services):
+        """Write the Compose file."""
+        text = json.dumps({"name": "shop", "services": services})
+        await asyncio.to_thread(self.file.write_text, text)
+
+    async def run(self, *words):
+        """Run a command that succeeds, and return its two outputs."""
+        status, out, err = await run_command(self.made, *words)
+        assert status == 0, err
+        return out, err
+
+    async def read_pins(self):
+        """Return the digests of the deployed services, in the order of their names."""
+        spec = (await self.client.get_project("shop")).spec
+        return [service.image_pin and service.image_pin.digest for service in spec.services]
+
+    async def up(self, *words):
+        """Deploy, and return the digests."""
+        _, self.err = await self.run("up", "-d", *words)
+        return await self.read_pins()
+
+    async def down(self):
+        """Remove the project, and then its record, as the leader does."""
+        await self.client.remove_project("shop")
+        await self.made.write(Delete(project_key("shop")))
+
+
+@contextlib.asynccontextmanager
+async def deployed_shop(directory, services=SERVICES):
+    """Yield a project that was deployed at ONE, while its tag now names TWO."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 2)
+        shop = Shop(made, client, directory)
+        await shop.write(services)
+        await shop.up()
+        shop.registry[TAG] = TWO
+        yield shop
+
+
+async def test_a_pull_changes_no_service_and_the_next_up_uses_its_result(tmp_path):
+    """Not what the tag names by then, and for each service when its turn comes."""
+    async with deployed_shop(tmp_path) as shop:
+        task = a_task(1, a_slot(1, "web"))
+        await shop.made.assign({2: [task]})
+        shop.made.report(running(task))
+        await shop.run("pull", "web")
+        assert shop.fetched == [(node_id(2), TWO)]
+        assert await shop.read_pins() == [ONE, ONE]
+        shop.registry[TAG] = THREE
+        assert await shop.up("web") == [TWO, ONE]
+        assert await shop.up() == [TWO, TWO]
+
+
+async def test_a_dry_run_lists_the_moved_tags_and_changes_nothing(tmp_path):
+    """A service that is only built has no tag to ask for."""
+    async with deployed_shop(tmp_path) as shop:
+        await shop.write({**SERVICES, "new": {"image": "db:1"}, "own": {"build": "."}})
+        shop.registry["db:1"] = THREE
+        listed = json.loads((await dray(shop.made, "pull", "--dry-run", "--format", "json"))[1])
+        assert [row["status"] for row in listed] == ["new", "skipped", "moved", "moved"]
+        assert (listed[2]["current_digest"], listed[2]["newest_digest"]) == (ONE, TWO)
+        assert "111111111111  222222222222" in (await shop.run("pull", "--dry-run"))[0]
+        await shop.write(SERVICES)
+        await shop.run("pull", "--policy", "missing")
+        assert {digest for _, digest in shop.fetched} == {ONE}
+        assert await shop.up() == [ONE, ONE]
+
+
+async def test_a_failed_pull_keeps_its_tag_and_does_not_stop_the_others(tmp_path):
+    """One registry refuses the tag, and one image does not arrive."""
+    async with deployed_shop(tmp_path) as shop:
+        services = {"db": {"image": "db:1"}, **SERVICES}
+        await shop.write({**services, "typo": {"image": "example.com/ap"}})
+        shop.registry["db:1"], shop.broken = THREE, {TWO}
+        status, _, err = await run_command(shop.made, "pull", "-q")
+        assert status == 1
+        assert "for typo: denied" in err
+        assert "blob unknown" in err
+        await shop.run("pull", "--ignore-pull-failures")
+        await shop.write(services)
+        shop.registry["db:1"] = ONE
+        assert await shop.up() == [THREE, ONE, ONE]
+
+
+async def test_a_new_service_gets_the_projects_image_and_a_policy_moves_it_for_all(tmp_path):
+    """`up --pull` also overrules a pull whose tag has moved back."""
+    async with deployed_shop(tmp_path, {"web": SERVICES["web"]}) as shop:
+        await shop.write(SERVICES)
+        assert await shop.up() == [ONE, ONE]
+        await shop.run("pull")
+        shop.registry[TAG] = ONE
+        assert await shop.up("--pull", "always") == [ONE, ONE]
+        assert await shop.up() == [ONE, ONE]
+        shop.registry[TAG] = THREE
+        await shop.write({**SERVICES, "web": {"image": TAG, "pull_policy": "always"}})
+        assert await shop.up() == [THREE, THREE]
+
+
+@pytest.mark.parametrize("has_one_node", [True, False])
+async def test_up_takes_a_docker_pull_on_its_node_or_says_that_it_does_not(
+    tmp_path, monkeypatch, has_one_node
+):
+    """The node's tag stays behind after `dray pull`, and that is no pull."""
+
+    async def fetch_facts(*_):
+        return ClusterFacts(None, ("n1", "", ""), has_one_node, False)
+
+    monkeypatch.setattr(node_tags, "fetch_cluster_facts", fetch_facts)
+    async with deployed_shop(tmp_path) as shop:
+        shop.node_tags[TAG] = ONE
+        await shop.run("pull")
+        for _ in range(2):
+            assert await shop.up() == [TWO, TWO]
+            assert "is not used" not in shop.err
+        shop.node_tags[TAG] = shop.registry[TAG] = THREE
+        assert await shop.up() == [THREE if has_one_node else TWO] * 2
+        assert ("is not used" in shop.err) is not has_one_node
+
+
+async def test_the_write_of_tags_is_checked_repeatable_and_bounded(monkeypatch):
+    """Of removed projects, the longest unchanged one is forgotten first."""
+    monkeypatch.setattr(tag_pins, "REMOVED_PROJECTS_MAX", 2)
+    async with cluster() as made, made.client() as client:
+        for digests in ({"App": ONE}, {TAG: "latest"}, {f"{TAG}@{ONE}": ONE}):
+            with pytest.raises(InvalidRequest):
+                await client.set_tag_pins("a", digests)
+        with pytest.raises(RevisionConflict):
+            await client.set_tag_pins("a", {TAG: ONE}, Write(if_revision=7))
+        write = Write(request_id=RequestId("a" * 26))
+        assert not (await client.set_tag_pins("a", {TAG: ONE}, write)).is_repeated
+        assert (await client.set_tag_pins("a", {TAG: ONE}, write)).is_repeated
+        for project in "bc":
+            await client.set_tag_pins(project, {TAG: ONE})
+        await client.set_tag_pins("c", {TAG: ""})
+        assert [len((await client.list_tag_pins(name)).pins) for name in "abc"] == [0, 1, 0]
+
+
+async def test_a_stored_login_is_listed_and_removed_without_a_new_revision():
+    """The other login stays."""
+    async with cluster() as made, made.client() as client:
+        logins = dict.fromkeys(("example.com", "ghcr.io"), b'{"auth": "bWU6eA=="}')
+        await client.apply_project(project_of(a_service()), registry_credentials=logins)
+        assert (await run_command(made, "registry", "rm", "-p", "shop", "ghcr.io"))[0] == 0
+        assert (await run_command(made, "registry", "rm", "-p", "shop", "ghcr.io"))[0] != 0
+        _, out = await dray(made, "registry", "ls", "-p", "shop", "--format", "json")
+        assert [row["registry"] for row in json.loads(out)] == ["example.com"]
+        assert "bWU6eA" not in out
+        assert (await client.get_service("shop", "web")).service.record.revision == 1
