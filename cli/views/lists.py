@@ -26,9 +26,9 @@ from dray.cli.views.text import (
     pluralize,
     ports_to_json,
 )
-from dray.cluster.revisions import may_have_served_traffic
+from dray.cluster.revisions import list_changed_files, may_have_served_traffic
 from dray.images import abbreviate_digests
-from dray.model import Event, ServiceRecord
+from dray.model import ContentKind, ContentRef, Event, ServiceRecord
 
 if TYPE_CHECKING:
     from dray.views import GossipMember, Node, Orphan, Project, Rollout, SlotStateCount, Task
@@ -330,11 +330,20 @@ class HistoryView:
             notes.append("never served")
         if record.revision in self.without_image:
             notes.append("cannot be restored: its image is gone")
+        if changed := self._list_new_files(record):
+            more = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
+            notes.append(f"changed {changed[0]}{more}")
         if record.git_commit:
             notes.append(f"commit {record.git_commit[:8]}")
         if record.reverted_from:
             notes.append(f"reverted to {record.reverted_from}")
         return notes
+
+    def _list_new_files(self, record: ServiceRecord) -> list[str]:
+        """Return where a revision mounts another content than the one before it."""
+        before = next((other for other in self.revisions if other.revision < record.revision), None)
+        changed = list_changed_files(before.files, record.files) if before else ()
+        return [target for target, ref in _index_files(record).items() if ref in changed]
 
     def _task_count(self, record: ServiceRecord) -> int:
         return sum(
@@ -371,6 +380,10 @@ class HistoryView:
                 "git_commit": revision.git_commit,
                 "image": revision.spec.task.container.image.reference,
                 "image_digest": revision.spec.image_pin.digest if revision.spec.image_pin else None,
+                "files": {
+                    target: f"sha256:{ref.digest.hex()}" if ref.digest else None
+                    for target, ref in _index_files(revision).items()
+                },
                 "mode": enum_name(revision.spec.mode.kind),
                 "replicas": revision.spec.mode.replicas,
                 "reverted_from": revision.reverted_from,
@@ -383,6 +396,18 @@ class HistoryView:
             }
             for revision in self.revisions
         ]
+
+
+def _index_files(record: ServiceRecord) -> dict[str, ContentRef]:
+    """Return the contents that a revision names, by their path in the container."""
+    container, named = record.spec.task.container, {(r.kind, r.key): r for r in record.files}
+    sections = ((ContentKind.CONFIG, container.configs), (ContentKind.SECRET, container.secrets))
+    return {
+        mount.target: named[kind, mount.source]
+        for kind, mounts in sections
+        for mount in mounts
+        if (kind, mount.source) in named
+    }
 
 
 @dataclass(frozen=True, slots=True)

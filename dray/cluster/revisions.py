@@ -1,11 +1,19 @@
-"""Chooses the service revision that a rollback deploys, and builds its spec. Pure."""
+"""Compares a service's revisions, and chooses the one that a rollback deploys. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from dray.model import RevisionOutcome, ServiceRecord, ServiceSpec, VolumeLoss
+from dray.model import (
+    ContentKind,
+    ContentRef,
+    LocalPlace,
+    RevisionOutcome,
+    ServiceRecord,
+    ServiceSpec,
+    VolumeLoss,
+)
 
 
 def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
@@ -25,6 +33,42 @@ def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     if newest.dray.has_explicit_wait:
         extensions = replace(extensions, has_explicit_wait=True)
     return replace(older, task=replace(older.task, force=newest.task.force), dray=extensions)
+
+
+def list_file_keys(
+    spec: ServiceSpec, named: Iterable[ContentRef] = ()
+) -> list[tuple[ContentKind, str]]:
+    """Return the contents that a revision with this spec names.
+
+    Args:
+        named: What an earlier revision names. Its private files stay such, even if a client has
+            dropped `local_paths`.
+    """
+    container = spec.task.container
+    copies = tuple(
+        f"{path.target.rstrip('/')}/" for path in spec.local_paths if path.place is LocalPlace.COPY
+    )
+    private = {ref.key for ref in named if ref.kind is ContentKind.SECRET}
+    keys = [(ContentKind.CONFIG, mount.source) for mount in container.configs]
+    keys += [
+        (ContentKind.SECRET, mount.source)
+        for mount in container.secrets
+        if mount.source in private or f"{mount.target}/".startswith(copies)
+    ]
+    return list(dict.fromkeys(keys))
+
+
+def list_changed_files(
+    before: Iterable[ContentRef], after: Iterable[ContentRef]
+) -> list[ContentRef]:
+    """Return the files of `after` that `before` has with another content."""
+    old = {(ref.kind, ref.key): ref for ref in before}
+    return [
+        ref
+        for ref in after
+        if (other := old.get((ref.kind, ref.key)))
+        if (other.digest, other.template_driver) != (ref.digest, ref.template_driver)
+    ]
 
 
 def may_have_served_traffic(record: ServiceRecord, kept: Sequence[ServiceRecord]) -> bool:
@@ -85,6 +129,6 @@ def list_protected_revisions(
 
 def _is_rollback_candidate(record: ServiceRecord, newest: ServiceRecord) -> bool:
     """Return whether a revision has other content, and was not just stopped for a while."""
-    return (
-        not record.spec.is_stopped and build_rollback_spec(record.spec, newest.spec) != newest.spec
-    )
+    has_other_spec = build_rollback_spec(record.spec, newest.spec) != newest.spec
+    has_other_files = bool(list_changed_files(record.files, newest.files))
+    return not record.spec.is_stopped and (has_other_spec or has_other_files)

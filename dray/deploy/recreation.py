@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
 from dray.cluster.litter import is_copied_litter
+from dray.cluster.revisions import list_file_keys
 from dray.model import FileMount, ProjectSpec, ServiceSpec
 from dray.views import ServiceChange
 
@@ -50,7 +51,7 @@ def _omit_absent_litter(service: ServiceSpec, project: ProjectSpec) -> ServiceSp
 def omit_files_of_others(project: ProjectSpec, others: Iterable[ServiceSpec]) -> ProjectSpec:
     """Leave out the configs and secrets that only services outside the deployment mount.
 
-    If a new content were stored now, their own deployment would see no change, and keep them.
+    If a secret's new value were stored now, their own deployment would see no change.
     """
     omitted = _list_mounted_files(others) - _list_mounted_files(project.services)
     return replace(
@@ -65,12 +66,15 @@ def list_stale_file_warnings(
 ) -> list[str]:
     """Return a warning for each service outside the deployment whose config or secret changed."""
     paths = {difference.path for change in changes for difference in change.changes}
-    return [
-        f"{spec.name} still runs with the old {file}; run `dray restart {project}/{spec.name}`"
-        for spec in others
-        for file in sorted(_list_mounted_files([spec]))
-        if f"{file}.content" in paths
-    ]
+    warnings = []
+    for spec in others:
+        named = {f"{kind.name.lower()}s.{key}" for kind, key in list_file_keys(spec)}
+        for file in sorted(_list_mounted_files([spec])):
+            # A restart keeps the files that its revision names, and reads secrets again.
+            command = f"up {spec.name}" if file in named else f"restart {project}/{spec.name}"
+            if f"{file}.content" in paths:
+                warnings.append(f"{spec.name} still runs with the old {file}; run `dray {command}`")
+    return warnings
 
 
 def _list_mounted_files(services: Iterable[ServiceSpec]) -> set[str]:

@@ -10,7 +10,7 @@ from dray.images import is_sent, project_image_name, reference_for_copied_image,
 from dray.model.encryption import NetworkEncryption
 from dray.model.extensions import SessionAffinity
 from dray.model.service import GLOBAL_KINDS, JOB_KINDS, ServiceSpec
-from dray.model.state import Confinement, TaskSpecEntry
+from dray.model.state import Confinement, ContentRef, TaskSpecEntry
 from dray.model.task import ServiceKey, ServiceRevision
 from dray.model.values import StringMap
 from dray.names import ClusterId, RequestId
@@ -179,6 +179,8 @@ class ServiceRecord:
         restarted_revision: Tasks of revisions before this one stop, and start again in their
             containers; 0: none do.
         skips_comparison: The update to it is not compared with the old revision's requests.
+        files: The contents of its configs and of its copies of mounted files. An entry without a
+            digest stands for a content that an earlier release has not kept.
     """
 
     project: str
@@ -199,6 +201,7 @@ class ServiceRecord:
     changed_contents: tuple[str, ...] = ()
     restarted_revision: int = 0
     skips_comparison: bool = False
+    files: tuple[ContentRef, ...] = ()
 
     @property
     def has_project_image(self) -> bool:
@@ -250,6 +253,7 @@ class ServiceRecord:
             has_ingress=bool(spec.dray.ingress),
             is_attached=spec.dray.run is not None and spec.dray.run.is_attached,
             keeps_container=spec.keeps_containers,
+            files=self.files,
         )
 
 

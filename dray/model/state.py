@@ -113,6 +113,8 @@ class TaskSpecEntry:
         route_ports: The container ports of its routes, ascending.
         expected_ports: None: its ports are not checked.
         keeps_container: A task starts its container again, rather than a new one.
+        files: The files that its revision names. `ProjectParts.contents` may have others under
+            their keys.
     """
 
     service: ServiceKey
@@ -135,6 +137,7 @@ class TaskSpecEntry:
     route_ports: tuple[int, ...] = ()
     expected_ports: ExpectedPorts | None = None
     keeps_container: bool = False
+    files: tuple[ContentRef, ...] = ()
 
     @property
     def has_project_image(self) -> bool:

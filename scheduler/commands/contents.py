@@ -5,14 +5,17 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 
 from dray.errors import NotFound
-from dray.model import ContentKind, ContentRef, ProjectSpec, StoreRevision
+from dray.model import ContentKind, ContentRef, ProjectSpec, ServiceKey, StoreRevision
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.core.rules.contents import StoredContents
+from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.state.core.revision_files import build_store_key
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import KeyKind, content_key, prefix_of
 from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
 from dray.scheduler.store.core.sealing import Sealer
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Put, Store, Txn
 from dray.views import SecretTime
 
@@ -36,6 +39,8 @@ class ProjectContentStore:
             (ref.kind, ref.key): content_key(spec.name, ref.kind, ref.key, ref.digest)
             for ref in (record.contents if record else ())
         }
+        for ref in _list_earlier_private_files(snapshot, spec):
+            keys[ref.kind, f"earlier:{ref.digest.hex()}"] = build_store_key(spec.name, ref)
         for owner, ref in NameOwnership(snapshot, spec.name, user).find_content_sources(spec):
             keys[ref.kind, f"name:{ref.name}"] = content_key(owner, ref.kind, ref.key, ref.digest)
         contents = {name: await self._read_and_decrypt(key) for name, key in keys.items()}
@@ -103,6 +108,23 @@ class ProjectContentStore:
     async def _read_and_decrypt(self, key: str) -> ContentRecord | None:
         item = (await self._environment.store.get(key)).item
         return self._environment.sealer.unseal(decode_as(item, ContentRecord)) if item else None
+
+
+def _list_earlier_private_files(snapshot: Snapshot, spec: ProjectSpec) -> set[ContentRef]:
+    """Return the private files with which services run, if the project has newer contents."""
+    record, keys = snapshot.projects.get(spec.name), {secret.key for secret in spec.secrets}
+    if record is None or not keys:
+        return set()
+    files: set[ContentRef] = set()
+    for name, newest in services_of(snapshot, spec.name).items():
+        key = ServiceKey(spec.name, name)
+        rollout = snapshot.rollouts.get(key)
+        before = snapshot.service_revision(key, rollout.from_revision) if rollout else None
+        files.update(newest.files, before.files if before else ())
+    files.difference_update(record.contents)
+    return {
+        ref for ref in files if ref.kind is ContentKind.SECRET and ref.key in keys if ref.digest
+    }
 
 
 def build_content_reader(

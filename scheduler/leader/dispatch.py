@@ -15,7 +15,6 @@ from dray.cluster.node_messages import AssignmentPush
 from dray.model import Assignment, ServiceKey
 from dray.names import NodeId
 from dray.scheduler.nodes.core.assignment_push import PushCache, build_assignment_push
-from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey, differing_keys
 
@@ -150,11 +149,9 @@ def _nodes_with_outdated_parts(
     }
 
 
-def _summarize_rollout(snapshot: Snapshot, key: ServiceKey) -> tuple[int | None, int]:
-    """Return what nodes depend on: a canary's share, and the revision whose configs they get."""
-    rollout, record = snapshot.rollouts.get(key), snapshot.services.get(key)
-    share = rollout.traffic_percent if rollout is not None else None
-    return share, target_revision(record, rollout) if record else 0
+def _get_canary_share(snapshot: Snapshot, key: ServiceKey) -> int | None:
+    rollout = snapshot.rollouts.get(key)
+    return rollout.traffic_percent if rollout is not None else None
 
 
 def _changed_projects(before: Snapshot, after: Snapshot) -> set[str]:
@@ -165,6 +162,6 @@ def _changed_projects(before: Snapshot, after: Snapshot) -> set[str]:
     changed |= {
         key.project
         for key in differing_keys(before.rollouts, after.rollouts)
-        if _summarize_rollout(before, key) != _summarize_rollout(after, key)
+        if _get_canary_share(before, key) != _get_canary_share(after, key)
     }
     return changed | {key.project for key in differing_keys(before.volume_pins, after.volume_pins)}

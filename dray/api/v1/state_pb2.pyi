@@ -984,6 +984,7 @@ class TaskSpecEntry(_message.Message):
     ROUTE_PORTS_FIELD_NUMBER: _builtins.int
     EXPECTED_PORTS_FIELD_NUMBER: _builtins.int
     KEEPS_CONTAINER_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
     service_revision: _builtins.int
     """Number of the revision, from 1."""
     is_job: _builtins.bool
@@ -1042,6 +1043,10 @@ class TaskSpecEntry(_message.Message):
     def expected_ports(self) -> Global___ExpectedPorts:
         """Absent: its ports are not checked."""
 
+    @_builtins.property
+    def files(self) -> _containers.RepeatedCompositeFieldContainer[Global___ContentRef]:
+        """The files that its revision names. `ProjectParts.contents` may have others under their keys."""
+
     def __init__(
         self,
         *,
@@ -1065,10 +1070,11 @@ class TaskSpecEntry(_message.Message):
         route_ports: _abc.Iterable[_builtins.int] | None = ...,
         expected_ports: Global___ExpectedPorts | None = ...,
         keeps_container: _builtins.bool = ...,
+        files: _abc.Iterable[Global___ContentRef] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "confinement", b"confinement", "expected_ports", b"expected_ports", "on_unhealthy", b"on_unhealthy", "service", b"service", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "expected_ports", b"expected_ports", "has_ingress", b"has_ingress", "is_attached", b"is_attached", "is_global", b"is_global", "is_job", b"is_job", "keeps_container", b"keeps_container", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "route_ports", b"route_ports", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "expected_ports", b"expected_ports", "files", b"files", "has_ingress", b"has_ingress", "is_attached", b"is_attached", "is_global", b"is_global", "is_job", b"is_job", "keeps_container", b"keeps_container", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "route_ports", b"route_ports", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__on_unhealthy: _TypeAlias = _typing.Literal["on_unhealthy"]  # noqa: Y015
     _WhichOneofArgType__on_unhealthy: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy"]  # noqa: Y015
@@ -2475,6 +2481,7 @@ class ServiceRecord(_message.Message):
     CHANGED_CONTENTS_FIELD_NUMBER: _builtins.int
     RESTARTED_REVISION_FIELD_NUMBER: _builtins.int
     SKIPS_COMPARISON_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -2519,6 +2526,12 @@ class ServiceRecord(_message.Message):
     def changed_contents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The secrets and configs whose new content it brought, such as "secrets.db.content"; at most 20."""
 
+    @_builtins.property
+    def files(self) -> _containers.RepeatedCompositeFieldContainer[Global___ContentRef]:
+        """The contents of its configs and of its copies of mounted files; earlier releases stored none.
+        An entry without a digest stands for a content that an earlier release has not kept.
+        """
+
     def __init__(
         self,
         *,
@@ -2540,10 +2553,11 @@ class ServiceRecord(_message.Message):
         changed_contents: _abc.Iterable[_builtins.str] | None = ...,
         restarted_revision: _builtins.int = ...,
         skips_comparison: _builtins.bool = ...,
+        files: _abc.Iterable[Global___ContentRef] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "skips_comparison", b"skips_comparison", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "files", b"files", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "skips_comparison", b"skips_comparison", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -323,7 +323,8 @@ class ContentFileRequest:
 def list_file_requests(work: AttemptSpec) -> tuple[ContentFileRequest, ...] | Refused:
     """Return the files that an attempt needs; refused if the leader did not send one."""
     container = work.spec_entry.template.container
-    known = {(ref.kind, ref.key): ref for ref in work.project_parts.contents}
+    refs = (*work.project_parts.contents, *work.spec_entry.files)  # the revision's own ones win
+    known = {(ref.kind, ref.key): ref for ref in refs}
     requests = []
     for kind, mounts in (
         (ContentKind.CONFIG, container.configs),

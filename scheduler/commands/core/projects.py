@@ -27,6 +27,7 @@ from dray.model import (
     SecretSpec,
     ServiceKey,
     ServiceRecord,
+    ServiceRevision,
     ServiceSpec,
     VolumeSpec,
 )
@@ -47,17 +48,28 @@ from dray.scheduler.commands.core.rules.checks import (
 )
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
 from dray.scheduler.commands.core.rules.deployed_litter import keep_deployed_litter
-from dray.scheduler.commands.core.rules.file_reverts import check_revertible
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
 from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
 from dray.scheduler.commands.core.rules.replication import check_replication_conflicts
-from dray.scheduler.commands.core.rules.restored_configs import find_restored_revision
+from dray.scheduler.commands.core.rules.revision_files import (
+    ABANDONED_ROLLOUT_STATES,
+    check_files_are_kept,
+    choose_files,
+    declare_missing_files,
+    with_counter_of_serving_tasks,
+    with_force_counter,
+)
 from dray.scheduler.commands.core.rules.volumes import allow_conversions, resolve_volume_names
 from dray.scheduler.commands.core.rules.writers import check_orphan_takeover
 from dray.scheduler.commands.core.transaction import ReplyMaker, ServiceEdit, project_draft
 from dray.scheduler.commands.core.undo import build_undo_record
 from dray.scheduler.planning.rollout.advance import target_revision
-from dray.scheduler.state.core.changes import service_changes
+from dray.scheduler.state.core.changes import (
+    Effect,
+    add_file_changes,
+    describe_changed_files,
+    service_changes,
+)
 from dray.scheduler.state.core.lookup import (
     find_project,
     find_revision,
@@ -66,6 +78,10 @@ from dray.scheduler.state.core.lookup import (
     services_of,
 )
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
+from dray.scheduler.state.core.revision_files import (
+    index_contents,
+    list_mounted_files,
+)
 from dray.scheduler.store.core.keys import project_key
 from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -85,9 +101,6 @@ _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 # Marks a secret that was set before a file declared it. Applies keep it, since it cannot be read.
 UNDECLARED_SECRET_LABEL: Final = ("dray.undeclared", "true")
 _PROJECT_SECTIONS: Final = frozenset({"services", "networks", "volumes", "configs", "secrets"})
-_ABANDONED_ROLLOUT_STATES: Final = frozenset(
-    {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +118,7 @@ class ApplyRequest:
         orphans: The deployed services that those files do not have; empty if unknown.
         warnings: About requested values that `spec` no longer has; a sync stores them.
         skip_comparison: Its updates are not compared with the old revisions' requests.
+        rotates_secrets: No revision may bring back an earlier value of its secrets.
     """
 
     spec: ProjectSpec
@@ -118,6 +132,7 @@ class ApplyRequest:
     orphans: frozenset[str] = frozenset()
     warnings: tuple[str, ...] = ()
     skip_comparison: bool = False
+    rotates_secrets: bool = False
 
 
 # --- apply ---
@@ -136,6 +151,7 @@ def apply_project(
     before = services_of(snapshot, project)
     others = _specs_in_use(snapshot, project, call)
     requested_networks = {network.key for network in wanted.spec.networks}
+    sent = wanted.contents
     wanted = _complete_partial_apply(record, wanted, before, others)
     if record is not None and not wanted.force_replace and wanted.reverted_from is None:
         with_litter = keep_deployed_litter(record, before, wanted.spec, wanted.contents)
@@ -155,8 +171,9 @@ def apply_project(
         else absent & _removed_in_section(wanted, "services")
     )
     prepared = _prepare_beside_orphans(snapshot, spec, before, removed, wanted.orphans & absent)
-    effects = _diff_services(record, before, spec, prepared, wanted.contents)
-    edits = _edit_applied_services(snapshot, wanted, call, prepared, effects)
+    files = {name: _choose_files(snapshot, wanted, one, sent) for name, one in prepared.items()}
+    effects = _diff_services(snapshot, spec, prepared, wanted.contents, files)
+    edits = _edit_applied_services(snapshot, wanted, call, prepared, effects, files)
     for name in absent:
         edits[name] = ServiceEdit(ChangeKind.REMOVED if name in removed else ChangeKind.KEPT)
     kept = [before[name].spec for name in sorted(absent - removed)]
@@ -178,7 +195,8 @@ def apply_project(
     after = dataclasses.replace(after, undo=undo)
     reply_of = reply_of or _services_reply_maker(ApplyProjectResponse)
     whole = None if wanted.is_partial else spec
-    draft = _draft_checked_write(snapshot, call, after, edits, reply_of, whole)
+    rotated = [ref for ref in sent if wanted.rotates_secrets and ref.kind is ContentKind.SECRET]
+    draft = _draft_checked_write(snapshot, call, after, edits, reply_of, whole, rotated=rotated)
     check_orphan_takeover(snapshot, draft.snapshot_after, project, wanted.orphans & absent)
     return draft if wanted.reverted_from is not None else allow_conversions(snapshot, draft)
 
@@ -190,6 +208,8 @@ def _draft_checked_write(
     edits: Mapping[str, ServiceEdit],
     reply_of: ReplyMaker,
     whole: ProjectSpec | None = None,
+    *,
+    rotated: Collection[ContentRef] = (),
 ) -> Draft:
     """Draft a write that can add names or ports; `whole` is the project of a whole apply."""
     services = {name: old.spec for name, old in services_of(snapshot, record.spec.name).items()}
@@ -199,7 +219,9 @@ def _draft_checked_write(
         elif edit.kind is ChangeKind.REMOVED:
             del services[name]
     record, has_new_claims = check_ownership(snapshot, call.user, record, services.values(), whole)
-    return project_draft(snapshot, call, record, edits, reply_of, has_new_claims=has_new_claims)
+    return project_draft(
+        snapshot, call, record, edits, reply_of, has_new_claims=has_new_claims, rotated=rotated
+    )
 
 
 def _without_stored_network_options(
@@ -342,7 +364,7 @@ def _prepare_services(
         }
         snapshot = dataclasses.replace(snapshot, services=remaining)
     return {
-        service.name: _with_force_counter(
+        service.name: with_force_counter(
             service, max(service.task.force, before[service.name].spec.task.force)
         )
         if service.name in before
@@ -351,36 +373,58 @@ def _prepare_services(
     }
 
 
+def _choose_files(
+    snapshot: Snapshot, wanted: ApplyRequest, spec: ServiceSpec, sent: Iterable[ContentRef]
+) -> tuple[ContentRef, ...]:
+    """Return the files of an applied service; a restored revision brings its own."""
+    key, number = (
+        ServiceKey(wanted.spec.name, spec.name),
+        (wanted.reverted_from or {}).get(spec.name),
+    )
+    restored = snapshot.service_revision(key, ServiceRevision(number)) if number else None
+    if restored is not None:
+        return list_mounted_files(snapshot, restored)
+    return choose_files(snapshot, key.project, spec, sent)
+
+
 def _diff_services(
-    record: ProjectRecord | None,
-    before: Mapping[str, ServiceRecord],
+    snapshot: Snapshot,
     spec: ProjectSpec,
     requested: Mapping[str, ServiceSpec],
     contents: Sequence[ContentRef],
-) -> dict[str, tuple[ChangeKind, tuple[SpecChange, ...]]]:
-    """Return what happens to each service that changes, and why."""
-    old = None
-    if record is not None:
-        old = _spec_for_diff(
-            record.spec, (service.spec for service in before.values()), record.contents
-        )
-    return service_changes(
-        old, _spec_for_diff(without_services_and_contents(spec), requested.values(), contents)
-    )
+    files: Mapping[str, tuple[ContentRef, ...]],
+) -> dict[str, Effect]:
+    """Return what happens to each service that changes, and why.
+
+    Files are compared with those of each service's revision, and secrets with the project's.
+    """
+    record, before = snapshot.projects.get(spec.name), services_of(snapshot, spec.name)
+    named = index_contents(ref for refs in files.values() for ref in refs)
+    new = _spec_for_diff(without_services_and_contents(spec), requested.values(), contents, named)
+    if record is None:
+        return service_changes(None, new)
+    stored = (service.spec for service in before.values())
+    effects = service_changes(_spec_for_diff(record.spec, stored, record.contents, named), new)
+    for name in requested.keys() & before.keys():
+        if files[name]:  # an earlier release has not told private files from secrets
+            old = (*record.contents, *list_mounted_files(snapshot, before[name]))
+            changes = describe_changed_files(old, files[name])
+            if effect := add_file_changes(effects.get(name), changes):
+                effects[name] = effect
+    return effects
 
 
 def _spec_for_diff(
-    spec: ProjectSpec, services: Iterable[ServiceSpec], contents: Sequence[ContentRef]
+    spec: ProjectSpec,
+    services: Iterable[ServiceSpec],
+    contents: Sequence[ContentRef],
+    files: Collection[tuple[ContentKind, str]],
 ) -> ProjectSpec:
-    """Return a whole project in which the digest of a content stands for the content."""
-    digests = {(ref.kind, ref.key): ref.digest for ref in contents}
+    """Return a whole project in which a digest stands for each secret that is not in `files`."""
+    digests = {key: ref.digest for key, ref in index_contents(contents).items() if key not in files}
     return dataclasses.replace(
         spec,
         services=tuple(sorted(services, key=lambda service: service.name)),
-        configs=tuple(
-            dataclasses.replace(config, content=digests.get((ContentKind.CONFIG, config.key), b""))
-            for config in spec.configs
-        ),
         secrets=tuple(
             dataclasses.replace(secret, content=digests.get((ContentKind.SECRET, secret.key), b""))
             for secret in spec.secrets
@@ -414,7 +458,8 @@ def _edit_applied_services(
     wanted: ApplyRequest,
     call: WriteContext,
     prepared: Mapping[str, ServiceSpec],
-    effects: Mapping[str, tuple[ChangeKind, tuple[SpecChange, ...]]],
+    effects: Mapping[str, Effect],
+    files: Mapping[str, tuple[ContentRef, ...]],
 ) -> dict[str, ServiceEdit]:
     """Return what an apply does to each of its services."""
     before = services_of(snapshot, wanted.spec.name)
@@ -449,14 +494,27 @@ def _edit_applied_services(
         edits[name] = dataclasses.replace(
             edits[name] if name in effects else edit, is_in_place=name in in_place
         )
+    for name in prepared:
+        edits[name] = dataclasses.replace(
+            edits[name], files=files[name], skips_comparison=wanted.skip_comparison
+        )
     for name in (replaced - forced) & before.keys():
-        edit = edits[name]
-        restored = find_restored_revision(snapshot, before[name], edit.changes, wanted.contents)
-        if restored is not None and edit.spec is not None:  # its tasks need not be replaced
-            spec = _with_force_counter(edit.spec, restored.spec.task.force)
-            edits[name] = dataclasses.replace(edit, spec=spec)
-    skips = wanted.skip_comparison
-    return {name: dataclasses.replace(edit, skips_comparison=skips) for name, edit in edits.items()}
+        edits[name] = _keep_serving_tasks(snapshot, before[name], edits[name])
+    return edits
+
+
+def _keep_serving_tasks(
+    snapshot: Snapshot, newest: ServiceRecord, edit: ServiceEdit
+) -> ServiceEdit:
+    """Return an edit that replaces no task if it only restores the files of a failed update."""
+    paths = {change.path for change in edit.changes}
+    if edit.spec is None or not edit.files or RESTART_PATH in paths:
+        return edit
+    contents = list(filter(CONTENT_PATH_PATTERN.fullmatch, paths))
+    if not contents:
+        return edit
+    spec = with_counter_of_serving_tasks(snapshot, newest, edit.spec, edit.files, contents)
+    return dataclasses.replace(edit, spec=spec)
 
 
 def _has_failed_only_comparison(
@@ -509,7 +567,7 @@ def has_failed_rollout_or_job(snapshot: Snapshot, key: ServiceKey) -> bool:
     if (
         rollout is not None
         and rollout.to_revision == record.revision
-        and rollout.state in _ABANDONED_ROLLOUT_STATES
+        and rollout.state in ABANDONED_ROLLOUT_STATES
     ):
         return True
     return record.spec.mode.kind in JOB_KINDS and any(
@@ -523,7 +581,7 @@ def has_failed_rollout_or_job(snapshot: Snapshot, key: ServiceKey) -> bool:
 def _service_edit(
     old: ServiceRecord | None,
     service: ServiceSpec,
-    effect: tuple[ChangeKind, tuple[SpecChange, ...]] | None,
+    effect: Effect | None,
     *,
     is_forced: bool,
 ) -> ServiceEdit:
@@ -539,7 +597,7 @@ def _service_edit(
     if is_forced or (kind is ChangeKind.REPLACED and needs_force):
         kind = ChangeKind.REPLACED
         # Swarm API clients choose the number, and expect to read it back.
-        service = _with_force_counter(service, max(service.task.force, old.spec.task.force + 1))
+        service = with_force_counter(service, max(service.task.force, old.spec.task.force + 1))
     is_restart = effect is None or [change.path for change in changes] == [RESTART_PATH]
     return ServiceEdit(kind, service, changes, is_restart=is_restart)
 
@@ -798,10 +856,10 @@ def _restart_edit(
     running, spec = find_running_spec(snapshot, record, newest)
     if in_place and spec.mode.kind not in JOB_KINDS:
         force = find_revision(snapshot, newest, running).spec.task.force
-        edit = ServiceEdit(ChangeKind.UPDATED, _with_force_counter(spec, force), is_in_place=True)
+        edit = ServiceEdit(ChangeKind.UPDATED, with_force_counter(spec, force), is_in_place=True)
     else:
         force = newest.spec.task.force + 1
-        edit = ServiceEdit(ChangeKind.REPLACED, _with_force_counter(spec, force))
+        edit = ServiceEdit(ChangeKind.REPLACED, with_force_counter(spec, force))
     if running == newest.revision:
         return dataclasses.replace(edit, is_restart=True)
     return dataclasses.replace(edit, reverted_from=running)
@@ -838,22 +896,27 @@ def revert_service(
     newest = find_service(snapshot, project, service)
     check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
     older = _choose_revert_target(snapshot, newest, to_revision, call)
+    files = list_mounted_files(snapshot, older)
+    declared, restored = declare_missing_files(snapshot, record.spec, files)
+    record = dataclasses.replace(record, spec=declared, contents=(*record.contents, *restored))
     prepared = _prepare_older_spec(snapshot, record, older.spec, newest.spec)
     changed = service_changes(
         dataclasses.replace(record.spec, services=(newest.spec,)),
         dataclasses.replace(record.spec, services=(prepared,)),
     )
+    new_files = describe_changed_files(list_mounted_files(snapshot, newest), files)
     edit = ServiceEdit(ChangeKind.UNCHANGED)
-    if service in changed:
-        kind, changes = changed[service]
+    if effect := add_file_changes(changed.get(service), new_files):
+        kind, changes = effect
         if kind is ChangeKind.REPLACED and _has_same_task_spec(prepared, newest.spec):
-            prepared = _with_force_counter(prepared, newest.spec.task.force + 1)
-        edit = ServiceEdit(kind, prepared, changes, older.revision)
+            prepared = with_force_counter(prepared, newest.spec.task.force + 1)
+        edit = ServiceEdit(kind, prepared, changes, older.revision, files=files)
+        edit = _keep_serving_tasks(snapshot, newest, edit)
     elif newest.reverted_from and has_failed_rollout_or_job(snapshot, ServiceKey(project, service)):
-        prepared = _with_force_counter(prepared, newest.spec.task.force + 1)  # retries that revert
+        prepared = with_force_counter(prepared, newest.spec.task.force + 1)  # retries that revert
         edit = ServiceEdit(ChangeKind.REPLACED, prepared, (), older.revision)
-    if edit.kind is ChangeKind.UNCHANGED or (to_revision is None and service in changed):
-        check_revertible(snapshot, newest, older)
+    else:  # it must not report success if only a file that is gone differs
+        check_files_are_kept(snapshot, older)
     kept = [old.spec for name, old in services_of(snapshot, project).items() if name != service]
     request = ProjectSpec(project, (prepared,))
     merged = with_merged_backups(
@@ -980,10 +1043,3 @@ def _refuse_if_busy(snapshot: Snapshot, project: str) -> None:
 def _services_reply_maker(reply: type[Any]) -> ReplyMaker:
     """Return a function that builds a response with the revision and one entry per service."""
     return lambda revision, changes: reply(revision=revision, services=changes)
-
-
-def _with_force_counter(service: ServiceSpec, force: int) -> ServiceSpec:
-    """Return a service with a `force` counter; changing it replaces all tasks."""
-    if service.task.force == force:
-        return service
-    return dataclasses.replace(service, task=dataclasses.replace(service.task, force=force))

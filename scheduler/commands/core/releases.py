@@ -15,6 +15,7 @@ from dataclasses import replace
 from dray.cluster.revisions import build_rollback_spec, may_have_served_traffic
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
+    ContentKind,
     ProjectSource,
     RevisionOutcome,
     ServiceKey,
@@ -27,6 +28,7 @@ from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
 from dray.scheduler.commands.core.rules.replication import with_current_replication
+from dray.scheduler.commands.core.rules.revision_files import declare_missing_files
 from dray.scheduler.commands.core.transaction import ServiceEdit, project_draft
 from dray.scheduler.state.core.lookup import (
     find_project,
@@ -34,6 +36,7 @@ from dray.scheduler.state.core.lookup import (
     refuse_if_unreadable,
     revisions_of,
 )
+from dray.scheduler.state.core.revision_files import list_mounted_files
 from dray.scheduler.store.core.records import Promotion, ServiceUndo
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
@@ -63,15 +66,20 @@ def revert_project(snapshot: Snapshot, project: str, call: WriteContext) -> Draf
     specs = tuple(_reverted_spec(snapshot, entry, targets[entry.service]) for entry in entries)
     created = (entry.service for entry in undo.services if not entry.service_revision)
     volumes = with_current_replication(undo.parts.volumes, record.spec.volumes)
+    files = [ref for target in targets.values() for ref in list_mounted_files(snapshot, target)]
+    parts = replace(undo.parts, services=specs, volumes=volumes)
+    parts, restored = declare_missing_files(snapshot, parts, files)
     wanted = ApplyRequest(
-        replace(undo.parts, services=specs, volumes=volumes),
-        undo.contents,
+        parts,
+        (*undo.contents, *restored),
         is_partial=True,
         removed_paths=frozenset(f"services.{name}" for name in created),
         reverted_from={name: target.revision for name, target in targets.items()},
         # An empty source says "unknown": that of the undone apply must not stay.
         source=undo.source or (ProjectSource() if record.source else None),
     )
+
+    private_files = {ref.key for ref in files if ref.kind is ContentKind.SECRET}
 
     def reply(revision: int, changes: tuple[ServiceChange, ...]) -> RevertProjectResponse:
         if all(change.kind in (ChangeKind.UNCHANGED, ChangeKind.KEPT) for change in changes):
@@ -83,7 +91,7 @@ def revert_project(snapshot: Snapshot, project: str, call: WriteContext) -> Draf
         return RevertProjectResponse(
             revision=revision,
             services=tuple(change for change in changes if change.kind is not ChangeKind.KEPT),
-            kept_secrets=tuple(secret.key for secret in record.spec.secrets),
+            kept_secrets=tuple(s.key for s in record.spec.secrets if s.key not in private_files),
         )
 
     try:

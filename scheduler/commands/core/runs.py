@@ -28,6 +28,7 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revisi
 from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
 from dray.scheduler.commands.core.rules.quotas import check_quota
+from dray.scheduler.commands.core.rules.revision_files import choose_files
 from dray.scheduler.commands.core.rules.writers import check_database_servers
 from dray.scheduler.planning.jobs.runs import (
     apply_run_options,
@@ -110,8 +111,9 @@ def _choose_record(
     else:
         wanted = ProjectSpec(job.project, services=(options.spec,))
         (spec,) = with_image_pins(wanted, services_of(snapshot, job.project)).services
+        files = choose_files(snapshot, job.project, spec, snapshot.projects[job.project].contents)
         record = ServiceRecord(
-            job.project, spec, ServiceRevision(1), call.now_unix_s, call.request_id
+            job.project, spec, ServiceRevision(1), call.now_unix_s, call.request_id, files=files
         )
     if run := (deployed or record).spec.dray.run:
         raise InvalidRequest(f"{job.service} is itself a run", hint=f"run {run.job}")

@@ -11,7 +11,7 @@ A change that is too large for one transaction is split; see `scheduler/store/co
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, islice
@@ -21,6 +21,7 @@ from dray.cluster.revisions import last_working_revision
 from dray.convert.wire import SERVICE_SPEC_BYTES_MAX, service_too_large_error
 from dray.errors import InvalidRequest, ResourceExhausted
 from dray.model import (
+    ContentRef,
     ServiceKey,
     ServiceRecord,
     ServiceRevision,
@@ -39,15 +40,24 @@ from dray.scheduler.commands.core.rules.addresses import (
 )
 from dray.scheduler.commands.core.rules.places import check_places_stay_shared
 from dray.scheduler.commands.core.rules.quotas import check_quota, check_tenant_shares
+from dray.scheduler.commands.core.rules.revision_files import (
+    count_revisions_within_limit,
+    with_distinct_counter,
+)
 from dray.scheduler.commands.core.rules.writers import check_database_servers
 from dray.scheduler.state.core.changes import list_changed_contents
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
+from dray.scheduler.state.core.revision_files import (
+    build_store_key,
+    index_contents,
+    list_mounted_files,
+    with_named_files,
+)
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
     PUBLISHED_PORTS_GUARD_KEY,
     KeyKind,
-    content_key,
     prefix_of,
     project_key,
     revision_key,
@@ -102,6 +112,7 @@ class ServiceEdit:
         stays_stopped: Likewise; read only if the edit removes the last replica.
         is_in_place: Its tasks stop, and start again in their containers.
         skips_comparison: As in `ServiceRecord`.
+        files: As in `ServiceRecord`; None: those of the revision that comes back, or of the last.
     """
 
     kind: ChangeKind
@@ -113,6 +124,7 @@ class ServiceEdit:
     stays_stopped: bool = True
     is_in_place: bool = False
     skips_comparison: bool = False
+    files: tuple[ContentRef, ...] | None = None
 
 
 def project_draft(
@@ -123,6 +135,7 @@ def project_draft(
     reply_of: ReplyMaker,
     *,
     has_new_claims: bool = False,
+    rotated: Collection[ContentRef] = (),
 ) -> Draft:
     """Return the write of a project.
 
@@ -130,6 +143,7 @@ def project_draft(
         record: The project afterwards; times, revision counters and the call are put in here.
         edits: What happens to its services, by name. Those that are not named stay as they are.
         has_new_claims: It takes a name or port that a concurrent write must not take too.
+        rotated: New values of secrets whose earlier ones no revision may bring back.
 
     Raises:
         InvalidRequest: A service is too large, or asks for an address that it cannot have.
@@ -140,6 +154,7 @@ def project_draft(
         FailedPrecondition: A volume would get a second database server.
     """
     write = _ProjectWrite(snapshot, record.spec.name, call, has_new_claims=has_new_claims)
+    write.amend_revisions(record, rotated)
     changes = tuple(write.add_edit(name, edits[name]) for name in sorted(edits))
     return write.build_draft(record, changes, reply_of)
 
@@ -170,11 +185,28 @@ class _ProjectWrite:
         self._changed_address_owners: dict[
             str, ServiceKey | None
         ] = {}  # new owners; None: released
+        # Stored revisions that are written again under their numbers.
+        self._amended: dict[tuple[ServiceKey, ServiceRevision], ServiceRecord] = {}
         self._has_new_claims = has_new_claims
         self._increases_quota_usage = False
         self._outcomes = RevisionOutcomes(snapshot, call.observed_outcome)
 
     # --- services ---
+
+    def amend_revisions(self, written: ProjectRecord, rotated: Collection[ContentRef]) -> None:
+        """Name the files that only the stored project implies, and replace rotated ones."""
+        stored = self._stored_project
+        if stored is None or written.is_removing:
+            return
+        if (stored.contents, stored.undo) == (written.contents, written.undo):
+            return
+        newer = index_contents(rotated)
+        for key, history in self._stored_histories.items():
+            for record in history:
+                files = with_named_files(self._snapshot, record).files
+                files = tuple(newer.get((ref.kind, ref.key), ref) for ref in files)
+                if files != record.files:
+                    self._amended[key, record.revision] = dataclasses.replace(record, files=files)
 
     def add_edit(self, name: str, edit: ServiceEdit) -> ServiceChange:
         """Add the edit of a service, and return its entry for the response."""
@@ -198,6 +230,13 @@ class _ProjectWrite:
         last = max(self._last_revision_by_service.get(key.service, 0), old.revision if old else 0)
         number = self._last_revision_by_service[key.service] = ServiceRevision(last + 1)
         restored = self._snapshot.service_revision(key, ServiceRevision(edit.reverted_from))
+        files, source = edit.files, restored or old
+        if files is None:
+            files = list_mounted_files(self._snapshot, source) if source else ()
+        if files:
+            history = self._stored_histories.get(key, ())
+            named = [with_named_files(self._snapshot, other) for other in history]
+            spec = with_distinct_counter(spec, files, named)
         stop = old if old and old.spec.is_stopped and spec.is_stopped else edit
         # A restart or an update goes on through later revisions that leave the tasks as they are.
         continued = old if old and spec.keeps_tasks_of(old.spec) else None
@@ -219,9 +258,10 @@ class _ProjectWrite:
             ),
             stopped_replicas=stop.stopped_replicas,
             stays_stopped=old is not None and spec.is_stopped and stop.stays_stopped,
-            changed_contents=list_changed_contents(edit.changes),
+            changed_contents=list_changed_contents(edit.changes, files),
             restarted_revision=number if edit.is_in_place else restarted,
             skips_comparison=edit.skips_comparison or has_skipped,
+            files=files,
         )
         record = assign_socket_users(
             self._snapshot, record, (old, restored), self._write_context.task_id
@@ -286,7 +326,7 @@ class _ProjectWrite:
             )
         environments = EnvironmentEncoder(self._snapshot, self._project, self._changed_services)
         services = self._service_writes(environments)
-        outdated = chain(self._prune_revisions(after), self._prune_contents(written))
+        outdated = chain(self._prune_revisions(after), self._prune_contents(after, written))
         guards = (
             [Put(PUBLISHED_PORTS_GUARD_KEY, self._project.encode())] if self._has_new_claims else []
         )
@@ -414,17 +454,38 @@ class _ProjectWrite:
 
     def _service_writes(self, environments: EnvironmentEncoder) -> list[Operation]:
         operations: list[Operation] = []
+        for (key, number), older in self._written_older_revisions.items():
+            operations.append(Put(revision_key(key, number), environments.encode_revision(older)))
+        for key, newest in self._amended_newest_revisions.items():
+            operations.append(Put(service_key(key), environments.encode_revision(newest)))
         for key, record in self._changed_services.items():
-            old = self._snapshot.services.get(key)
-            if old is not None:  # its tasks still run it, and users may revert to it
-                value = environments.encode_revision(self._outcomes.with_outcome(old))
-                operations.append(Put(revision_key(key, old.revision), value))
             if record is None:
                 operations.append(Delete(service_key(key)))
             else:
                 value = self._encoded_records[key] or environments.encode_revision(record)
                 operations.append(Put(service_key(key), value))
         return operations
+
+    @cached_property
+    def _written_older_revisions(self) -> dict[tuple[ServiceKey, ServiceRevision], ServiceRecord]:
+        """The amended older revisions, and those that are no longer their services' newest."""
+        revisions = self._snapshot.revisions
+        written = {index: record for index, record in self._amended.items() if index in revisions}
+        for key in self._changed_services:
+            old = self._snapshot.services.get(key)
+            if old is not None:  # its tasks still run it, and users may revert to it
+                amended = self._amended.get((key, old.revision), old)
+                outcome = self._outcomes.with_outcome(old).outcome
+                written[key, old.revision] = dataclasses.replace(amended, outcome=outcome)
+        return written
+
+    @cached_property
+    def _amended_newest_revisions(self) -> dict[ServiceKey, ServiceRecord]:
+        return {
+            key: record
+            for (key, number), record in self._amended.items()
+            if (key, number) not in self._written_older_revisions
+        }
 
     def _address_writes(self, addresses: Mapping[str, ServiceKey | None]) -> list[Operation]:
         return [
@@ -436,12 +497,10 @@ class _ProjectWrite:
 
     def _resulting_snapshot(self, written: ProjectRecord) -> Snapshot:
         """Return the store as it would be."""
-        services = dict(self._snapshot.services)
-        revisions = dict(self._snapshot.revisions)
+        services = {**self._snapshot.services, **self._amended_newest_revisions}
+        revisions = {**self._snapshot.revisions, **self._written_older_revisions}
         for key, record in self._changed_services.items():
-            old = services.pop(key, None)
-            if old is not None:
-                revisions[key, old.revision] = self._outcomes.with_outcome(old)
+            services.pop(key, None)
             if record is not None:
                 services[key] = record
         projects = {**self._snapshot.projects, self._project: written}
@@ -477,7 +536,8 @@ class _ProjectWrite:
             needed |= {*ended.get(key, ()), undone.get(key.service, 0)}
             needed |= self._revert_target_revisions(after, key)
             for number in sorted(kept)[:excess]:
-                if number not in needed:
+                # A transaction may name a key only once.
+                if number not in needed and (key, number) not in self._amended:
                     yield Delete(revision_key(key, number))
 
     def _revert_target_revisions(self, after: Snapshot, key: ServiceKey) -> set[int]:
@@ -502,7 +562,7 @@ class _ProjectWrite:
 
     @cached_property
     def _revisions_within_size_limit(self) -> int:
-        """How many revisions of each service fit in the store, given large environments."""
+        """How many revisions of each service fit in the store, given environments and files."""
         snapshot = self._snapshot
         names = services_of(snapshot, self._project)
         keys = (service_key(ServiceKey(self._project, name)) for name in names)
@@ -510,7 +570,25 @@ class _ProjectWrite:
         size_bytes = sum(
             environment_bytes(snapshot.environments[key]) for key in shared_keys if key
         )
-        return max(2, REVISIONS_BYTES_MAX // max(1, size_bytes))
+        count = max(2, REVISIONS_BYTES_MAX // max(1, size_bytes))
+        histories = dict(self._stored_histories)
+        for key, record in self._changed_services.items():
+            if record is not None:
+                histories[key] = [record, *histories.get(key, ())]
+        return min(count, count_revisions_within_limit(histories.values()) or count)
+
+    @cached_property
+    def _stored_histories(self) -> dict[ServiceKey, list[ServiceRecord]]:
+        """The stored revisions of each of the project's services, newest first; without runs."""
+        snapshot = self._snapshot
+        histories = {
+            ServiceKey(self._project, name): [record]
+            for name, record in services_of(snapshot, self._project).items()
+        }
+        for key, numbers in self._older_revisions.items():
+            older = [snapshot.revisions[key, number] for number in sorted(numbers, reverse=True)]
+            histories.setdefault(key, []).extend(older)
+        return histories
 
     @cached_property
     def _older_revisions(self) -> dict[ServiceKey, list[ServiceRevision]]:
@@ -525,17 +603,19 @@ class _ProjectWrite:
         """Return the older revisions of a service that are kept: any of them may be in use."""
         return set(self._older_revisions.get(key, ()))
 
-    def _prune_contents(self, written: ProjectRecord) -> Iterator[Operation]:
-        """Yield the removal of contents that neither the project nor what it was before needs.
+    def _prune_contents(self, after: Snapshot, written: ProjectRecord) -> Iterator[Operation]:
+        """Yield the removal of contents that no revision names, nor the project now or before.
 
         What was stored after the project's last write may be another call's, which has yet to
         refer to it.
         """
         before = self._stored_project.contents if self._stored_project else ()
         undone = written.undo.contents if written.undo else ()
+        records = (*after.services.values(), *after.revisions.values())
+        named = {ref for r in records if r.project == self._project for ref in r.files}
         needed = {
-            content_key(self._project, ref.kind, ref.key, ref.digest)
-            for ref in (*before, *written.contents, *undone)
+            build_store_key(self._project, ref)
+            for ref in (*before, *written.contents, *undone, *named)
         }
         prefix = prefix_of(KeyKind.CONTENT, self._project)
         for key in self._snapshot.contents:
@@ -562,6 +642,9 @@ def _validate_and_encode(record: ServiceRecord) -> bytes | None:
     is_small = variables_bytes < SHARED_ENVIRONMENT_BYTES_MIN
     value = encode(record if is_small else with_environment(record, ()))
     size_bytes = len(value) + (0 if is_small else variables_bytes)
+    if record.files and size_bytes > SERVICE_SPEC_BYTES_MAX:  # users cannot shrink those
+        _validate_and_encode(dataclasses.replace(record, files=()))
+        return None
     if size_bytes > SERVICE_SPEC_BYTES_MAX:
         raise service_too_large_error(name, size_bytes, variables_bytes)
     return value if is_small else None

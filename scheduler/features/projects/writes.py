@@ -43,13 +43,13 @@ from dray.scheduler.commands.core.rules.directories import (
     check_run_mounts_directories,
     list_unused_directory_warnings,
 )
-from dray.scheduler.commands.core.rules.file_reverts import list_kept_file_warnings
 from dray.scheduler.commands.core.rules.places import (
     list_replaced_directory_warnings,
     list_tenant_directory_warnings,
     list_unshared_warnings,
 )
 from dray.scheduler.commands.core.rules.renames import list_rename_warnings
+from dray.scheduler.commands.core.rules.revision_files import list_gone_file_warnings
 from dray.scheduler.commands.core.rules.secret_history import choose_secret_values
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
@@ -214,6 +214,7 @@ class ProjectWriteHandlers(Handlers):
             orphans=frozenset(request.orphans),
             warnings=values.warnings,
             skip_comparison=request.skip_comparison,
+            rotates_secrets=sets_secrets,
         )
         stored = {} if request.write.dry_run else await self._contents.write_all(contents.puts)
 
@@ -380,7 +381,7 @@ class ProjectWriteHandlers(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             made = projects.revert_service(snapshot, request.project, request.service, number, call)
             reverted = made.snapshot_after.services[ServiceKey(request.project, request.service)]
-            warnings[:] = list_kept_file_warnings(made.snapshot_after, reverted)
+            warnings[:] = list_gone_file_warnings(snapshot, reverted)
             return made
 
         commit = partial(self._app.get(InventoryHandlers).commit_with_existing_data, request)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from itertools import groupby
 from operator import itemgetter
@@ -48,6 +48,7 @@ from dray.scheduler.planning.reconcile.data.protection import with_default_copie
 from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
 from dray.scheduler.planning.reconcile.listening_ports import with_expected_ports
 from dray.scheduler.planning.rollout import target_revision
+from dray.scheduler.state.core.revision_files import FileKey, index_contents, list_mounted_files
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, has_placeholders, value_scope
@@ -73,11 +74,13 @@ class PushCache:
         return tuple(sorted(self._kept_task_ids.get(node_id, ())))
 
     def find_revision(self, key: _RevisionKey) -> tuple[ServiceRecord, TaskSpecEntry] | None:
-        """Return a revision as it is stored and as nodes get it; None: it is not stored."""
+        """Return a revision with its files, and as nodes get it; None: it is not stored."""
         if key not in self._revisions:
             snapshot, revision = self.snapshot, None
             if record := snapshot.service_revision(ServiceKey(key[0], key[1]), key[2]):
                 entry = _with_in_place_changes(snapshot, record).spec_entry
+                if (files := list_mounted_files(snapshot, record)) or record.files:
+                    record, entry = replace(record, files=files), replace(entry, files=files)
                 revision = (record, with_expected_ports(snapshot, entry))
             self._revisions[key] = revision
         return self._revisions[key]
@@ -318,34 +321,28 @@ def _may_create_volume(
 
 
 def _content_refs(
-    snapshot: Snapshot, project: ProjectRecord, records: Iterable[ServiceRecord]
+    snapshot: Snapshot, project: ProjectRecord, records: Collection[ServiceRecord]
 ) -> tuple[ContentRef, ...]:
-    """Return the configs and secrets that tasks mount, and all credentials of registries.
+    """Return the files that these revisions name, their secrets, and all credentials.
 
-    A service that was rolled back gets its earlier configs, since a new one may be what failed.
-    A node has one content of each, so a service that was not rolled back keeps the new one there.
+    A node of an earlier release takes the last content of each key for all its tasks, so those of
+    the revisions that services are updated to come last.
     """
-    used: set[tuple[ContentKind, str]] = set()
-    earlier = {ref.key: ref for ref in project.undo.contents} if project.undo else {}
-    rolled_back = _list_rolled_back(snapshot, project) if earlier else set()
+
+    def is_target(record: ServiceRecord) -> bool:
+        key = ServiceKey(record.project, record.spec.name)
+        newest = snapshot.services.get(key, record)
+        return record.revision == target_revision(newest, snapshot.rollouts.get(key))
+
+    secrets: set[FileKey] = set()
     for record in records:
-        container = record.spec.task.container
-        used |= {(ContentKind.CONFIG, mount.source) for mount in container.configs}
-        used |= {(ContentKind.SECRET, mount.source) for mount in container.secrets}
-        for mount in () if record.spec.name in rolled_back else container.configs:
-            earlier.pop(mount.source, None)
-    refs = {(ref.kind, ref.key): ref for ref in (*project.contents, *earlier.values())}
-    return tuple(
-        ref for key, ref in refs.items() if ref.kind is ContentKind.REGISTRY_AUTH or key in used
-    )
-
-
-def _list_rolled_back(snapshot: Snapshot, project: ProjectRecord) -> set[str]:
-    """Return the services whose tasks are those from before the project's last apply."""
-    names = set()
-    for entry in project.undo.services if project.undo else ():
-        key = ServiceKey(project.spec.name, entry.service)
-        newest = snapshot.services.get(key)
-        if newest and target_revision(newest, snapshot.rollouts.get(key)) <= entry.service_revision:
-            names.add(entry.service)
-    return names
+        mounts = record.spec.task.container.secrets
+        mounted = {(ContentKind.SECRET, mount.source) for mount in mounts}
+        secrets |= mounted - index_contents(record.files).keys()
+    shared = [
+        ref
+        for ref in project.contents
+        if ref.kind is ContentKind.REGISTRY_AUTH or (ref.kind, ref.key) in secrets
+    ]
+    files = [ref for record in sorted(records, key=is_target) for ref in record.files]
+    return (*shared, *reversed(dict.fromkeys(reversed(files))))

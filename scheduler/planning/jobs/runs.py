@@ -92,6 +92,7 @@ def build_run_service(record: ServiceRecord, run: JobRun, now_unix_s: float) -> 
         by=record.by,
         socket_users=record.socket_users,
         confinement=record.confinement,
+        files=record.files,
     )
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from itertools import islice
-from typing import Final
+from typing import Final, TypeAlias
 
+from dray.cluster.revisions import list_changed_files
 from dray.compose.changes.diff import (
     CONTENT_PATH_PATTERN,
     Change,
@@ -13,12 +15,16 @@ from dray.compose.changes.diff import (
     build_content_change,
     diff_projects,
 )
-from dray.model import ProjectSpec, ServiceRecord
+from dray.model import ContentRef, ProjectSpec, ServiceRecord
+from dray.scheduler.state.core.revision_files import format_content_path
 from dray.views import ChangeKind, SpecChange
 from dray.views.text import RESTART_PATH
 
+Effect: TypeAlias = tuple[ChangeKind, tuple[SpecChange, ...]]
+"""What happens to a service, and why."""
+
 _CHANGES_PER_SERVICE_MAX: Final = 100  # differences reported per service
-CHANGED_CONTENTS_MAX: Final = 20  # stored with a revision
+_CHANGED_CONTENTS_MAX: Final = 20  # stored with a revision
 _CHANGE_KIND_BY_EFFECT: Final = {
     ServiceEffect.CREATED: ChangeKind.CREATED,
     ServiceEffect.REPLACED: ChangeKind.REPLACED,
@@ -26,9 +32,7 @@ _CHANGE_KIND_BY_EFFECT: Final = {
 }
 
 
-def service_changes(
-    before: ProjectSpec | None, after: ProjectSpec
-) -> dict[str, tuple[ChangeKind, tuple[SpecChange, ...]]]:
+def service_changes(before: ProjectSpec | None, after: ProjectSpec) -> dict[str, Effect]:
     """Return what happens to each service of `after` that is new or different, and why, by name."""
     return {
         diff.service: (
@@ -40,10 +44,30 @@ def service_changes(
     }
 
 
-def list_changed_contents(changes: Iterable[SpecChange]) -> tuple[str, ...]:
-    """Return the paths of new secrets and configs, which a revision's spec does not show."""
+def describe_changed_files(
+    before: Iterable[ContentRef], after: Iterable[ContentRef]
+) -> tuple[SpecChange, ...]:
+    """Return a change for each file that has another content."""
+    return _describe_contents(map(format_content_path, list_changed_files(before, after)))
+
+
+def add_file_changes(effect: Effect | None, files: tuple[SpecChange, ...]) -> Effect | None:
+    """Return what happens to a service if these files change too; None: nothing."""
+    if not files:
+        return effect
+    others = [replace(change, replaces_tasks=True) for change in effect[1]] if effect else []
+    # Files may be many, and must not crowd out the other changes.
+    shown = files[: max(1, _CHANGES_PER_SERVICE_MAX - len(others))]
+    return ChangeKind.REPLACED, (*shown, *others)
+
+
+def list_changed_contents(
+    changes: Iterable[SpecChange], files: Iterable[ContentRef]
+) -> tuple[str, ...]:
+    """Return the paths of new contents; secrets come first, since no revision names them."""
+    named = set(map(format_content_path, files))
     paths = (change.path for change in changes if CONTENT_PATH_PATTERN.fullmatch(change.path))
-    return tuple(islice(paths, CHANGED_CONTENTS_MAX))
+    return tuple(sorted(paths, key=named.__contains__)[:_CHANGED_CONTENTS_MAX])
 
 
 def list_revision_changes(
@@ -54,11 +78,17 @@ def list_revision_changes(
     _, changes = service_changes(*specs).get(after.spec.name, (None, ()))
     first, last = sorted((before.revision, after.revision))
     steps = [record for record in history if first < record.revision <= last]
-    paths = sorted({path for record in steps for path in record.changed_contents})
+    paths = {path for record in steps for path in record.changed_contents}
     if paths and not any(record.is_restart for record in steps):  # the contents raised the counter
         changes = tuple(change for change in changes if change.path != RESTART_PATH)
-    contents = _spec_changes(map(build_content_change, paths), ServiceEffect.REPLACED)
-    return (*contents, *changes)[:_CHANGES_PER_SERVICE_MAX]
+    # A file that was changed and then restored is no difference.
+    paths -= {format_content_path(ref) for ref in {*before.files} & {*after.files} if ref.digest}
+    paths |= set(map(format_content_path, list_changed_files(before.files, after.files)))
+    return (*_describe_contents(sorted(paths)), *changes)[:_CHANGES_PER_SERVICE_MAX]
+
+
+def _describe_contents(paths: Iterable[str]) -> tuple[SpecChange, ...]:
+    return _spec_changes(map(build_content_change, paths), ServiceEffect.REPLACED)
 
 
 def _spec_changes(changes: Iterable[Change], effect: ServiceEffect) -> tuple[SpecChange, ...]:

@@ -23,6 +23,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.scheduler.state.core.lookup import revisions_of
+from dray.scheduler.state.core.revision_files import with_named_files
 from dray.scheduler.store.core.records import JobVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
@@ -61,9 +62,10 @@ class RevisionOutcomes:
         return self._record_cache[key]
 
     def revision_history(self, newest: ServiceRecord) -> list[ServiceRecord]:
-        """Return the kept revisions of a service with their outcomes, newest first."""
+        """Return the kept revisions of a service with their outcomes and files, newest first."""
         older = revisions_of(self._snapshot, newest)[1:]
-        return [self.with_outcome(newest), *map(self._with_inferred_outcome, older)]
+        records = [self.with_outcome(newest), *map(self._with_inferred_outcome, older)]
+        return [with_named_files(self._snapshot, record) for record in records]
 
     def _with_inferred_outcome(self, record: ServiceRecord) -> ServiceRecord:
         """Mark a revision without an outcome that the last rollout has passed over."""

@@ -21,7 +21,6 @@ from dray.model import (
     ServiceRevision,
     VolumeLoss,
 )
-from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile.updates import with_safe_rollback_target
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import rollout_key
@@ -29,7 +28,7 @@ from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import ChangeKind, RolloutState
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
-from tests.support.builders import a_key, a_service, a_slot, a_task, node_id
+from tests.support.builders import a_key, a_service, a_slot, a_task
 
 SERVED, FAILED = RevisionOutcome.SERVED, RevisionOutcome.FAILED
 
@@ -213,88 +212,6 @@ async def test_a_project_revert_after_an_automatic_rollback_replaces_no_tasks() 
         await client.revert_project("shop")
         newest, _, first = (await client.list_revisions("shop", "web")).revisions
         assert newest.spec.keeps_tasks_of(first.spec)
-
-
-async def test_tasks_that_were_rolled_back_start_with_their_earlier_config() -> None:
-    """A crash of the old container, or a rollback that stops first, would meet the bad file."""
-
-    def list_sent_digests():
-        (parts,) = build_assignment_push(made.first.mirror.snapshot, node_id(1)).projects
-        return [ref.digest for ref in parts.contents]
-
-    async with cluster() as made, made.client() as client:
-        await with_nodes(made, 1)
-        await deploy(made, client, release("1", config=b"good"))
-        good = digest(made, ContentKind.CONFIG)
-        await client.apply_project(release("1", config=b"bad"))
-        assert list_sent_digests() == [digest(made, ContentKind.CONFIG)] != [good]
-        rollout = RolloutVerdict(a_key("web"), RolloutState.ROLLING_BACK, 1, 2)
-        await made.write(Put(rollout_key(a_key("web")), encode(rollout)))
-        assert list_sent_digests() == [good]
-
-
-@pytest.mark.parametrize(
-    ("secret", "config", "keeps_tasks"),
-    [(b"a", b"good", True), (b"a", b"other", False), (b"b", b"good", False)],
-)
-async def test_restoring_a_config_after_a_rollback_replaces_no_tasks(secret, config, keeps_tasks):
-    """Unless they lack a secret that came with the failed release."""
-    async with cluster() as made, made.client() as client:
-        await with_nodes(made, 1)
-        await deploy(made, client, release("1", config=b"good", secret=b"a"))
-        await client.apply_project(release("1", config=b"bad", secret=secret))
-        rollout = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, 1, 2)
-        await made.write(Put(rollout_key(a_key("web")), encode(rollout)))
-        await client.apply_project(release("1", config=config, secret=secret))
-        newest, _, first = (await client.list_revisions("shop", "web")).revisions
-    assert newest.spec.keeps_tasks_of(first.spec) == keeps_tasks
-
-
-async def test_restoring_all_but_the_last_of_many_configs_replaces_the_tasks() -> None:
-    """A revision records only the first of its changed contents."""
-
-    def with_configs(*contents):
-        (web,) = release("1").services
-        keys = [f"c{number:02}" for number in range(len(contents))]
-        container = replace(web.task.container, configs=tuple(FileMount(k, f"/{k}") for k in keys))
-        pairs = zip(keys, contents, strict=True)
-        configs = tuple(ConfigSpec(key, f"shop_{key}", content=data) for key, data in pairs)
-        web = replace(web, task=replace(web.task, container=container))
-        return replace(project_of(web), configs=configs)
-
-    async with cluster() as made, made.client() as client:
-        await with_nodes(made, 1)
-        await deploy(made, client, with_configs(*[b"good"] * 25))
-        await client.apply_project(with_configs(*[b"bad"] * 25))
-        rollout = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, 1, 2)
-        await made.write(Put(rollout_key(a_key("web")), encode(rollout)))
-        await client.apply_project(with_configs(*[b"good"] * 24, b"fixed"))
-        newest, _, first = (await client.list_revisions("shop", "web")).revisions
-    assert not newest.spec.keeps_tasks_of(first.spec)
-
-
-async def test_a_service_revert_that_would_keep_the_bad_config_is_refused() -> None:
-    """It would report success, and change nothing."""
-    async with cluster() as made, made.client() as client:
-        await with_nodes(made, 1)
-        await deploy(made, client, release("1", config=b"good"))
-        await deploy(made, client, release("1", config=b"bad"))
-        with pytest.raises(FailedPrecondition, match="differs only in the content") as refusal:
-            await client.revert_service("shop", "web", to_revision=1)
-    assert "dray revert -p shop" in refusal.value.hint
-
-
-async def test_a_service_revert_does_not_skip_a_bad_config_for_an_earlier_change() -> None:
-    """It would undo a good release instead. With that revision's number, it warns."""
-    async with cluster() as made, made.client() as client:
-        await with_nodes(made, 1)
-        for version, config in (("1", b"good"), ("2", b"good"), ("2", b"bad")):
-            await deploy(made, client, release(version, config=config))
-        with pytest.raises(FailedPrecondition, match="revision 2 of shop/web differs only"):
-            await client.revert_service("shop", "web")
-        reply = await client.revert_service("shop", "web", to_revision=1)
-    (warning,) = reply.header.warnings
-    assert "keeps the current content of its mounted files" in warning
 
 
 async def test_a_project_revert_that_needs_a_deleted_secret_changes_nothing() -> None:

@@ -30,7 +30,8 @@ _REGISTRY_HOST_PATTERN: Final = re.compile(
 _Entry = TypeVar("_Entry", ConfigSpec, SecretSpec)
 
 StoredContents: TypeAlias = Mapping[tuple[ContentKind, str], ContentRecord]
-"""The stored contents: the project's by kind and key, other projects' by kind and "name:…"."""
+"""The stored contents, by kind and: key (the project's), "name:…" (other projects'), or "earlier:…"
+(private files that services still run with)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,7 +221,16 @@ def _content_record(
     if old is not None and old.content == content:
         ref = dataclasses.replace(wanted, digest=old.ref.digest, size_bytes=len(content))
         return old if ref == old.ref else dataclasses.replace(old, ref=ref)
-    salt = b"" if wanted.kind is ContentKind.CONFIG else random_bytes(_SALT_BYTES)
+    # A restored private file gets its earlier digest, so that its tasks are not replaced.
+    earlier_salts = (
+        record.salt
+        for (_, name), record in known.items()
+        if name.startswith("earlier:")
+        if (record.ref.kind, record.ref.key, record.content) == (wanted.kind, wanted.key, content)
+    )
+    salt = b""
+    if wanted.kind is not ContentKind.CONFIG:
+        salt = next(earlier_salts, None) or random_bytes(_SALT_BYTES)
     digest = hashlib.sha256(salt + content).digest()
     ref = dataclasses.replace(wanted, digest=digest, size_bytes=len(content))
     return ContentRecord(ref, content, salt, 0, now_unix_s)

@@ -156,13 +156,9 @@ def _list_update_symptoms(
         name, summary = _format_name(key), f"the {update} {outcome}"
         logs = suggest_for_service("logs", key, "read the output of the failed revision")
         logs = replace(logs, command=f"{logs.command} --revision {rollout.to_revision}")
-        has_new_file = any(path.startswith("configs.") for path in record.changed_contents)
-        target = f"-p {key.project}" if has_new_file else f"{name} {rollout.from_revision}"
         keep = suggest(
-            f"dray revert {target}",
-            "undoes the whole deployment, and ends this report"
-            if has_new_file
-            else "only ends this report; the old release already runs",
+            f"dray revert {name} {rollout.from_revision}",
+            "only ends this report; the old release already runs",
         )
         actions = (logs, keep) if rollout.state is RolloutState.ROLLED_BACK else (logs,)
         problem = replace(

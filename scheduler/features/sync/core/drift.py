@@ -8,6 +8,7 @@ from typing import Final
 
 from dray.model import ContentKind, ProjectSpec, ServiceKey, ServiceRecord
 from dray.scheduler.state.core.lookup import revisions_of, services_of
+from dray.scheduler.state.core.revision_files import index_contents, list_mounted_files
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import ProjectRecord, SyncedService, SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -114,5 +115,6 @@ def _compute_fingerprint(snapshot: Snapshot, record: ServiceRecord) -> bytes:
         tuple(network for network in project.spec.networks if network.key in networks),
         tuple(volume for volume in project.spec.volumes if volume.key in volumes),
     )
-    digests = sorted(ref.digest for ref in project.contents if (ref.kind, ref.key) in contents)
+    known = index_contents((*project.contents, *list_mounted_files(snapshot, record)))
+    digests = sorted(ref.digest for key, ref in known.items() if key in contents)
     return hashlib.sha256(b"".join((encode(ProjectRecord(used)), *digests))).digest()

@@ -87,13 +87,14 @@ def test_an_assignment_includes_only_resources_that_its_tasks_use() -> None:
     snapshot = with_task(record)
     share = build_assignment_push(snapshot, node_id(1))
     assert share is not None
-    assert share.assignment.specs == (replace(record.spec_entry, expected_ports=ExpectedPorts()),)
+    entry = replace(record.spec_entry, expected_ports=ExpectedPorts(), files=(CONFIG,))
+    assert share.assignment.specs == (entry,)
     assert parts(snapshot) == ProjectParts(
         "shop",
         (PROJECT.spec.networks[1],),
         (PROJECT.spec.volumes[0],),
         (),
-        (CONFIG, LOGIN),
+        (LOGIN, CONFIG),
         (ServiceAddress("web", "10.224.0.1"),),
         held_services=("web",),
     )
