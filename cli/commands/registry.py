@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 EXAMPLES = {
     "dray registry ls -p shop": "list the registries for which shop has a login",
-    "dray registry rm -p shop ghcr.io": "remove a login that was revoked",
+    "dray registry rm -p shop registry.example.com": "remove a login that was revoked",
 }
 
 

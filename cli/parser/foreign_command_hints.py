@@ -32,7 +32,6 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "pause": f"containers cannot be paused; {_STOP_HINT}",
     "prune": "`dray system prune` removes unused images",
     "publish": "keep the files in git; `dray sync` deploys them from there",
-    "pull": "`dray up` pulls missing images, and `dray up --pull` newer ones",
     "push": "`dray up --build` sends the images that it builds to the nodes",
     "rm": "`dray down SERVICE` removes a service, `dray down` its project",
     "rollback": "`dray revert SERVICE` returns to the revision before",

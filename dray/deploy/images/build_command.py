@@ -6,7 +6,7 @@ Every key is passed to Docker. Keys that only BuildKit supports make it `docker 
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Collection, Container, Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -149,30 +149,6 @@ def _format_secret_option(mount: Mapping[str, Any], secrets: Mapping[str, Any]) 
     if definition.get("environment"):
         return f"id={name},env={definition['environment']}"
     return f"id={name},src={definition.get('file') or source}"
-
-
-def order_builds_by_dependency(
-    builds: Sequence[Build], services: Collection[str]
-) -> tuple[Build, ...]:
-    """Return the builds of some services, each after the builds that it depends on."""
-    by_service = {build.service: build for build in builds}
-    ordered: dict[str, Build] = {}
-
-    def add(name: str, dependents: tuple[str, ...]) -> None:
-        build = by_service.get(name)
-        if build is None or name in ordered or name in dependents:
-            return
-        contexts: Any = build.options.get("additional_contexts") or {}
-        for context in contexts.values():
-            kind, _, base = str(context).partition(":")
-            if kind == "service":
-                add(base, (*dependents, name))
-        ordered[name] = build
-
-    for name in by_service:
-        if name in services:
-            add(name, ())
-    return tuple(ordered.values())
 
 
 def select_builds(

@@ -22,13 +22,13 @@ _FROM_FLAG_PATTERN: Final = re.compile(r"(?:^--from=|^--mount=(?:.*,)?from=)([^,
 
 
 def read_dockerfile(path: str) -> str:
-    """Return the text of a Dockerfile; empty if it cannot be read, which its build reports."""
+    """Return the text of a Dockerfile; empty if it cannot be read."""
     if not posixpath.isfile(path):  # a remote context, or a pipe that only the build may read
         return ""
     try:
         with open(path, encoding="utf-8-sig", errors="replace") as file:
             return file.read(DOCKERFILE_BYTES_MAX)
-    except OSError:
+    except OSError:  # the build reports it
         return ""
 
 

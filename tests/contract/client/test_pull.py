@@ -205,10 +205,10 @@ async def test_the_write_of_tags_is_checked_repeatable_and_bounded(monkeypatch):
 async def test_a_stored_login_is_listed_and_removed_without_a_new_revision():
     """The other login stays."""
     async with cluster() as made, made.client() as client:
-        logins = dict.fromkeys(("example.com", "ghcr.io"), b'{"auth": "bWU6eA=="}')
+        logins = dict.fromkeys(("example.com", "example.org"), b'{"auth": "bWU6eA=="}')
         await client.apply_project(project_of(a_service()), registry_credentials=logins)
-        assert (await run_command(made, "registry", "rm", "-p", "shop", "ghcr.io"))[0] == 0
-        assert (await run_command(made, "registry", "rm", "-p", "shop", "ghcr.io"))[0] != 0
+        assert (await run_command(made, "registry", "rm", "-p", "shop", "example.org"))[0] == 0
+        assert (await run_command(made, "registry", "rm", "-p", "shop", "example.org"))[0] != 0
         _, out = await dray(made, "registry", "ls", "-p", "shop", "--format", "json")
         assert [row["registry"] for row in json.loads(out)] == ["example.com"]
         assert "bWU6eA" not in out

@@ -12,11 +12,8 @@ from dray.cli.base.context import Context
 from dray.compose import Build, Loaded
 from dray.compose.schema.support import KEY_SUPPORT_TABLE
 from dray.compose.schema.value_types import SupportStatus
-from dray.deploy.images.build_command import (
-    make_build_command,
-    order_builds_by_dependency,
-    select_builds,
-)
+from dray.deploy.images.build_command import make_build_command, select_builds
+from dray.deploy.images.build_graph import order_builds_by_dependency
 from dray.deploy.images.building import build_images
 from dray.deploy.images.docker_client import inspect_local_images
 from dray.deploy.options import DeployOptions
