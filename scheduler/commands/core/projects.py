@@ -162,7 +162,7 @@ def apply_project(
     check_encrypted_networks(snapshot.cluster, checked.networks)
     check_replica_capacity(snapshot, project, wanted.spec.services, wanted.spec.networks)
     _refuse_if_busy(snapshot, project)
-    services = tuple(services_with_current_replicas(with_image_pins(wanted.spec, before), before))
+    services = tuple(services_with_current_replicas(with_image_pins(snapshot, wanted.spec), before))
     spec = resolve_volume_names(snapshot, dataclasses.replace(wanted.spec, services=services))
     absent = before.keys() - {service.name for service in spec.services}
     removed = (

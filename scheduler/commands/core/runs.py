@@ -40,7 +40,6 @@ from dray.scheduler.state.core.lookup import (
     find_project,
     find_service,
     refuse_if_unreadable,
-    services_of,
 )
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
@@ -110,7 +109,7 @@ def _choose_record(
         raise InvalidRequest(text, context={"field": "options.spec.name"})
     else:
         wanted = ProjectSpec(job.project, services=(options.spec,))
-        (spec,) = with_image_pins(wanted, services_of(snapshot, job.project)).services
+        (spec,) = with_image_pins(snapshot, wanted).services
         files = choose_files(snapshot, job.project, spec, snapshot.projects[job.project].contents)
         record = ServiceRecord(
             job.project, spec, ServiceRevision(1), call.now_unix_s, call.request_id, files=files

@@ -45,6 +45,7 @@ from dray.scheduler.commands.core.rules.revision_files import (
     with_distinct_counter,
 )
 from dray.scheduler.commands.core.rules.writers import check_database_servers
+from dray.scheduler.commands.core.tag_pins import follow_service_changes
 from dray.scheduler.state.core.changes import list_changed_contents
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
@@ -333,9 +334,11 @@ class _ProjectWrite:
         if user is not None and self._increases_quota_usage:
             guards.append(Put(user_key(user.name), encode(user)))
         guards += self._build_extra_puts(after)
-        operations = (put, *guards, *services, *self._address_writes(self._changed_address_owners))
+        tags = follow_service_changes(self._snapshot, self._project, self._changed_services)
+        first = (put, *guards, *tags.operations)
+        operations = (*first, *services, *self._address_writes(self._changed_address_owners))
         draft = Draft(
-            (unchanged, *self._guard_compares(self._changed_address_owners)),
+            (unchanged, *tags.compares, *self._guard_compares(self._changed_address_owners)),
             operations,
             after,
             reply_of(0, changes),
@@ -348,7 +351,7 @@ class _ProjectWrite:
         ):
             spare = islice(outdated, _OPERATIONS_MAX - len(operations))
             return dataclasses.replace(draft, operations=(*operations, *spare))
-        return self._split_into_staged(draft, (put, *guards), (*services, *outdated))
+        return self._split_into_staged(draft, first, (*services, *outdated))
 
     def _check_tenant_policy(self, after: Snapshot, changes: Iterable[ServiceChange]) -> None:
         if self._tenant is None:

@@ -213,3 +213,51 @@ async def test_a_stored_login_is_listed_and_removed_without_a_new_revision():
         assert [row["registry"] for row in json.loads(out)] == ["example.com"]
         assert "bWU6eA" not in out
         assert (await client.get_service("shop", "web")).service.record.revision == 1
+
+
+async def test_a_tag_keeps_its_meaning_across_down_until_it_is_pulled(tmp_path):
+    """The pull may come before or after the removal."""
+    async with deployed_shop(tmp_path) as shop:
+        await shop.down()
+        assert await shop.up() == [ONE, ONE]
+        await shop.run("pull")
+        await shop.down()
+        assert await shop.up() == [TWO, TWO]
+        await shop.down()
+        shop.registry[TAG] = THREE
+        await shop.run("pull")
+        shop.registry.clear()
+        assert await shop.up() == [THREE, THREE]
+
+
+async def test_a_reverted_service_keeps_its_image_until_the_next_pull(tmp_path):
+    """`down` and `up` give what `up` alone gives."""
+    async with deployed_shop(tmp_path) as shop:
+        await shop.run("pull")
+        await shop.up()
+        await shop.client.revert_service("shop", "web", 1)
+        assert await shop.up() == [ONE, TWO]
+        await shop.down()
+        assert await shop.up() == [ONE, TWO]
+        await shop.run("pull")
+        assert await shop.up("--no-recreate") == [ONE, TWO]
+        assert await shop.up() == [TWO, TWO]
+
+
+@pytest.mark.parametrize("door", ["files", "spec"])
+async def test_the_clusters_own_deployments_follow_the_same_tags(tmp_path, door):
+    """Git syncs use the door for files."""
+    async with deployed_shop(tmp_path, {"web": SERVICES["web"]}) as shop:
+
+        async def apply():
+            if door == "spec":
+                await shop.client.apply_project(project_of(a_service(image=TAG)))
+            else:
+                files = {"compose.yaml": f"services: {{web: {{image: '{TAG}'}}}}"}
+                await shop.client.apply_compose(files, project="shop")
+            return await shop.read_pins()
+
+        await shop.down()
+        assert await apply() == [ONE]
+        await shop.client.set_tag_pins("shop", {"example.com/app": THREE})
+        assert await apply() == [THREE]
