@@ -42,3 +42,6 @@ class WireMinor(enum.IntEnum):
     KEPT_CONTAINERS = 19  # a task starts its stopped container again
     LIVE_COPY = 19  # a volume is copied into the pool while its services run
     PORTABLE_FILES = 20  # litter and the modes of a file system without any change no task or file
+    COMPOSE_NAMES = (
+        20  # containers get Compose's names; nodes install its plugin, and guard imports
+    )

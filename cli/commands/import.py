@@ -95,6 +95,11 @@ def _add_compose_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="accept differences between files and containers, unless they lose data",
     )
+    parser.add_argument(
+        "--no-plugin",
+        action="store_true",
+        help="do not make `docker compose` on the node run `dray compose` for this project",
+    )
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     add_timeout_flag(
         parser, "how long the services may take to serve; after that, Compose runs them again"

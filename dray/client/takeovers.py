@@ -49,6 +49,7 @@ class TakeoverCalls(UnaryCalls):
         accepts_differences: bool = False,
         registry_credentials: Mapping[str, bytes] | None = None,
         source: ProjectSource | None = None,
+        omits_plugin: bool = False,
     ) -> views.StartTakeoverResponse:
         """Deploy a project in place of its containers of `docker compose`; does not wait.
 
@@ -62,6 +63,7 @@ class TakeoverCalls(UnaryCalls):
             accepts_differences: Go on although it differs from the containers.
             registry_credentials: As in `apply_project`.
             source: Likewise.
+            omits_plugin: Do not make `docker compose` on the node run `dray compose`.
         """
         request = cluster_pb2.StartTakeoverRequest(
             project=to_proto(project, spec_pb2.ProjectSpec),
@@ -71,6 +73,7 @@ class TakeoverCalls(UnaryCalls):
             directories=[to_proto(claim, directories_pb2.DirectoryClaim) for claim in directories],
             timeout_s=timeout_s,
             accepts_differences=accepts_differences,
+            omits_plugin=omits_plugin,
         )
         for registry, auth in sorted((registry_credentials or {}).items()):
             request.registry_credentials.add(registry=registry, auth=auth)

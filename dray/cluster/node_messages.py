@@ -61,6 +61,7 @@ __all__ = [
     "AssignmentUnchanged",
     "AttemptReports",
     "BundleArchive",
+    "ContainerConflict",
     "DaemonLogsQuery",
     "DamagedObject",
     "Down",
@@ -257,6 +258,24 @@ class DamagedObject:
 
 
 @dataclass(frozen=True, slots=True)
+class ContainerConflict:
+    """A container that is no task, and is in the way of a service.
+
+    Attributes:
+        project: Name of the project.
+        service: Name of the service.
+        container: Name of the container.
+        is_killed: The node has killed it within the last hour, because it ran beside the imported
+            project. Otherwise it has the name that the service's container should have.
+    """
+
+    project: str
+    service: str
+    container: str
+    is_killed: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class FaultReport:
     """All faults of the node, sent when one appears, changes or goes.
 
@@ -264,10 +283,12 @@ class FaultReport:
         faults: All of them; empty: none.
         damaged_objects: At most 100; they are no faults of the node as a whole. Since wire minor
             20.
+        conflicts: At most 100. Since wire minor 20.
     """
 
     faults: tuple[Fault, ...] = ()
     damaged_objects: tuple[DamagedObject, ...] = ()
+    conflicts: tuple[ContainerConflict, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -248,6 +248,7 @@ class ProjectSource:
             unknown.
         git_remotes: The remotes of the checkout as HOST/PATH, without credentials; `origin` comes
             first. Empty: unknown.
+        has_compose_names: Its containers get Compose's names. Once stored, it stays.
     """
 
     files: tuple[str, ...] = ()
@@ -256,6 +257,7 @@ class ProjectSource:
     git_url: str = ""
     notice_digests: bytes = b""
     git_remotes: tuple[str, ...] = ()
+    has_compose_names: bool = False
 
 
 @dataclass(frozen=True, slots=True)

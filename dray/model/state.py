@@ -197,6 +197,10 @@ class ProjectParts:
         held_services: Services whose new connections wait for the successor of a task that this
             node has stopped.
         imported_hostnames: The host names that slots keep from an import, by "SERVICE.SLOT".
+        has_compose_names: Each slot's serving container gets the name that it would have under
+            Compose.
+        import_node_id: The node on which the project was imported, and which stops Compose's
+            containers of it.
     """
 
     project: str
@@ -211,6 +215,8 @@ class ProjectParts:
     tenant_volumes: tuple[str, ...] = ()
     held_services: tuple[str, ...] = ()
     imported_hostnames: StringMap = ()
+    has_compose_names: bool = False
+    import_node_id: NodeId | None = None
 
     def get_imported_hostname(self, service: str, slot: int) -> str:
         """Return the host name of the Compose container that a slot has replaced, if it is kept."""

@@ -278,6 +278,7 @@ from .takeovers import HostFile as HostFile
 from .takeovers import HostMount as HostMount
 from .takeovers import HostMountFile as HostMountFile
 from .takeovers import ListComposeProjectsResponse as ListComposeProjectsResponse
+from .takeovers import PluginReport as PluginReport
 from .takeovers import ReadComposeFileResponse as ReadComposeFileResponse
 from .takeovers import ServiceTakeover as ServiceTakeover
 from .takeovers import StartTakeoverResponse as StartTakeoverResponse

@@ -27,6 +27,7 @@ __all__ = [
     "HostMount",
     "HostMountFile",
     "ListComposeProjectsResponse",
+    "PluginReport",
     "ReadComposeFileResponse",
     "ServiceTakeover",
     "StartTakeoverResponse",
@@ -176,6 +177,9 @@ class Takeover:
         completed_jobs: The jobs that have completed under Compose, and do not run again.
         directories: The paths that have become volumes in place.
         hostnames: The host names that slots keep from Compose's containers, by "SERVICE.SLOT".
+        has_compose_names: The project's containers get Compose's names. From `wire_minor` 20 on,
+            like the next field.
+        has_plugin: On its node, `docker compose` runs `dray compose` for the project.
     """
 
     project: str
@@ -193,6 +197,8 @@ class Takeover:
     completed_jobs: tuple[str, ...] = ()
     directories: tuple[DirectoryClaim, ...] = ()
     hostnames: StringMap = ()
+    has_compose_names: bool = False
+    has_plugin: bool = False
 
     @property
     def is_running(self) -> bool:
@@ -204,6 +210,11 @@ class Takeover:
     def keeps_containers(self) -> bool:
         """Whether Compose's containers are kept, which lets no one replace their volumes."""
         return self.phase not in (TakeoverPhase.RETURNED, TakeoverPhase.CLOSED)
+
+    @property
+    def is_given_back(self) -> bool:
+        """Whether the project is Compose's again, or is about to be."""
+        return self.phase in (TakeoverPhase.RETURNING, TakeoverPhase.RETURNED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,6 +292,8 @@ class ComposeCommand:
         path: An absolute path on the node.
         bytes_max: How much of a file is read, up to 3 MB.
         is_mounted: Also report it as the source of a bind mount.
+        installs_plugin: With STOP: add the project to Docker's CLI plugin. Otherwise STOP and
+            RESUME remove it there.
     """
 
     action: ComposeAction
@@ -290,6 +303,7 @@ class ComposeCommand:
     path: str = ""
     bytes_max: int = 0
     is_mounted: bool = False
+    installs_plugin: bool = False
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -354,6 +368,21 @@ class HostFile:
 
 
 @dataclass(frozen=True, slots=True)
+class PluginReport:
+    """Whether a node can install the plugin through which `docker compose` reaches dray.
+
+    Attributes:
+        path: Where it is installed.
+        obstacle: Why it cannot be; empty: it can.
+        uncovered_programs: The programs that run Compose without it, at most 10.
+    """
+
+    path: str = ""
+    obstacle: str = ""
+    uncovered_programs: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class ComposeReport:
     """A part of a node's response to a `ComposeCommand`.
 
@@ -361,11 +390,13 @@ class ComposeReport:
         projects: For LIST; at most 100.
         containers: For INSPECT.
         file: For READ; None: there is nothing at the path.
+        plugin: For INSPECT, in the last part; a node before `wire_minor` 20 sends none.
     """
 
     projects: tuple[ComposeProject, ...] = ()
     containers: tuple[ComposeContainer, ...] = ()
     file: HostFile | None = None
+    plugin: PluginReport | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -118,6 +118,7 @@ async def _start(
         built_services=[build.service for build in loaded.builds],
         directories=paths.claims,
         accepts_differences=args.force,
+        omits_plugin=args.no_plugin,
         registry_credentials=await asyncio.to_thread(
             read_registry_credentials, registries, environment, context.warn
         ),

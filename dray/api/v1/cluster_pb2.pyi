@@ -8373,12 +8373,15 @@ class StartTakeoverRequest(_message.Message):
     TIMEOUT_S_FIELD_NUMBER: _builtins.int
     ACCEPTS_DIFFERENCES_FIELD_NUMBER: _builtins.int
     DIRECTORIES_FIELD_NUMBER: _builtins.int
+    OMITS_PLUGIN_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """The node of the containers."""
     timeout_s: _builtins.float
     """How long the tasks may take to serve, up to a day."""
     accepts_differences: _builtins.bool
     """Go on although the project differs from the containers, unless data would be left behind."""
+    omits_plugin: _builtins.bool
+    """Do not make `docker compose` on the node run `dray compose`. Since `wire_minor` 20."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -8420,10 +8423,11 @@ class StartTakeoverRequest(_message.Message):
         timeout_s: _builtins.float = ...,
         accepts_differences: _builtins.bool = ...,
         directories: _abc.Iterable[_directories_pb2.DirectoryClaim] | None = ...,
+        omits_plugin: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source", b"source", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_differences", b"accepts_differences", "built_services", b"built_services", "directories", b"directories", "header", b"header", "node", b"node", "project", b"project", "registry_credentials", b"registry_credentials", "source", b"source", "timeout_s", b"timeout_s", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_differences", b"accepts_differences", "built_services", b"built_services", "directories", b"directories", "header", b"header", "node", b"node", "omits_plugin", b"omits_plugin", "project", b"project", "registry_credentials", b"registry_credentials", "source", b"source", "timeout_s", b"timeout_s", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -876,6 +876,44 @@ class DamagedObject(_message.Message):
 Global___DamagedObject: _TypeAlias = DamagedObject  # noqa: Y015
 
 @_typing.final
+class ContainerConflict(_message.Message):
+    """A container that is no task, and is in the way of a service.
+    python: required=project,service,container
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    CONTAINER_FIELD_NUMBER: _builtins.int
+    IS_KILLED_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    service: _builtins.str
+    """Name of the service."""
+    container: _builtins.str
+    """Name of the container."""
+    is_killed: _builtins.bool
+    """The node has killed it within the last hour, because it ran beside the imported project.
+    Otherwise it has the name that the service's container should have.
+    """
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        container: _builtins.str = ...,
+        is_killed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["container", b"container", "is_killed", b"is_killed", "project", b"project", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ContainerConflict: _TypeAlias = ContainerConflict  # noqa: Y015
+
+@_typing.final
 class FaultReport(_message.Message):
     """All faults of the node, sent when one appears, changes or goes."""
 
@@ -883,6 +921,7 @@ class FaultReport(_message.Message):
 
     FAULTS_FIELD_NUMBER: _builtins.int
     DAMAGED_OBJECTS_FIELD_NUMBER: _builtins.int
+    CONFLICTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.Fault]:
         """All of them; empty: none."""
@@ -891,15 +930,20 @@ class FaultReport(_message.Message):
     def damaged_objects(self) -> _containers.RepeatedCompositeFieldContainer[Global___DamagedObject]:
         """At most 100; they are no faults of the node as a whole. Since wire minor 20."""
 
+    @_builtins.property
+    def conflicts(self) -> _containers.RepeatedCompositeFieldContainer[Global___ContainerConflict]:
+        """At most 100. Since wire minor 20."""
+
     def __init__(
         self,
         *,
         faults: _abc.Iterable[_state_pb2.Fault] | None = ...,
         damaged_objects: _abc.Iterable[Global___DamagedObject] | None = ...,
+        conflicts: _abc.Iterable[Global___ContainerConflict] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged_objects", b"damaged_objects", "faults", b"faults"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "damaged_objects", b"damaged_objects", "faults", b"faults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3656,6 +3656,7 @@ class ProjectSource(_message.Message):
     GIT_URL_FIELD_NUMBER: _builtins.int
     NOTICE_DIGESTS_FIELD_NUMBER: _builtins.int
     GIT_REMOTES_FIELD_NUMBER: _builtins.int
+    HAS_COMPOSE_NAMES_FIELD_NUMBER: _builtins.int
     directory: _builtins.str
     """The project directory relative to the root of its git repository, "." for the root itself.
     Empty: unknown.
@@ -3668,6 +3669,8 @@ class ProjectSource(_message.Message):
     """Four bytes for each warning that held when the files were deployed, so that `dray up` shows
     only new ones. Empty: unknown. An older scheduler drops it.
     """
+    has_compose_names: _builtins.bool
+    """Its containers get Compose's names. Once stored, it stays. Since `wire_minor` 20."""
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Compose files in the order of merging, relative to the project directory; "-" for a pipe."""
@@ -3691,10 +3694,11 @@ class ProjectSource(_message.Message):
         git_url: _builtins.str = ...,
         notice_digests: _builtins.bytes = ...,
         git_remotes: _abc.Iterable[_builtins.str] | None = ...,
+        has_compose_names: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory", b"directory", "env_files", b"env_files", "files", b"files", "git_remotes", b"git_remotes", "git_url", b"git_url", "notice_digests", b"notice_digests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory", b"directory", "env_files", b"env_files", "files", b"files", "git_remotes", b"git_remotes", "git_url", b"git_url", "has_compose_names", b"has_compose_names", "notice_digests", b"notice_digests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1236,8 +1236,16 @@ class ProjectParts(_message.Message):
     TENANT_VOLUMES_FIELD_NUMBER: _builtins.int
     HELD_SERVICES_FIELD_NUMBER: _builtins.int
     IMPORTED_HOSTNAMES_FIELD_NUMBER: _builtins.int
+    HAS_COMPOSE_NAMES_FIELD_NUMBER: _builtins.int
+    IMPORT_NODE_ID_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
+    has_compose_names: _builtins.bool
+    """Each slot's serving container gets the name that it would have under Compose. Since wire
+    minor 20, like the next field.
+    """
+    import_node_id: _builtins.bytes
+    """The node on which the project was imported, and which stops Compose's containers of it."""
     @_builtins.property
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.NetworkSpec]:
         """Networks that tasks on this node are on."""
@@ -1301,12 +1309,16 @@ class ProjectParts(_message.Message):
         tenant_volumes: _abc.Iterable[_builtins.str] | None = ...,
         held_services: _abc.Iterable[_builtins.str] | None = ...,
         imported_hostnames: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+        has_compose_names: _builtins.bool = ...,
+        import_node_id: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id", "import_node_id", b"import_node_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "held_services", b"held_services", "imported_hostnames", b"imported_hostnames", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "tenant_volumes", b"tenant_volumes", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id", "adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "has_compose_names", b"has_compose_names", "held_services", b"held_services", "import_node_id", b"import_node_id", "imported_hostnames", b"imported_hostnames", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "tenant_volumes", b"tenant_volumes", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__import_node_id: _TypeAlias = _typing.Literal["import_node_id"]  # noqa: Y015
+    _WhichOneofArgType__import_node_id: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__import_node_id) -> _WhichOneofReturnType__import_node_id | None: ...
 
 Global___ProjectParts: _TypeAlias = ProjectParts  # noqa: Y015
 

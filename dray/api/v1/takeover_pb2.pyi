@@ -138,6 +138,8 @@ class Takeover(_message.Message):
     COMPLETED_JOBS_FIELD_NUMBER: _builtins.int
     DIRECTORIES_FIELD_NUMBER: _builtins.int
     HOSTNAMES_FIELD_NUMBER: _builtins.int
+    HAS_COMPOSE_NAMES_FIELD_NUMBER: _builtins.int
+    HAS_PLUGIN_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project's name, in Compose and in the cluster."""
     node_id: _builtins.bytes
@@ -158,6 +160,10 @@ class Takeover(_message.Message):
     """What keeps the current step from ending, or why the return is incomplete; empty: nothing."""
     closing_reason: _builtins.str
     """Why it can no longer be undone; empty: it can."""
+    has_compose_names: _builtins.bool
+    """The project's containers get Compose's names. From `wire_minor` 20 on, like the next field."""
+    has_plugin: _builtins.bool
+    """On its node, `docker compose` runs `dray compose` for the project."""
     @_builtins.property
     def containers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ComposeContainer]:
         """Compose's containers as they were before, without their `setup`; at most 500."""
@@ -196,10 +202,12 @@ class Takeover(_message.Message):
         completed_jobs: _abc.Iterable[_builtins.str] | None = ...,
         directories: _abc.Iterable[_directories_pb2.DirectoryClaim] | None = ...,
         hostnames: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+        has_compose_names: _builtins.bool = ...,
+        has_plugin: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "closing_reason", b"closing_reason", "completed_jobs", b"completed_jobs", "containers", b"containers", "directories", b"directories", "failure", b"failure", "hostnames", b"hostnames", "log_tail", b"log_tail", "node", b"node", "node_id", b"node_id", "phase", b"phase", "problem", b"problem", "project", b"project", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "closing_reason", b"closing_reason", "completed_jobs", b"completed_jobs", "containers", b"containers", "directories", b"directories", "failure", b"failure", "has_compose_names", b"has_compose_names", "has_plugin", b"has_plugin", "hostnames", b"hostnames", "log_tail", b"log_tail", "node", b"node", "node_id", b"node_id", "phase", b"phase", "problem", b"problem", "project", b"project", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -554,6 +562,7 @@ class ComposeCommand(_message.Message):
     PATH_FIELD_NUMBER: _builtins.int
     BYTES_MAX_FIELD_NUMBER: _builtins.int
     IS_MOUNTED_FIELD_NUMBER: _builtins.int
+    INSTALLS_PLUGIN_FIELD_NUMBER: _builtins.int
     action: Global___ComposeAction.ValueType
     """What to do."""
     project: _builtins.str
@@ -564,6 +573,8 @@ class ComposeCommand(_message.Message):
     """How much of a file is read, up to 3 MB."""
     is_mounted: _builtins.bool
     """Also report it as the source of a bind mount."""
+    installs_plugin: _builtins.bool
+    """With STOP: add the project to Docker's CLI plugin. Otherwise STOP and RESUME remove it there."""
     @_builtins.property
     def containers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ComposeContainer]:
         """Those of a `Takeover`."""
@@ -582,10 +593,11 @@ class ComposeCommand(_message.Message):
         path: _builtins.str = ...,
         bytes_max: _builtins.int = ...,
         is_mounted: _builtins.bool = ...,
+        installs_plugin: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "bytes_max", b"bytes_max", "containers", b"containers", "image_tags", b"image_tags", "is_mounted", b"is_mounted", "path", b"path", "project", b"project"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "bytes_max", b"bytes_max", "containers", b"containers", "image_tags", b"image_tags", "installs_plugin", b"installs_plugin", "is_mounted", b"is_mounted", "path", b"path", "project", b"project"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -600,6 +612,7 @@ class ComposeReport(_message.Message):
     PROJECTS_FIELD_NUMBER: _builtins.int
     CONTAINERS_FIELD_NUMBER: _builtins.int
     FILE_FIELD_NUMBER: _builtins.int
+    PLUGIN_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def projects(self) -> _containers.RepeatedCompositeFieldContainer[Global___ComposeProject]:
         """For LIST; at most 100."""
@@ -612,20 +625,57 @@ class ComposeReport(_message.Message):
     def file(self) -> Global___HostFile:
         """For READ; absent: there is nothing at the path."""
 
+    @_builtins.property
+    def plugin(self) -> Global___PluginReport:
+        """For INSPECT, in the last part; a node before `wire_minor` 20 sends none."""
+
     def __init__(
         self,
         *,
         projects: _abc.Iterable[Global___ComposeProject] | None = ...,
         containers: _abc.Iterable[Global___ComposeContainer] | None = ...,
         file: Global___HostFile | None = ...,
+        plugin: Global___PluginReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["file", b"file"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["file", b"file", "plugin", b"plugin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["containers", b"containers", "file", b"file", "projects", b"projects"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["containers", b"containers", "file", b"file", "plugin", b"plugin", "projects", b"projects"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ComposeReport: _TypeAlias = ComposeReport  # noqa: Y015
+
+@_typing.final
+class PluginReport(_message.Message):
+    """Whether a node can install the plugin through which `docker compose` reaches dray."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATH_FIELD_NUMBER: _builtins.int
+    OBSTACLE_FIELD_NUMBER: _builtins.int
+    UNCOVERED_PROGRAMS_FIELD_NUMBER: _builtins.int
+    path: _builtins.str
+    """Where it is installed."""
+    obstacle: _builtins.str
+    """Why it cannot be; empty: it can."""
+    @_builtins.property
+    def uncovered_programs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The programs that run Compose without it, at most 10."""
+
+    def __init__(
+        self,
+        *,
+        path: _builtins.str = ...,
+        obstacle: _builtins.str = ...,
+        uncovered_programs: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["obstacle", b"obstacle", "path", b"path", "uncovered_programs", b"uncovered_programs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PluginReport: _TypeAlias = PluginReport  # noqa: Y015
 
 @_typing.final
 class HostFile(_message.Message):

@@ -37,6 +37,7 @@ from dray.model import (
     keeps_data,
 )
 from dray.names import NodeId, TaskId
+from dray.scheduler.nodes.core.compose_parts import add_compose_parts
 from dray.scheduler.nodes.core.held_services import index_paused_projects, list_held_services
 from dray.scheduler.nodes.core.volume_owners import is_lent_by_admin, may_adopt
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
@@ -95,8 +96,7 @@ class PushCache:
             parts = _project_parts(self.snapshot, assignment, project, records)
             names = (address.service for address in parts.service_addresses)
             parts = replace(parts, held_services=list_held_services(self.snapshot, project, names))
-            if takeover := self.snapshot.takeovers.get(project):
-                parts = replace(parts, imported_hostnames=takeover.hostnames)
+            parts = add_compose_parts(self.snapshot, parts)
             if not parts.volumes:  # only those depend on the node and on its slots
                 self._parts[project, keys] = parts
         return parts

@@ -1,0 +1,36 @@
+"""Adds to a project's parts what a node needs to stand in for `docker compose`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.model import ProjectParts, VolumeSpec, string_map
+from dray.scheduler.store.core.snapshot import Snapshot
+
+
+def add_compose_parts(snapshot: Snapshot, parts: ProjectParts) -> ProjectParts:
+    """Return parts with a project's import, and with Compose's names and labels if it has them."""
+    if takeover := snapshot.takeovers.get(parts.project):
+        node_id = None if takeover.is_given_back else takeover.node_id
+        parts = replace(parts, imported_hostnames=takeover.hostnames, import_node_id=node_id)
+    record = snapshot.projects.get(parts.project)
+    if not (record and record.source and record.source.has_compose_names):
+        return parts
+    volumes = tuple(_add_labels(volume, parts.project) for volume in parts.volumes)
+    return replace(parts, volumes=volumes, has_compose_names=True)
+
+
+def _add_labels(volume: VolumeSpec, project: str) -> VolumeSpec:
+    """Label a plain named volume, as backup tools expect.
+
+    `docker compose -p NAME down -v` deletes every unused volume with these labels. A node keeps a
+    plain volume in use while its project is deployed. It cannot do that for other drivers and
+    options, and Compose would never delete a `./path`.
+    """
+    is_plain = volume.driver in ("", "local") and not volume.driver_opts
+    is_named = not (volume.external or volume.local or parse_anonymous_key(volume.key))
+    if not (is_plain and is_named):
+        return volume
+    labels = {"com.docker.compose.project": project, "com.docker.compose.volume": volume.key}
+    return replace(volume, labels=string_map(dict(volume.labels) | labels))
