@@ -9,14 +9,17 @@ from typing import Any, Final
 
 import pytest
 
+from dray.cli.base.exit_status import ExitCode
 from tests.compatibility.mixed_cluster import MixedCluster, list_running, unpack
 from tests.compatibility.sample_project import SHOP
+from tests.compatibility.upgraded_site import deploy_site
 from tests.lab.etcd import EtcdCluster
 from tests.lab.fixtures import LabFactory
 
 FORMAT_1: Final = "3e6b784"
 FORMAT_1_LATER: Final = "6a298c4b"  # the same format, with more kinds of records
 REPLACING: Final = "85678aa7"  # the last release that gave each attempt a new container
+WITHOUT_FILES: Final = "df158fcf"  # the last release whose revisions named no contents
 
 LISTINGS: Final = (
     ("ls",),
@@ -229,3 +232,22 @@ def test_a_rollback_adopts_a_container_that_has_started_several_times(
             raise
         finally:
             cluster.end()
+
+
+def test_an_upgrade_keeps_the_earlier_file_of_a_rolled_back_service(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
+    """That release has named no files in revisions; only its project's record has that content."""
+    with deploy_site(WITHOUT_FILES, lab_factory, tmp_path) as site:
+        cluster = site.cluster
+        (site.checkout / "proxy.conf").write_text("typo")
+        assert site.try_up()[0] == ExitCode.ROLLED_BACK
+        site.upgrade()
+        (proxy,) = (each for each in cluster.lab.host(1).containers() if "proxy" in each.name)
+        killed = list_running(cluster.lab)
+        proxy.kill()
+        cluster.wait(lambda: list_running(cluster.lab).items() - killed.items(), "it starts again")
+        before = list_running(cluster.lab)
+        (site.checkout / "proxy.conf").write_text("good")
+        site.check_up_replaces_nothing(before)
+        assert cluster.dray("exec", "site/proxy", "cat", "/etc/proxy.conf") == "good"
