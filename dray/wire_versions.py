@@ -45,3 +45,5 @@ class WireMinor(enum.IntEnum):
     COMPOSE_NAMES = (
         20  # containers get Compose's names; nodes install its plugin, and guard imports
     )
+    MAIN_PROCESS = 20  # nodes signal a container, and list its processes
+    NO_START = 20  # schedulers accept services that are deployed as stopped

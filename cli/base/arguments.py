@@ -113,6 +113,17 @@ def add_format_flag(
     parser.add_argument("--format", choices=names, default=default, help="output format")
 
 
+def add_template_flag(parser: argparse.ArgumentParser) -> None:
+    """Add Docker's `--format`, as `args.template`."""
+    parser.add_argument(
+        "--format",
+        dest="template",
+        default="",
+        metavar="FORMAT",
+        help="table, json, a Go template, or `table` and a template",
+    )
+
+
 def add_compose_load_flags(
     parser: argparse.ArgumentParser, *, directory: str, profile: str, env_file: str
 ) -> None:

@@ -9,10 +9,10 @@ import argparse
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.arguments import add_compose_flags, select_files
+from dray.cli.base.arguments import add_compose_flags
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.errors import DrayError, NotFound, UsageError
+from dray.errors import DrayError, NotFound
 
 if TYPE_CHECKING:
     from dray.deploy.images.building import Targets
@@ -35,9 +35,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="NAME[=VALUE]",
         help="set an argument of the Dockerfile; without a value, copy it from here",
     )
+    parser.add_argument(
+        "--ssh",
+        action="append",
+        default=[],
+        metavar="default|ID=PATH",
+        help="let the builds use an SSH agent or key, as `build.ssh` does",
+    )
     for flags, text in (
         ("--no-cache", "run every step again"),
         ("--pull", "pull newer base images"),
+        ("--push", "push the images afterwards, as `dray push` does"),
         ("--with-dependencies", "also build the services that they depend on"),
         ("-q --quiet", "print the output of a build only if it fails"),
     ):
@@ -48,27 +56,22 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Build the images, for the nodes' platform if a cluster responds."""
     import asyncio
 
-    from dray.deploy.deployment import Deployment
+    from dray.cli.workflows.compose.built_images import load_selection, push_images
     from dray.deploy.images.build_command import override_build
     from dray.deploy.images.building import run_builds
-    from dray.deploy.options import DeployOptions
 
     environment = dict(context.settings.environment)
-    options = DeployOptions(args.services, no_deps=not args.with_dependencies)
-    try:
-        deployment = Deployment(select_files(args), options, environment, context)
-        deployment.notices.report()
-        loaded = deployment.select_services()
-    except UsageError as error:  # an unknown service or a missing file; Compose exits with 1
-        raise NotFound(error.message, hint=error.hint) from error
+    loaded = load_selection(args, context, with_dependencies=args.with_dependencies)
     if not loaded.builds:
         context.warn("nothing to build: no selected service has `build`")
     builds = [
-        override_build(build, args.build_args, no_cache=args.no_cache, pull=args.pull)
+        override_build(build, args.build_args, args.ssh, no_cache=args.no_cache, pull=args.pull)
         for build in loaded.builds
     ]
     targets = asyncio.run(_fetch_targets(context, loaded.project)) if builds else {}
     run_builds(builds, loaded, environment, None if args.quiet else context.err, targets)
+    if args.push:
+        push_images(context, loaded, is_quiet=args.quiet)
     return ExitCode.CONVERGED
 
 

@@ -8,18 +8,25 @@ from __future__ import annotations
 
 import argparse
 import importlib
+import io
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from dray.cli.base.arguments import add_compose_flags, parse_duration_s, parse_scale_argument
+from dray.cli.base.arguments import (
+    add_compose_flags,
+    add_template_flag,
+    parse_duration_s,
+    parse_past_time,
+    parse_scale_argument,
+)
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.base.settings import OutputFormat
+from dray.cli.base.targets import add_service_arguments
 from dray.cli.parser.aliases import raise_unknown_arguments
 from dray.cli.parser.builder import build_empty_parser, import_command
 from dray.cli.parser.compose_syntax import parse_compose_words
-from dray.cli.parser.tree import VERBS
 from dray.errors import DrayError
 
 EXAMPLES = {
@@ -35,15 +42,18 @@ WAIT_TIMEOUT_S: Final = 1_800.0
 _SHARED_COMMANDS: Final = (
     *("build", "config", "cp", "create", "down", "exec", "kill", "logs", "port", "pull", "push"),
     *("restart", "rm", "run", "start", "stats", "stop", "up", "volumes", "wait", "watch"),
-    *("events", "images", "ls", "top"),
 )
 # The functions in `dray.cli.workflows.listings` that print Compose's lists.
 _LISTINGS: Final = {
+    "events": ("events", "print_events"),
+    "images": ("resources", "print_images"),
+    "ls": ("resources", "print_projects"),
     "ps": ("containers", "print_containers"),
+    "top": ("resources", "print_processes"),
 }
 _COMMANDS: Final = sorted((*_SHARED_COMMANDS, *_LISTINGS, "scale", "version"))
 # These print only progress, which Compose writes to standard error.
-_PROGRESS_COMMANDS: Final = frozenset({"create", "down", "kill", "restart", "start", "stop"})
+_PROGRESS_COMMANDS: Final = frozenset({"create", "down", "kill", "restart", "rm", "start", "stop"})
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -80,7 +90,9 @@ def run(args: argparse.Namespace, context: Context) -> int:
         status = _run_command(args, context)
     except DrayError as error:
         context.warn(str(error))
-        return ExitCode.REFUSED
+        is_absent = error.context.get("missing") == "project"
+        is_done = is_absent and args.compose_verb in ("kill", "restart", "rm", "stop")
+        return ExitCode.CONVERGED if is_done else ExitCode.REFUSED
     is_own = isinstance(status, ExitCode)  # otherwise it is a container's
     return (
         ExitCode.REFUSED if is_own and ExitCode.REFUSED < status < ExitCode.INTERRUPTED else status
@@ -93,7 +105,7 @@ def _run_command(args: argparse.Namespace, context: Context) -> int:
         from dray.cli.parser.builder import build_parser
 
         build_parser().parse_args(["compose", "--help"])
-    if verb not in _COMMANDS or (verb in _SHARED_COMMANDS and verb not in VERBS):
+    if verb not in _COMMANDS:
         from dray.cli.parser.foreign_command_hints import suggest_equivalent
 
         hint = suggest_equivalent(verb, ())[1] or "see `dray compose --help`"
@@ -110,7 +122,8 @@ def _run_command(args: argparse.Namespace, context: Context) -> int:
     )
     is_background = verb == "up" and (args.detach or args.wait or args.no_start)
     is_progress = not form and (is_background or verb in (*_PROGRESS_COMMANDS, "scale"))
-    context = Context(settings, context.err if is_progress else context.out, context.err)
+    progress = io.StringIO() if settings.progress == "quiet" else context.err
+    context = Context(settings, progress if is_progress else context.out, context.err)
     return _find_function(verb)(args, context)
 
 
@@ -120,7 +133,13 @@ def _find_function(verb: str) -> Callable[[argparse.Namespace, Context], int]:
         module, name = _LISTINGS[verb]
         function = getattr(importlib.import_module(f"dray.cli.workflows.listings.{module}"), name)
         return function
-    own = {"run": _run_service, "scale": _scale, "up": _up, "version": _print_version}
+    own = {
+        "create": _create,
+        "run": _run_service,
+        "scale": _scale,
+        "up": _up,
+        "version": _print_version,
+    }
     function = own.get(verb) or import_command(verb).run
     return function
 
@@ -131,6 +150,9 @@ def build_command_parser(verb: str) -> argparse.ArgumentParser:
     if verb == "version":
         parser.add_argument("-f", "--format", dest="template", choices=("pretty", "json"))
         parser.add_argument("--short", action="store_true", help="print only the number")
+    elif verb in ("events", "images", "top"):  # dray's own commands are about the whole cluster
+        add_service_arguments(parser)
+        _adapt_flags(verb, parser)
     else:
         import_command("up" if verb == "scale" else verb).add_arguments(parser)
         _adapt_flags(verb, parser)
@@ -151,7 +173,6 @@ def _adapt_flags(verb: str, parser: argparse.ArgumentParser) -> None:
     match verb:
         case "up" | "scale":
             parser.add_argument("--menu", action="store_true", help="no effect")
-            parser.set_defaults(no_start=False)
         case "restart":
             parser.set_defaults(in_place=True)
         case "run":
@@ -159,15 +180,18 @@ def _adapt_flags(verb: str, parser: argparse.ArgumentParser) -> None:
                 "-p", dest="publish", action="append", default=[], help="as --publish"
             )
             parser.set_defaults(may_be_port=False)
+        case "events":
+            parser.add_argument("--json", action="store_true", help="print JSON objects")
+            for flag in ("--since", "--until"):
+                text = f"{flag[2:]} this time: 10m (ago), 2026-01-31T15:04, or a Unix time"
+                parser.add_argument(flag, type=parse_past_time, metavar="TIME", help=text)
+        case "images" | "ls":
+            parser.add_argument("--format", dest="template", choices=("table", "json"))
+            parser.add_argument("-q", "--quiet", action="store_true", help="only ids or names")
         case "logs":
             parser.set_defaults(tail="all")
         case "ps":
-            parser.add_argument(
-                "--format",
-                dest="template",
-                default="",
-                help="table, json, a Go template, or `table` and a template",
-            )
+            add_template_flag(parser)
             parser.add_argument("--no-trunc", action="store_true", help="abbreviate nothing")
             for flag, action, text in (
                 ("--orphans", "store_true", "also list services that the file lacks (default)"),
@@ -178,10 +202,20 @@ def _adapt_flags(verb: str, parser: argparse.ArgumentParser) -> None:
             parser.epilog = None
 
 
-def _up(args: argparse.Namespace, context: Context) -> int:
+def _translate_pull(args: argparse.Namespace) -> None:
     # Nodes always pull an image that they lack, so `never` can only keep the deployed ones.
     args.build |= args.pull == "build"
     args.pull = {"never": "missing", "policy": "", "build": ""}.get(args.pull, args.pull)
+
+
+def _create(args: argparse.Namespace, context: Context) -> int:
+    _translate_pull(args)
+    status: int = import_command("create").run(args, context)
+    return status
+
+
+def _up(args: argparse.Namespace, context: Context) -> int:
+    _translate_pull(args)
     status: int = import_command("up").run(args, context)
     return status
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_stop_flags, has_compose_meaning, read_stop_grace_s
@@ -11,15 +12,17 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.base.targets import add_project_flags, parse_services
 from dray.cli.workflows.compose.deployed_comparison import (
-    list_unselected,
+    includes_orphans,
+    list_spared,
     load_local_project,
     warn_about_unselected,
 )
-from dray.cli.workflows.services.remove import remove_services
+from dray.cli.workflows.services.remove import remove_services_and_wait
 from dray.cli.workflows.services.selection import fetch_services, select_services
 from dray.errors import DrayError, NotFound
 
 if TYPE_CHECKING:
+    from dray.cli.workflows.storage.service_data import NodeVolume
     from dray.client import Client, Write
     from dray.compose import Loaded
     from dray.model import ServiceSpec
@@ -52,6 +55,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="with -v, also remove the volumes that no service of the file uses",
     )
+    parser.add_argument(
+        "--rmi",
+        choices=("local", "all"),
+        help="also remove the images that it has built and the file does not name, or all of them",
+    )
     add_stop_flags(parser)
 
 
@@ -72,7 +80,15 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         raise
     if local is None and args.volumes and not services and (args.files or not args.project_name):
         context.warn("warning: no Compose file was loaded, so -v removes all the project's volumes")
-    return asyncio.run(_remove_project_or_services(args, context, project, services, local))
+    removal = partial(_remove_project_or_services, args, context, project, services, local)
+    if not args.rmi:
+        return asyncio.run(removal())
+    if args.detach:
+        raise UsageError("--rmi cannot be combined with --detach: the containers must end first")
+    from dray.cli.workflows.services.images import find_images, remove_images
+
+    images = context.call(lambda client: find_images(client, project, services, local, args.rmi))
+    return asyncio.run(removal()) or remove_images(context, images)
 
 
 async def _remove_project_or_services(
@@ -96,18 +112,19 @@ async def _remove_project_or_services(
                 write = Write(if_revision=await _store_selected_volumes(client, local))
             names = [name for name in names if name in deployed]
             specs = [service.record.spec for service in deployed.values()]
-            if not names and has_compose_meaning(args) and (kept := _list_kept(args, local, specs)):
+            if (
+                not names
+                and has_compose_meaning(args)
+                and (kept := list_spared(args, local, specs))
+            ):
                 if not (names := sorted(deployed.keys() - {spec.name for spec in kept})):
                     context.warn("nothing to remove")
                     return ExitCode.CONVERGED
             elif not names:
                 flags = _check_unselected(args, context, local, specs)
                 selection = _build_selection(local) if args.volumes and flags else None
-        elif has_compose_meaning(args) and not (
-            args.volumes or await _is_deployed(client, project)
-        ):
-            context.warn("nothing to remove")
-            return ExitCode.CONVERGED
+        elif has_compose_meaning(args) and not await _is_deployed(client, project):
+            return await _check_leftovers(client, args, context, project)
         tasks = [] if args.detach else await list_tasks_to_stop(client, project, names or None)
         hooks = await HookWatch.begin(client, project)
         if names:
@@ -157,26 +174,10 @@ def _check_unselected(
     flags = []
     if local.declared_services - {service.name for service in local.project.services}:
         flags.append("--profile '*'")
-    if not _removes_orphans(args, local):
+    if not includes_orphans(args, local):
         flags.append("--remove-orphans")
-    warn_about_unselected(context, "down", _list_kept(args, local, deployed))
+    warn_about_unselected(context, "down", list_spared(args, local, deployed))
     return " ".join(flags)
-
-
-def _removes_orphans(args: argparse.Namespace, local: Loaded) -> bool:
-    from dray.compose.variables import is_enabled
-
-    return args.remove_orphans or is_enabled(local.compose_variables, "COMPOSE_REMOVE_ORPHANS")
-
-
-def _list_kept(
-    args: argparse.Namespace, local: Loaded, deployed: list[ServiceSpec]
-) -> list[ServiceSpec]:
-    """Return the services that `docker compose down` would keep."""
-    unselected = list_unselected(local, deployed)
-    if _removes_orphans(args, local):
-        return [spec for spec in unselected if spec.name in local.declared_services]
-    return unselected
 
 
 def _build_selection(local: Loaded) -> ServiceSelection:
@@ -280,12 +281,7 @@ async def _remove_services_and_wait(
     write: Write,
 ) -> ExitCode:
     """Remove some services of a project, and wait until their tasks have ended."""
-    import asyncio
-
-    from dray.cli.terminal.status_line import StatusLine
-    from dray.deploy.removed import wait_until_tasks_gone
-
-    if args.volumes:
+    if args.volumes and (args.detach or not has_compose_meaning(args)):
         raise UsageError(
             "-v removes the volumes of a whole project, not of single services",
             hint=(
@@ -293,17 +289,43 @@ async def _remove_services_and_wait(
                 "come back"
             ),
         )
-    await remove_services(client, project, services, write)
-    names = ", ".join(f"{project}/{name}" for name in services)
-    if args.detach:
-        print(f"{names}: stopping", file=context.out)
-        return ExitCode.CONVERGED
-    try:
-        async with asyncio.timeout(args.timeout):
-            with StatusLine(context.err) as line:
-                await wait_until_tasks_gone(client, project, services, line.show)
-    except TimeoutError:
-        context.warn(f"{names}: still being removed after {args.timeout:g} s")
-        return ExitCode.TIMED_OUT
-    print(f"{names}: removed", file=context.out)
+    volumes = await _find_own_volumes(client, project, services) if args.volumes else ()
+    timeout_s = None if args.detach else args.timeout
+    status = await remove_services_and_wait(
+        client, context, project, services, write, timeout_s=timeout_s
+    )
+    if volumes and not status:
+        from dray.cli.workflows.storage.service_data import remove_volumes
+
+        await remove_volumes(client, context, volumes)
+    return status
+
+
+async def _find_own_volumes(client: Client, project: str, services: list[str]) -> list[NodeVolume]:
+    """Return the volumes that only these services use, except external ones and directories."""
+    from dray.cli.workflows.storage.service_data import find_owner, find_volumes
+    from dray.cluster.directories import is_directory_key
+
+    spec = (await client.get_project(project, with_environment=False)).spec
+    assert spec is not None
+    keys = _list_volume_keys(service for service in spec.services if service.name in services)
+    keys -= _list_volume_keys(service for service in spec.services if service.name not in services)
+    keys &= {v.key for v in spec.volumes if not (v.external or is_directory_key(v.key))}
+    return await find_volumes(
+        client, project, lambda volume: volume.key in keys or find_owner(volume) in services
+    )
+
+
+async def _check_leftovers(
+    client: Client, args: argparse.Namespace, context: Context, project: str
+) -> ExitCode:
+    """Succeed for a project that is not deployed, unless `-v` would have to guess its volumes."""
+    from dray.cli.workflows.storage.service_data import find_volumes
+
+    if args.volumes and await find_volumes(client, project, lambda _: True):
+        raise NotFound(
+            f"project {project} is not deployed, so only its file can say which volumes to remove",
+            hint="add -f FILE, or use `dray volume rm`",
+        )
+    context.warn("nothing to remove")
     return ExitCode.CONVERGED

@@ -134,6 +134,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             query = replace(query, services=names)
         return asyncio.run(_print_logs(args, context, query))
     except NotFound:
+        if has_compose_meaning(args) and not query.services:
+            return ExitCode.CONVERGED
         if len(query.services) > 1 or query.has_filter or not are_declared(query.services, args):
             raise
         return ExitCode.CONVERGED  # not deployed yet

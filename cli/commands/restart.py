@@ -86,6 +86,8 @@ async def _restart_services(
             names = [name for name in names if name in selected]
             if len(selected) < len(named):
                 names = [n for n, item in selected.items() if item.record.spec.dray.run is None]
+        elif has_compose_meaning(args):
+            select_services(project, deployed, names)  # tells a missing project from other failures
         if not (args.in_place and are_containers_kept(deployed.values())):
             preview = client.restart_services(
                 project,

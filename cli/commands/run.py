@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 from typing import Any, Final
 
-from dray.cli.base.arguments import add_compose_flags
+from dray.cli.base.arguments import add_compose_flags, has_compose_meaning
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import UsageError
 from dray.cli.commands import daemon
@@ -134,7 +134,12 @@ def run(args: argparse.Namespace, context: Context) -> int:
             options = build_run_options(args, context, prepared)
             return connection.call(
                 lambda client: execute_run(
-                    client, context, prepared, options, is_detached=args.detach
+                    client,
+                    context,
+                    prepared,
+                    options,
+                    is_detached=args.detach,
+                    is_compose=has_compose_meaning(args),
                 )
             )
     except asyncio.CancelledError:

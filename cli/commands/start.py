@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -11,6 +11,7 @@ from dray.cli.base.arguments import (
     WAIT_TIMEOUT_S_MAX,
     add_format_flag,
     add_wait_flags,
+    has_compose_meaning,
     parse_duration_s,
 )
 from dray.cli.base.context import Context
@@ -28,7 +29,7 @@ from dray.cli.workflows.services.selection import (
     list_stopped_replicas,
     select_services,
 )
-from dray.errors import Unimplemented
+from dray.errors import FailedPrecondition, Unimplemented
 
 if TYPE_CHECKING:
     from dray.cli.views.changes import ChangesView
@@ -87,6 +88,8 @@ async def _start_services(
         replicas |= list_stopped_replicas(dependencies.values())
         exited = [name for name, item in (services | dependencies).items() if _has_exited(item)]
         started = [*replicas, *exited]
+        if has_compose_meaning(args):
+            _check_dependencies(deployed, started)
         for name in dict.fromkeys((*names, *find_dependencies(deployed, started))):
             _warn_if_not_startable(context, deployed[name], is_named=name in names)
         specs = (deployed[name].record.spec for name in started)
@@ -111,6 +114,20 @@ async def _start_services(
         context.warn(f"started earlier, but not ready: {', '.join(active)}; waiting")
         progress = RolloutTracker(active, is_scaling=True, starts=track_starts(args))
         return await wait_and_report_outcome(client, context, project, progress, args.timeout)
+
+
+def _check_dependencies(deployed: Mapping[str, Service], started: Iterable[str]) -> None:
+    """Refuse to start a service without a job that it waits for, which `create` has left out."""
+    from dray.model import DependencyCondition
+
+    for name in started:
+        for other in deployed[name].record.spec.depends_on:
+            is_awaited = other.required and other.condition is DependencyCondition.COMPLETED
+            if is_awaited and other.service not in deployed:
+                raise FailedPrecondition(
+                    f"{name} waits for {other.service}, which is not deployed",
+                    hint="`dray up` deploys and starts both",
+                )
 
 
 async def _choose_replicas(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from dray.cli.workflows.services.exited import ExitedServices
     from dray.client import Client
     from dray.deploy.deployment import Deployment
+    from dray.deploy.rollout.progress import RolloutTracker
     from dray.model import ProjectSpec
     from dray.views import ApplyProjectResponse
 
@@ -99,11 +101,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         ("--force-recreate", "replace the tasks of the named services, or of all, even unchanged"),
         ("--always-recreate-deps", "replace the tasks of the named services' dependencies"),
         ("--no-recreate", "only create and scale services; deployed ones keep their settings"),
+        ("--no-start", "deploy the services that do not run yet as stopped ones"),
+        ("-V --renew-anon-volumes", "replace the tasks, and delete their anonymous volumes first"),
         ("--no-compare", "this once, accept a release whose requests fail or hang, but no crash"),
         ("--send-data", "also send the files of local directories that look like databases"),
         ("--quiet-build", "hide the output of builds, unless they fail"),
     ):
-        parser.add_argument(flag, action="store_true", help=text)
+        parser.add_argument(*flag.split(), action="store_true", help=text)
     _add_local_path_flags(parser)
     parser.add_argument(
         "-w",
@@ -166,6 +170,8 @@ def run(args: argparse.Namespace, context: Context) -> int:
     """Deploy the project, and follow its files if that is asked for."""
     _normalize_pull_flag(args)
     args.is_attached = check_attach_flags(args)
+    if args.no_start and (args.is_attached or args.watch):
+        raise UsageError("--no-start cannot be combined with flags that follow logs or files")
     if args.wait_timeout is not None:
         args.timeout = args.wait_timeout or WAIT_TIMEOUT_S_MAX
     if not args.watch:
@@ -229,7 +235,8 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         pull=args.pull,
         dry_run=args.dry_run,
         remove_orphans=args.remove_orphans,
-        force_recreate=args.force_recreate,
+        force_recreate=args.force_recreate or args.renew_anon_volumes,
+        no_start=args.no_start,
         send_data=args.send_data,
         overwrite=[os.path.abspath(path) for path in args.overwrite],
         places={os.path.abspath(path): place for path, place in args.places},
@@ -300,6 +307,14 @@ def _confirm_source_change(args: argparse.Namespace, context: Context, change: s
     return args.yes or args.dry_run or not is_terminal or ask_yes_no(context, "Replace it?")
 
 
+async def _renew_volumes(
+    client: Client, context: Context, args: argparse.Namespace, project: str, names: Collection[str]
+) -> None:
+    from dray.cli.workflows.services.renewal import discard_anonymous_volumes
+
+    await discard_anonymous_volumes(client, context, args, project, names)
+
+
 async def _prepare_exited(
     args: argparse.Namespace, context: Context, deployment: Deployment, client: Client
 ) -> tuple[Foreground | None, ExitedServices]:
@@ -332,7 +347,13 @@ async def _apply(
         needs_proxies = await auto_enable.is_awaiting_host_name(client)
     foreground, exited = await _prepare_exited(args, context, deployment, client)
     hooks = await HookWatch.begin(client, project.name) if deployment.has_pre_stop else None
-    reply = await deployment.apply(client, expects_proxies=needs_proxies, rerun=exited.replaced)
+    renew = partial(_renew_volumes, client, context, args, project.name)
+    reply = await deployment.apply(
+        client,
+        expects_proxies=needs_proxies,
+        rerun=exited.replaced,
+        before_write=renew if args.renew_anon_volumes else None,
+    )
     # Imported only now, so that the deployment does not wait for the reporting code.
     from dray.cli.views.changes import ChangesView, change_lines
     from dray.cli.workflows.wait.converged import report_changes_and_wait
@@ -364,6 +385,22 @@ async def _apply(
         await hooks.report(context)  # no failure, as in `docker compose`
     if status is not ExitCode.CONVERGED:
         return status
+    return await _confirm_deployment(
+        args, context, deployment, client, reply=reply, proxies=proxies
+    )
+
+
+async def _confirm_deployment(
+    args: argparse.Namespace,
+    context: Context,
+    deployment: Deployment,
+    client: Client,
+    *,
+    reply: ApplyProjectResponse,
+    proxies: RolloutTracker | None,
+) -> ExitCode:
+    """Check and report what remains once the services have converged."""
+    project, status = deployment.loaded.project, ExitCode.CONVERGED
     if not args.detach and await deployment.check_if_overwritten(client, reply):
         return ExitCode.REFUSED
     context.out.flush()
@@ -371,9 +408,11 @@ async def _apply(
         context.warn("did not wait for the containers to start; --wait does")
     else:
         status = await _wait_for_orphans(client, context, project.name, reply, args.timeout)
-    is_awaited = args.wait or not (args.detach or has_compose_meaning(args))
+    is_awaited = args.wait or not (args.detach or args.no_start or has_compose_meaning(args))
     await deployment.warn_if_unprotected(client, wait=is_awaited)
     if proxies is not None and not args.detach:
+        from dray.cli.workflows.ingress import auto_enable
+
         status = (
             await auto_enable.wait_for_proxies(client, context, proxies, args.timeout) or status
         )

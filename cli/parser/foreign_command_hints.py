@@ -18,7 +18,6 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "attach": "`dray logs -f SERVICE` follows its output",
     "bridge": "dray runs Compose files without conversion: `dray up`",
     "commit": "run `docker commit` on the node; `dray ps -q SERVICE` prints the container's id",
-    "create": "`dray up` creates services and starts them",
     "delete": "`dray down SERVICE` removes a service, `dray down` its project",
     "deploy": "`dray up`",
     "describe": "`dray explain SERVICE` shows its state, and why",
@@ -28,12 +27,9 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "image": "`dray images` lists those of all nodes, `dray system prune` frees space",
     "info": "`dray status` shows the state of the cluster",
     "inspect": "`dray explain SERVICE` shows its state, `dray ps --format json` has all details",
-    "kill": "`dray restart SERVICE` replaces its containers, `dray stop SERVICE` stops them",
     "pause": f"containers cannot be paused; {_STOP_HINT}",
     "prune": "`dray system prune` removes unused images",
     "publish": "keep the files in git; `dray sync` deploys them from there",
-    "push": "`dray up --build` sends the images that it builds to the nodes",
-    "rm": "`dray down SERVICE` removes a service, `dray down` its project",
     "rollback": "`dray revert SERVICE` returns to the revision before",
     "rollout": "`dray history SERVICE` lists revisions, `dray revert SERVICE` returns to one",
     "secret": "`secrets:` in a Compose file, then `dray up`",
@@ -57,7 +53,6 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "stack ps": "`dray ps -p STACK`",
     "stack rm": "`dray down -p STACK`",
     "stack services": "`dray ps -p STACK`",
-    "stats": "`dray top` shows CPU and memory use of nodes and tasks",
     "swarm": "`dray init` creates a cluster; `dray join` and `dray leave` add and remove nodes",
     "swarm init": "`dray init`",
     "swarm join": "`dray join`",
@@ -66,12 +61,8 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "taint": "`dray node taint NODE KEY=VALUE:EFFECT`",
     "unpause": "`dray start SERVICE` starts what was stopped",
     "update": "change the Compose file, then `dray up`",
-    "volumes": "`dray volume ls`",
 }
 
-_RENEW_VOLUMES_HINT: Final = (
-    "`dray stop SERVICE` and `dray volume rm` remove an anonymous volume; see `dray volume ls`"
-)
 _DIGESTS_HINT: Final = "`dray up` resolves tags to digests; `dray config --deployed` shows them"
 _RESOLVED_CONFIG_HINT: Final = "the file is printed as it is deployed; see also --no-interpolate"
 
@@ -93,8 +84,7 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "build": {
         "--builder": "set BUILDX_BUILDER",
-        "--push": "`dray up` pushes the images that name a registry",
-        **dict.fromkeys(("--provenance", "--sbom", "--ssh"), "set it under `build:` in the file"),
+        **dict.fromkeys(("--provenance", "--sbom"), "set it under `build:` in the file"),
         **dict.fromkeys(("--check", "--print", "-m", "--memory"), "use `docker compose build`"),
     },
     "config": {
@@ -107,9 +97,6 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
         "--variables": "--no-interpolate shows the variables, --environment their values",
     },
     "cp": {"--all": "name the container of a run as `dray ps` lists it"},
-    "down": {
-        "--rmi": "images stay on the nodes until `dray system prune --all`",
-    },
     "events": {
         "": "`dray events --follow --service SERVICE` follows a service; see `dray events --help`",
         "--json": "`dray events --follow --format json` streams the cluster's events",
@@ -127,9 +114,6 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
     "top": {"": "`dray exec SERVICE ps` lists a container's processes; see `dray top --help`"},
     "up": {
         "--menu": "`dray up` has no menu; `dray ui` is interactive",
-        "--no-start": "`--scale SERVICE=0` keeps a service without containers",
-        "--renew-anon-volumes": _RENEW_VOLUMES_HINT,
-        "-V": _RENEW_VOLUMES_HINT,
     },
     "watch": {"--prune": "`dray system prune` removes unused images"},
 }

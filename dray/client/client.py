@@ -364,6 +364,7 @@ class Client(
         resolves_directories: bool = False,
         skip_comparison: bool = False,
         updates_users: bool = False,
+        stopped_replicas: Mapping[str, int] | None = None,
     ) -> views.ApplyProjectResponse:
         """Deploy a project, or with `dry_run` return the plan.
 
@@ -388,13 +389,18 @@ class Client(
                 of a local directory of the same name. `source` implies it.
             skip_comparison: Do not compare the new revisions' requests with the old ones'.
             updates_users: With `is_partial`: also update the services that mount its contents.
+            stopped_replicas: For services without replicas, the number that a start gives them.
         """
+        if stopped_replicas:
+            await self._require_stop_options(WireMinor.NO_START)
         requests = split_into_apply_requests(project, registry_credentials or {})
         requests[0].remove_absent_services = remove_absent_services
         requests[0].force_replace = force_replace
         requests[0].is_partial = is_partial
         requests[0].skip_comparison = skip_comparison
         requests[0].updates_users = updates_users
+        for service, number in sorted((stopped_replicas or {}).items()):
+            requests[0].stopped.add(service=service, replicas=number)
         requests[0].removed.extend(removed)
         requests[0].orphans.extend(orphans)
         if source is not None:

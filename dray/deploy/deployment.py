@@ -7,8 +7,8 @@ import contextlib
 import dataclasses
 import os.path
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from dray.access.registry_logins import read_registry_credentials
 from dray.access.secret_sources import SecretSources
@@ -44,6 +44,7 @@ from dray.deploy.options import DeployOptions
 from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
 from dray.deploy.recreation import (
     force_replacement,
+    hold_idle_services,
     keep_deployed_services,
     list_stale_file_warnings,
     omit_files_of_others,
@@ -80,6 +81,8 @@ if TYPE_CHECKING:
     from dray.deploy.images.docker_client import LocalImage
     from dray.deploy.options import DeployOutput
     from dray.model import ProjectSpec
+
+BeforeWrite: TypeAlias = Callable[[Collection[str]], Awaitable[None]]
 
 
 class Deployment:
@@ -276,13 +279,20 @@ class Deployment:
         self._built_images |= shared
 
     async def apply(
-        self, client: Client, *, expects_proxies: bool = False, rerun: Collection[str] = ()
+        self,
+        client: Client,
+        *,
+        expects_proxies: bool = False,
+        rerun: Collection[str] = (),
+        before_write: BeforeWrite | None = None,
     ) -> ApplyProjectResponse:
         """Get the images to the nodes and apply the project, without waiting for its tasks.
 
         Args:
             expects_proxies: The caller enables ingress afterwards, so its absence is no problem.
             rerun: Services that have exited, and run again even if they are unchanged.
+            before_write: Gets the services that are recreated, once the nodes have the images and
+                the cluster has accepted a dry run.
         """
         output, name = self._output, self.loaded.project.name
         await _warn_about_unresolved_hosts(client, output, self.loaded, expects_proxies)
@@ -292,7 +302,7 @@ class Deployment:
         others = self._list_other_services()
         try:
             await self._choose_replacements(client, others, rerun)
-            response = await self._send_project(client)
+            response = await self._send_project(client, before_write)
         except DrayError as error:
             add_source_position(error, self.loaded)
             if not isinstance(error, Unavailable | DeadlineExceeded):  # else it may be stored
@@ -488,34 +498,51 @@ class Deployment:
             await self._directories.send(client)
         return project, credentials
 
-    async def _send_project(self, client: Client) -> ApplyProjectResponse:
+    async def _send_project(
+        self, client: Client, before_write: BeforeWrite | None
+    ) -> ApplyProjectResponse:
         options, output = self._options, self._output
         project, credentials = await self._send_images(client)
+        stopped: dict[str, int] = {}
+        if options.no_start:
+            project, stopped = hold_idle_services(project, self._deployed)
+            if omitted := self._selected_services - {spec.name for spec in project.services}:
+                output.warn(
+                    f"note: {', '.join(sorted(omitted))} cannot be stopped, so `dray up` deploys it"
+                )
         orphans = self.loaded.list_orphans(self._deployed)
         is_whole = {spec.name for spec in project.services} >= self.loaded.declared_services
         source = await self._record_notices(client)
-        return await retry_after_removal(
-            client,
-            output,
-            project.name,
-            options.timeout_s,
-            lambda: client.apply_project(
-                project,
-                Write(
-                    dry_run=options.dry_run,
-                    stop_grace_s=options.stop_grace_s,
-                    with_risks=options.dry_run,
-                    summarizes_risks=options.dry_run and self.notices.is_brief,
+
+        def write(*, dry_run: bool) -> Awaitable[ApplyProjectResponse]:
+            return retry_after_removal(
+                client,
+                output,
+                project.name,
+                options.timeout_s,
+                lambda: client.apply_project(
+                    project,
+                    Write(
+                        dry_run=dry_run,
+                        stop_grace_s=options.stop_grace_s,
+                        with_risks=options.dry_run,
+                        summarizes_risks=options.dry_run and self.notices.is_brief,
+                    ),
+                    remove_absent_services=self._removes_orphans and is_whole,
+                    removed=[f"services.{name}" for name in orphans if self._removes_orphans],
+                    force_replace=self._recreates_all,
+                    registry_credentials=credentials,
+                    source=source,
+                    orphans=orphans,
+                    skip_comparison=options.no_compare,
+                    stopped_replicas=stopped,
                 ),
-                remove_absent_services=self._removes_orphans and is_whole,
-                removed=[f"services.{name}" for name in orphans if self._removes_orphans],
-                force_replace=self._recreates_all,
-                registry_credentials=credentials,
-                source=source,
-                orphans=orphans,
-                skip_comparison=options.no_compare,
-            ),
-        )
+            )
+
+        if before_write is not None and not options.dry_run:
+            await write(dry_run=True)
+            await before_write(self._recreated)
+        return await write(dry_run=options.dry_run)
 
 
 async def _keep_containers(client: Client, project: ProjectSpec) -> ProjectSpec:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from dray.cluster.litter import is_copied_litter
 from dray.cluster.revisions import list_file_keys
-from dray.model import FileMount, ProjectSpec, ServiceSpec
+from dray.model import ONLY_BY_HAND, FileMount, ProjectSpec, ServiceSpec
 from dray.views import ServiceChange
 
 
@@ -81,3 +81,21 @@ def _list_mounted_files(services: Iterable[ServiceSpec]) -> set[str]:
     containers = [spec.task.container for spec in services]
     configs = {f"configs.{mount.source}" for one in containers for mount in one.configs}
     return configs | {f"secrets.{mount.source}" for one in containers for mount in one.secrets}
+
+
+def hold_idle_services(
+    project: ProjectSpec, deployed: ProjectSpec | None
+) -> tuple[ProjectSpec, dict[str, int]]:
+    """Return a project that starts no new or stopped service, and the replicas that those lack.
+
+    A new job or global service cannot be stopped, so it is left out.
+    """
+    active = {spec.name for spec in deployed.services if not spec.is_stopped} if deployed else ()
+    services, replicas = [], {}
+    for spec in project.services:
+        if spec.name in active or spec.is_stopped or spec.dray.schedule == ONLY_BY_HAND:
+            services.append(spec)
+        elif spec.is_scalable:
+            services.append(spec.scaled(0))
+            replicas[spec.name] = spec.mode.replicas
+    return replace(project, services=tuple(services)), replicas

@@ -136,12 +136,15 @@ class StorageRemoval:
         build_cache: Also remove the build cache.
         build_cache_unused_s: Of the build cache, only what no build has used for so many seconds;
             0: all of it, which an older node always removes.
+        removes_kept_containers: The containers of stopped services go with their anonymous volumes,
+            as they always do with named ones. Otherwise, and on an older node, such a volume stays.
     """
 
     images: tuple[str, ...] = ()
     volumes: tuple[str, ...] = ()
     build_cache: bool = False
     build_cache_unused_s: int = 0
+    removes_kept_containers: bool = False
 
 
 @dataclass(frozen=True, slots=True)

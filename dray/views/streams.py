@@ -193,7 +193,8 @@ class ExecStart:
 
     Attributes:
         target: The container.
-        command: The command and its arguments; empty only with `attach`.
+        command: The command and its arguments; empty only with `attach`, `signal` or
+            `lists_processes`.
         user: User that runs it; empty: the container's.
         working_dir: Directory to run it in; empty: the container's.
         environment: Further variables as NAME=value.
@@ -207,6 +208,10 @@ class ExecStart:
             wire_minor 15.
         hang_up: Send the command SIGHUP if the call ends first, also when it is revoked or broken.
             Otherwise, and on an older node, the command keeps running.
+        signal: Run no command, but send the container's main process this signal: a name or a
+            number. Since wire_minor 20.
+        lists_processes: Run no command, but send Docker's list of the container's processes as
+            standard output: JSON with `Titles` and `Processes`. Since wire_minor 20.
     """
 
     target: TaskTarget
@@ -220,6 +225,8 @@ class ExecStart:
     size: TerminalSize | None = None
     attach: bool = False
     hang_up: bool = False
+    signal: str = ""
+    lists_processes: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,10 +21,10 @@ def record(scenarios):
                 print(parallel_runner.format_transcript(scenario, outputs))
 
 
-def check(scenarios):
+def check(scenarios, nodes):
     """Print a verdict for each scenario, and return whether none failed."""
     verdicts = Counter()
-    with parallel_runner.start_dray() as dray:
+    with parallel_runner.start_dray(nodes) as dray:
         for scenario, report in parallel_runner.run_all(
             parallel_runner.check_scenario, dray, scenarios
         ):
@@ -40,13 +40,14 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.differential", description=__doc__)
     parser.add_argument("patterns", nargs="*", metavar="AREA_OR_NAME", help="may have wildcards")
     parser.add_argument("--record", action="store_true", help="only record, also unchanged ones")
+    parser.add_argument("--nodes", type=int, default=parallel_runner.NODES, help="of the cluster")
     args = parser.parse_args()
     scenarios = load_scenarios(*args.patterns)
     if not scenarios:
         parser.error("no scenario matches")
     if outdated := [s for s in scenarios if args.record or load_recording(s) is None]:
         record(outdated)
-    return 0 if args.record or check(scenarios) else 1
+    return 0 if args.record or check(scenarios, args.nodes) else 1
 
 
 if __name__ == "__main__":

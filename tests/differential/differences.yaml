@@ -241,6 +241,18 @@ ambiguous-files:
   reason: the choice is part of a deployed project's identity
   says: is used, and not|the project directory is|after the link
 
+create-makes-no-container:
+  compose: "`create` and `up --no-start` make containers and volumes, and leave a changed service stopped"
+  dray: stores the services as stopped, and makes their containers at their start; updates those that run, and leaves out new jobs and global services
+  reason: a replica has no node before it starts, and a healthy service is not stopped
+  says: ""
+
+kill-is-a-stop:
+  compose: "`kill` sends only SIGKILL"
+  dray: stops the service as `stop -t 0` does, with `pre_stop` and the stop signal first
+  reason: the cluster would restart a container that was only killed
+  says: stopping
+
 
 # --- names, and what a container sees ---
 

@@ -14,14 +14,20 @@ from tests.differential.scenario import load_differences, load_recording
 from tests.e2e.cluster import cluster_on
 from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
+from tests.lab.registry import Registry
 
+NODES = 2
 PARALLEL = 4
 OUTPUT_CHARACTERS_MAX = 1200
 
 
 @contextlib.contextmanager
 def _start_lab(hosts):
-    with Lab.up(hosts) as lab:
+    with (
+        Lab.up(hosts) as lab,
+        tempfile.TemporaryDirectory() as directory,
+        Registry(Path(directory), lab=lab),
+    ):
         server = lab.switch_popen([sys.executable, "-P", nameserver.__file__, lab.switch_address])
         try:
             yield lab
@@ -38,10 +44,10 @@ def start_compose():
 
 
 @contextlib.contextmanager
-def start_dray():
-    """Yield dray on two nodes."""
+def start_dray(nodes=NODES):
+    """Yield dray on some nodes."""
     with (
-        _start_lab(2) as lab,
+        _start_lab(nodes) as lab,
         tempfile.TemporaryDirectory() as directory,
         EtcdCluster(1, Path(directory), hosts=lab.hosts[:1]) as etcd,
         cluster_on(lab, etcd, lab.hosts[:1], lab.hosts) as cluster,

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from tests.differential.observe import (
@@ -23,6 +23,7 @@ from tests.differential.observe import (
 from tests.e2e.cluster import DRAY
 from tests.lab import Lab, upstream
 from tests.lab.errors import LabError
+from tests.lab.registry import LAB_PORT
 from tests.lab.wait import wait_for
 
 STEP_TIMEOUT_S = 120
@@ -54,6 +55,7 @@ class Program:
     argv: tuple[str, ...]
     labels: Labels
     environment: dict[str, str] = field(default_factory=dict)
+    compose_words: tuple[str, ...] = ()  # what gives its commands Compose's meaning
 
     @classmethod
     def for_compose(cls, lab):
@@ -63,7 +65,8 @@ class Program:
     @classmethod
     def for_dray(cls, cluster):
         """Return dray, connected to a cluster."""
-        return cls(cluster.lab, DRAY, DRAY_LABELS, {**cluster.access, "ALL_NOTES": "--notes"})
+        environment = {**cluster.access, "ALL_NOTES": "--notes"}
+        return cls(cluster.lab, DRAY, DRAY_LABELS, environment, ("compose",))
 
 
 class Shell:
@@ -87,6 +90,7 @@ class Shell:
             **self._variables,
             "PROGRAM": shlex.join(program.argv),
             "PROJECT": project,
+            "REGISTRY": f"{program.lab.switch_address}:{LAB_PORT}",
             "PYTHON": sys.executable,
             "HOME": str(root / "home"),
             "PATH": f"{root}/bin:{os.environ['PATH']}",
@@ -120,6 +124,8 @@ def run_scenario(program, scenario, expected=None):
     Args:
         expected: Compose's results, which a step with `settle` waits for.
     """
+    if scenario.has_compose_meaning:
+        program = replace(program, argv=(*program.argv, *program.compose_words))
     project = "p" + hashlib.sha256(scenario.name.encode()).hexdigest()[:6]
     observer = Observer(program.lab.hosts, program.labels, project)
     results, outputs, containers = [], [], {}

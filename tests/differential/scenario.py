@@ -40,6 +40,11 @@ class Scenario:
     host_resolv_conf: str = ""
 
     @property
+    def has_compose_meaning(self):
+        """Whether dray runs the steps with `dray compose`, instead of its own commands."""
+        return self.area in ("scripts", "compose_command")
+
+    @property
     def fingerprint(self):
         """A hash of everything that a recording depends on."""
         steps = [(step.do, step.order, step.settle, step.stderr) for step in self.steps]

@@ -32,7 +32,7 @@ PS_HEADINGS: Final = {
 SHORT_ID_LENGTH: Final = 12
 _COMMAND_LENGTH_MAX: Final = 20
 _MOUNT_LENGTH_MAX: Final = 15
-_STOPPED_EXIT_CODE: Final = 143  # 128 + SIGTERM; nodes report no code of what they stop
+STOPPED_EXIT_CODE: Final = 143  # 128 + SIGTERM; nodes report no code of what they stop
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,7 +186,7 @@ def _find_exit_code(container: Container) -> int:
     if container.state not in ("exited", "restarting"):
         return 0
     result = task and (task.job_result or task.observed)
-    return _STOPPED_EXIT_CODE if not result or result.exit_code is None else result.exit_code
+    return STOPPED_EXIT_CODE if not result or result.exit_code is None else result.exit_code
 
 
 def _find_health(container: Container) -> str:

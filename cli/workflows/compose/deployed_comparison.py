@@ -95,10 +95,30 @@ def drop_unselected(
     args: argparse.Namespace, local: Loaded | None, services: Mapping[str, Service]
 ) -> dict[str, Service]:
     """Return the services, but for `dray compose` only those that it would select by itself."""
-    specs = (service.record.spec for service in services.values())
-    is_limited = has_compose_meaning(args) and not args.services
-    dropped = {spec.name for spec in list_unselected(local, specs)} if is_limited else ()
+    if not (local and has_compose_meaning(args)) or args.services or includes_orphans(args, local):
+        return dict(services)
+    specs = [service.record.spec for service in services.values()]
+    dropped = {spec.name for spec in list_unselected(local, specs)}
     return {name: service for name, service in services.items() if name not in dropped}
+
+
+def includes_orphans(args: argparse.Namespace, local: Loaded) -> bool:
+    """Return whether a command has `--remove-orphans`, and it or its variable is set."""
+    from dray.compose.variables import is_enabled
+
+    return "remove_orphans" in args and (
+        args.remove_orphans or is_enabled(local.compose_variables, "COMPOSE_REMOVE_ORPHANS")
+    )
+
+
+def list_spared(
+    args: argparse.Namespace, local: Loaded, deployed: Iterable[ServiceSpec]
+) -> list[ServiceSpec]:
+    """Return the services that `docker compose down` would leave alone."""
+    unselected = list_unselected(local, deployed)
+    if includes_orphans(args, local):
+        return [spec for spec in unselected if spec.name in local.declared_services]
+    return unselected
 
 
 def warn_about_unselected(context: Context, verb: str, unselected: Iterable[ServiceSpec]) -> None:

@@ -86,7 +86,10 @@ def print_containers(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run `dray compose ps`."""
     project, names = select_project(args, context)
     if not (names or args.with_orphans):
-        names = list(get_declared_services(args))
+        from dray.cli.workflows.compose.deployed_comparison import load_local_project
+
+        local = load_local_project(args, context, project)
+        names = [spec.name for spec in local.project.services] if local else []
     containers = context.call(lambda client: fetch_containers(client, project, names))
     warn_if_unknown(context, containers)
     if args.status:

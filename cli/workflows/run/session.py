@@ -32,9 +32,19 @@ _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
 
 
 async def execute_run(
-    client: Client, context: Context, run: PreparedRun, options: RunOptions, *, is_detached: bool
+    client: Client,
+    context: Context,
+    run: PreparedRun,
+    options: RunOptions,
+    *,
+    is_detached: bool,
+    is_compose: bool = False,
 ) -> int:
-    """Run a service and return the exit status; an interruption or a failure stops the run."""
+    """Run a service and return the exit status; an interruption or a failure stops the run.
+
+    Args:
+        is_compose: A container that cannot start counts as 1, and not as 125.
+    """
     main = asyncio.current_task()
     assert main is not None
     for number in _STOP_SIGNALS:
@@ -46,8 +56,11 @@ async def execute_run(
     try:
         session = _RunSession(client, context, run, options, await asyncio.shield(creating))
         if is_detached:
-            return await session.detach()
-        return await (session.attach() if options.attach else session.follow_logs())
+            status = await session.detach()
+        else:
+            status = await (session.attach() if options.attach else session.follow_logs())
+        is_unstarted = status == _NOT_STARTED_EXIT_CODE and not session.has_started
+        return ExitCode.REFUSED if is_compose and is_unstarted else status
     except (asyncio.CancelledError, FailedPrecondition, OSError) as error:
         created = await creating  # or the run would continue with nobody knowing its name
         with contextlib.suppress(DrayError):  # already finished
@@ -74,7 +87,7 @@ class _RunSession:
         self._stop_requested = asyncio.Event()
         self._interrupted_at_s: float | None = None
         self._was_stopped = False
-        self._has_started = self._has_hook_failed = False
+        self.has_started = self._has_hook_failed = False
 
     async def detach(self) -> int:
         """Print the run's name; that of a service from Compose files once it has started."""
@@ -108,7 +121,7 @@ class _RunSession:
             status = await self._relay_streams(TaskTarget(task.task_id, self._run.project))
             await asyncio.wait({hooks}, timeout=END_TIMEOUT_S)  # a result may be in transit
         except DrayError as error:
-            if self._has_started:  # its node decides whether it continues
+            if self.has_started:  # its node decides whether it continues
                 raise Unavailable(
                     f"lost the connection to {self._name}, so its input or output may be "
                     f"incomplete: {error.message}",
@@ -134,7 +147,7 @@ class _RunSession:
         async with self._client.exec(ExecStart(target, size=size, attach=True)) as session:
             outputs = session.output()
             await anext(outputs)  # input that crosses a refusal would hide it
-            self._has_started = True
+            self.has_started = True
             async with AttachedTerminal(
                 session,
                 is_raw=tty and stdin,

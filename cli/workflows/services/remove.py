@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import NotFound, Unimplemented
 from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
+    from dray.cli.base.context import Context
     from dray.client import Client, Write
 
 
@@ -37,3 +39,34 @@ async def remove_services(
             await client.stop_run(project, name, write)
     if removed := [f"services.{name}" for name in services if runs_by_service[name] is None]:
         await client.apply_project(ProjectSpec(project), write, is_partial=True, removed=removed)
+
+
+async def remove_services_and_wait(
+    client: Client,
+    context: Context,
+    project: str,
+    services: list[str],
+    write: Write | None = None,
+    *,
+    timeout_s: float | None,
+) -> ExitCode:
+    """Remove some services, and wait until their tasks have ended; without a timeout, do not."""
+    import asyncio
+
+    from dray.cli.terminal.status_line import StatusLine
+    from dray.deploy.removed import wait_until_tasks_gone
+
+    await remove_services(client, project, services, write)
+    names = ", ".join(f"{project}/{name}" for name in services)
+    if timeout_s is None:
+        print(f"{names}: stopping", file=context.out)
+        return ExitCode.CONVERGED
+    try:
+        async with asyncio.timeout(timeout_s):
+            with StatusLine(context.err) as line:
+                await wait_until_tasks_gone(client, project, services, line.show)
+    except TimeoutError:
+        context.warn(f"{names}: still being removed after {timeout_s:g} s")
+        return ExitCode.TIMED_OUT
+    print(f"{names}: removed", file=context.out)
+    return ExitCode.CONVERGED

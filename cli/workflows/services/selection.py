@@ -34,7 +34,11 @@ def select_services(
     """
     known = {*services, *(local.declared_services if local else ())}
     if not known:
-        raise NotFound(f"there is no project {project} with services", hint="see `dray ls`")
+        raise NotFound(
+            f"there is no project {project} with services",
+            hint="see `dray ls`",
+            context={"missing": "project"},
+        )
     if missing := [name for name in names if name not in known]:
         raise NotFound(f"there is no service {project}/{missing[0]}", hint="see `dray ps`")
     return {name: services[name] for name in names or sorted(services) if name in services}

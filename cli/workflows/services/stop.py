@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import read_stop_grace_s
+from dray.cli.base.arguments import has_compose_meaning, read_stop_grace_s
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.compose.deployed_comparison import (
@@ -69,7 +69,8 @@ async def stop_services(
         hooks = await HookWatch.begin(client, project)
         view = await _scale_to_zero(client, context, project, stoppable, write)
         running = [spec for spec in stoppable.values() if not spec.is_stopped]
-        warn_about_unselected(context, "stop", () if names else list_unselected(local, running))
+        if not (names or has_compose_meaning(args)):
+            warn_about_unselected(context, "stop", list_unselected(local, running))
         note_discarded_files(context, running)
         if not names:  # listed only now, when no schedule can start another one
             runs = await _list_scheduled_runs(client, project, stoppable)

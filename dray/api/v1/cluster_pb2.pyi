@@ -1225,6 +1225,7 @@ class ApplyProjectRequest(_message.Message):
     RESOLVES_DIRECTORIES_FIELD_NUMBER: _builtins.int
     SKIP_COMPARISON_FIELD_NUMBER: _builtins.int
     UPDATES_USERS_FIELD_NUMBER: _builtins.int
+    STOPPED_FIELD_NUMBER: _builtins.int
     remove_absent_services: _builtins.bool
     """Remove services of the project that `project` does not have. Else they stay, and a warning
     names them.
@@ -1297,6 +1298,12 @@ class ApplyProjectRequest(_message.Message):
         ignores it.
         """
 
+    @_builtins.property
+    def stopped(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceScale]:
+        """Services that `project` gives no replicas, with the number that `dray start` gives them. One
+        that was stopped already keeps its own. Since wire_minor 20.
+        """
+
     def __init__(
         self,
         *,
@@ -1315,10 +1322,11 @@ class ApplyProjectRequest(_message.Message):
         resolves_directories: _builtins.bool = ...,
         skip_comparison: _builtins.bool = ...,
         updates_users: _builtins.bool = ...,
+        stopped: _abc.Iterable[Global___ServiceScale] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source", b"source", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "resolves_directories", b"resolves_directories", "skip_comparison", b"skip_comparison", "source", b"source", "updates_users", b"updates_users", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "resolves_directories", b"resolves_directories", "skip_comparison", b"skip_comparison", "source", b"source", "stopped", b"stopped", "updates_users", b"updates_users", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

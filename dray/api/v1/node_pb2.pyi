@@ -3772,11 +3772,16 @@ class StorageRemoval(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     BUILD_CACHE_FIELD_NUMBER: _builtins.int
     BUILD_CACHE_UNUSED_S_FIELD_NUMBER: _builtins.int
+    REMOVES_KEPT_CONTAINERS_FIELD_NUMBER: _builtins.int
     build_cache: _builtins.bool
     """Also remove the build cache."""
     build_cache_unused_s: _builtins.int
     """Of the build cache, only what no build has used for so many seconds; 0: all of it, which an
     older node always removes.
+    """
+    removes_kept_containers: _builtins.bool
+    """The containers of stopped services go with their anonymous volumes, as they always do with
+    named ones. Otherwise, and on an older node, such a volume stays.
     """
     @_builtins.property
     def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -3795,10 +3800,11 @@ class StorageRemoval(_message.Message):
         volumes: _abc.Iterable[_builtins.str] | None = ...,
         build_cache: _builtins.bool = ...,
         build_cache_unused_s: _builtins.int = ...,
+        removes_kept_containers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["build_cache", b"build_cache", "build_cache_unused_s", b"build_cache_unused_s", "images", b"images", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["build_cache", b"build_cache", "build_cache_unused_s", b"build_cache_unused_s", "images", b"images", "removes_kept_containers", b"removes_kept_containers", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -352,6 +352,8 @@ class ExecStart(_message.Message):
     SIZE_FIELD_NUMBER: _builtins.int
     ATTACH_FIELD_NUMBER: _builtins.int
     HANG_UP_FIELD_NUMBER: _builtins.int
+    SIGNAL_FIELD_NUMBER: _builtins.int
+    LISTS_PROCESSES_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """User that runs it; empty: the container's."""
     working_dir: _builtins.str
@@ -371,13 +373,21 @@ class ExecStart(_message.Message):
     """Send the command SIGHUP if the call ends first, also when it is revoked or broken. Otherwise,
     and on an older node, the command keeps running.
     """
+    signal: _builtins.str
+    """Run no command, but send the container's main process this signal: a name or a number. Since
+    wire_minor 20.
+    """
+    lists_processes: _builtins.bool
+    """Run no command, but send Docker's list of the container's processes as standard output: JSON
+    with `Titles` and `Processes`. Since wire_minor 20.
+    """
     @_builtins.property
     def target(self) -> Global___TaskTarget:
         """The container."""
 
     @_builtins.property
     def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The command and its arguments; empty only with `attach`."""
+        """The command and its arguments; empty only with `attach`, `signal` or `lists_processes`."""
 
     @_builtins.property
     def environment(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -401,10 +411,12 @@ class ExecStart(_message.Message):
         size: Global___TerminalSize | None = ...,
         attach: _builtins.bool = ...,
         hang_up: _builtins.bool = ...,
+        signal: _builtins.str = ...,
+        lists_processes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["size", b"size", "target", b"target"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "command", b"command", "environment", b"environment", "hang_up", b"hang_up", "privileged", b"privileged", "size", b"size", "stdin", b"stdin", "target", b"target", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "command", b"command", "environment", b"environment", "hang_up", b"hang_up", "lists_processes", b"lists_processes", "privileged", b"privileged", "signal", b"signal", "size", b"size", "stdin", b"stdin", "target", b"target", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -63,9 +63,15 @@ class BuildCommand:
     stdin: str = ""
 
 
-def override_build(build: Build, arguments: Sequence[str], **switches: bool) -> Build:
-    """Return a build with further NAME[=VALUE] arguments, and with the true switches set."""
+def override_build(
+    build: Build, arguments: Sequence[str], ssh: Sequence[str] = (), **switches: bool
+) -> Build:
+    """Return a build with further NAME[=VALUE] arguments, SSH agents, and the true switches."""
     options: dict[str, Any] = {**build.options, **{key: True for key in switches if switches[key]}}
+    if ssh:
+        ids = {entry.partition("=")[0] for entry in ssh}
+        others = (item for item in options.get("ssh") or () if item.partition("=")[0] not in ids)
+        options["ssh"] = [*others, *ssh]
     parts = (argument.partition("=") for argument in arguments)
     added = {name: value if has_value else None for name, has_value, value in parts}
     return replace(build, options={**options, "args": {**(options.get("args") or {}), **added}})

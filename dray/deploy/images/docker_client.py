@@ -129,6 +129,17 @@ def tag_image(image_id: str, reference: str) -> None:
         api.tag(image_id, *parse_repository_tag(reference))
 
 
+def untag_image(reference: str) -> None:
+    """Remove a tag of a local image, if there is one; the image goes with its last tag.
+
+    Raises:
+        FailedPrecondition: Docker refused.
+    """
+    if inspect_local_images([reference]):
+        with _open_engine_session(f"remove {reference}") as api:
+            api.remove_image(reference)
+
+
 async def save_image(reference: str, platform: str = "") -> AsyncGenerator[bytes, None]:
     """Yield the `docker save` archive of a local image, or of one of its platforms, in chunks.
 

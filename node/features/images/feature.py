@@ -140,7 +140,8 @@ async def _remove_storage(node: Node, relay: Relay, removal: StorageRemoval) -> 
         try:
             volume = await node.runtime.find_volume(name)
             # `dray prune` removes anonymous volumes, and must not cost a service its container.
-            if volume and not parse_anonymous_key(dict(volume.labels).get(LABEL_VOLUME_KEY, "")):
+            key = dict(volume.labels).get(LABEL_VOLUME_KEY, "") if volume else ""
+            if volume and (removal.removes_kept_containers or not parse_anonymous_key(key)):
                 await node.agent.remove_kept_containers(name)
             refused = await node.runtime.remove_volume(name)
         finally:  # the engine may have removed it despite an error

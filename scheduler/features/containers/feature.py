@@ -92,7 +92,9 @@ class ContainerHandlers(RelayHandlers):
         """Run a command in a running container."""
         start = from_proto(opened.start, ExecStart, name="start")
         size_bytes = sum(len(word.encode()) for word in start.command)
-        if not (start.command or start.attach) or size_bytes > _COMMAND_BYTES_MAX:
+        needs_command = not (start.attach or start.signal or start.lists_processes)
+        size_bytes += len(start.signal.encode())
+        if (needs_command and not start.command) or size_bytes > _COMMAND_BYTES_MAX:
             raise InvalidRequest(
                 f"the command has {size_bytes} bytes; it must have 1 to {_COMMAND_BYTES_MAX}",
                 context={"field": "start.command"},

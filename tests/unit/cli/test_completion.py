@@ -49,7 +49,7 @@ def test_bash_proposes_verbs_actions_and_their_options(
         (
             ("down", "-"),
             "--context --detach --env-file --file --help --host --insecure --profile"
-            " --project-directory --project-name --remove-orphans --stop-timeout"
+            " --project-directory --project-name --remove-orphans --rmi --stop-timeout"
             " --timeout --volumes",
         ),
         (("node", "o"), "orphans"),

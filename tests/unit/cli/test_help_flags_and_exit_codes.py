@@ -130,7 +130,7 @@ def test_dray_without_a_command_prints_help_and_exits_2(capsys: Capture) -> None
     "arguments",
     [
         ["--parallel", "1", "up"],
-        ["up", "-d", "--no-start"],
+        ["up", "-d", "--menu"],
         ["--dry-run", "exec", "web", "ls"],
         ["up", "--scale", "web"],
         ["versio"],

@@ -1,0 +1,86 @@
+"""Remove the services whose containers are stopped or have exited. Named volumes stay."""
+
+from __future__ import annotations
+
+import argparse
+from typing import TYPE_CHECKING
+
+from dray.cli.base.arguments import add_timeout_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import add_project_flags, parse_services
+
+if TYPE_CHECKING:
+    from dray.client import Client
+
+EXAMPLES = {"dray rm -sf shop/worker": "stop worker and remove it, without asking"}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the command's arguments."""
+    parser.add_argument(
+        "services",
+        nargs="*",
+        metavar="[PROJECT/]SERVICE",
+        help="only these services (default: all)",
+    )
+    add_project_flags(parser, has_short_file=False)
+    parser.add_argument("-f", "--force", action="store_true", help="do not ask")
+    parser.add_argument("-s", "--stop", action="store_true", help="include services that run")
+    parser.add_argument(
+        "-v", "--volumes", action="store_true", help="also delete their anonymous volumes"
+    )
+    parser.add_argument("-a", "--all", action="store_true", help=argparse.SUPPRESS)  # no effect
+    add_timeout_flag(parser, "how long to wait for the containers to stop")
+
+
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
+    """Ask, then remove the services, and wait until their containers are gone."""
+    from dray.cli.terminal.confirm import ask_yes_no
+
+    project, names = parse_services(args.services, args, context)
+    names = context.call(lambda client: _select_removable(client, args, context, project, names))
+    if not names:
+        context.warn("no stopped containers")
+        return ExitCode.CONVERGED
+    if not (args.force or ask_yes_no(context, f"Remove {', '.join(names)}?")):
+        context.warn("nothing was removed; -f removes without asking")
+        return ExitCode.CONVERGED
+    return context.call(lambda client: _remove(client, args, context, project, names))
+
+
+async def _select_removable(
+    client: Client, args: argparse.Namespace, context: Context, project: str, names: list[str]
+) -> list[str]:
+    from dray.cli.workflows.compose.deployed_comparison import drop_unselected, load_if_different
+    from dray.cli.workflows.logs.stream import has_exited
+    from dray.cli.workflows.services.selection import fetch_services, select_services
+    from dray.model import JOB_KINDS
+
+    deployed = await fetch_services(client, project)
+    local = await load_if_different(args, context, project, deployed, names)
+    services = drop_unselected(args, local, select_services(project, deployed, names, local))
+    # A job has no container once it has ended, and other services still need its result.
+    return [
+        name
+        for name, service in services.items()
+        if service.record.spec.mode.kind not in JOB_KINDS and (args.stop or has_exited(service))
+    ]
+
+
+async def _remove(
+    client: Client, args: argparse.Namespace, context: Context, project: str, names: list[str]
+) -> ExitCode:
+    from dray.cli.workflows.services.remove import remove_services_and_wait
+    from dray.cli.workflows.storage.service_data import find_owner, find_volumes, remove_volumes
+    from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
+
+    volumes = []
+    if args.volumes:
+        volumes = await find_volumes(client, project, lambda volume: find_owner(volume) in names)
+    tasks = await list_tasks_to_stop(client, project, names)
+    status = await remove_services_and_wait(client, context, project, names, timeout_s=args.timeout)
+    status = status or await check_tasks_stopped(client, context, tasks)
+    if not status:
+        await remove_volumes(client, context, volumes)
+    return status
