@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 from dray.cli.base.arguments import (
     add_compose_flags,
     add_format_flag,
-    has_compose_meaning,
     select_files,
 )
 from dray.cli.base.context import Context
@@ -64,8 +63,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     output = Context(context.settings, context.out, io.StringIO()) if args.quiet else context
     results = context.call(lambda client: pull_images(client, loaded, options, environment, output))
     if args.dry_run or not (args.quiet and context.is_table):
-        # Compose's report is progress, so scripts expect nothing on standard output.
-        is_progress = has_compose_meaning(args) and context.is_table and not args.dry_run
+        # The table of a pull is progress, as in Compose: scripts expect no standard output.
+        is_progress = context.is_table and not args.dry_run
         stream = context.err if is_progress else context.out
         Context(context.settings, stream, context.err).print_result(PullView(results))
     failed = [result for result in results if result.status is PullStatus.FAILED]

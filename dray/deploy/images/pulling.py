@@ -173,7 +173,8 @@ class _Pull:
         problem = get_registry_error(reference, evidence)
         if service.name in self._builds:  # as in Compose, this is no failure
             return _skip(service, f"it has to be built: {problem}")
-        if is_only_on_nodes(reference, evidence):
+        # With containerd's store, only a pin tells a pulled image from a built one.
+        if self._tags.find_next_pin(service) is None and is_only_on_nodes(reference, evidence):
             return _skip(service, "it was built or loaded on the nodes")
         current = self._find_current_digest(service, "", evidence)
         return PullResult(service.name, reference, PullStatus.FAILED, current, reason=problem)

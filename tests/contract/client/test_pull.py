@@ -41,6 +41,7 @@ class Shop:
     def __init__(self, made, client, directory):
         self.made, self.client, self.file = made, client, directory / "compose.yaml"
         self.registry, self.node_tags, self.fetched, self.broken = {TAG: ONE}, {}, [], set()
+        self.id_length = 12  # with containerd's store, the id is the whole digest
         self._open = made.first.relays.open
         made.first.environment.relays.open = self.open
 
@@ -60,7 +61,9 @@ class Shop:
                 else ImageInfo(index, problem="denied")
                 for index, digest in enumerate(digests)
             ]
-            yield FakeRelay([replace(i, image_id=i.image_id[-12:]) for i in infos], request)
+            yield FakeRelay(
+                [replace(i, image_id=i.image_id[-self.id_length :]) for i in infos], request
+            )
         else:
             async with self._open(node, request) as relay:
                 yield relay
@@ -147,6 +150,18 @@ async def test_a_failed_pull_keeps_its_tag_and_does_not_stop_the_others(tmp_path
         await shop.write(services)
         shop.registry["db:1"] = ONE
         assert await shop.up() == [THREE, ONE, ONE]
+
+
+async def test_an_image_that_only_the_nodes_have_is_skipped_unless_a_registry_gave_it(tmp_path):
+    """An outage of the registry is no success, even if the nodes' images look built."""
+    async with deployed_shop(tmp_path) as shop:
+        shop.registry["db:1"] = ONE
+        await shop.write({"db": {"image": "db:1"}, "own": {"image": "own:1"}})
+        await shop.run("pull", "db")
+        shop.registry.clear()
+        shop.node_tags, shop.id_length = {"db:1": ONE, "own:1": TWO}, len(ONE)
+        assert "skipped" in (await shop.run("pull", "own"))[1]
+        assert (await run_command(shop.made, "pull", "db"))[0] == 1
 
 
 async def test_a_new_service_gets_the_projects_image_and_a_policy_moves_it_for_all(tmp_path):

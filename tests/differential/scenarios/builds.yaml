@@ -135,3 +135,20 @@ build-takes-services-and-flags:
     - docker images -q $PROJECT-db | wc -l
     - compose build --with-dependencies web >&2; docker images -q $PROJECT-db | wc -l
     - compose build absent
+
+pull-takes-services-and-flags:
+  compose:
+    services:
+      # Nothing listens on that port.
+      db: {image: "127.0.0.1:1/db"}
+      web: {build: ., depends_on: [db]}
+      tool: {build: ., image: "127.0.0.1:1/tool"}
+  files: {Dockerfile: "FROM scratch\n"}
+  steps:
+    - compose pull -q web
+    - compose pull --include-deps web
+    - compose pull --ignore-pull-failures db
+    - compose pull --policy missing db
+    - compose pull --ignore-buildable tool
+    - compose pull --dry-run web >&2
+    - compose pull absent
