@@ -177,6 +177,7 @@ def test_record_classes_and_protobuf_messages_have_the_same_names() -> None:
             records,
             alert_records,
             dns_records,
+            image_records,
             usage_records,
             volume_records,
             web_records,
