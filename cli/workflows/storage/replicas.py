@@ -12,19 +12,32 @@ from dray.cli.base.arguments import DEFAULT_WAIT_TIMEOUT
 from dray.cli.base.connection import open_client, print_warnings
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.core.storage_pruning import volume_display_name
 from dray.cli.terminal.transfer_progress import TransferDisplay
 from dray.cli.views.volume_replicas import format_loss
 from dray.cli.workflows.diagnostics.changed_files import list_volume_warnings
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
-from dray.cli.workflows.storage.inventory import fetch_replicated_volumes
+from dray.cli.workflows.storage.inventory import fetch_inventory, fetch_replicated_volumes
 from dray.cli.workflows.wait.converged import wait_and_report_outcome
 from dray.client import Client, Write
 from dray.deploy.rollout.progress import RolloutTracker
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, PeerMisbehaved
+from dray.errors import (
+    DrayError,
+    ErrorCode,
+    FailedPrecondition,
+    NotFound,
+    PeerMisbehaved,
+    Unavailable,
+)
 from dray.units import parse_duration
 
 if TYPE_CHECKING:
-    from dray.views import PromoteReplicaResponse, ReplicatedVolume, StoredVolume
+    from dray.views import (
+        PromoteReplicaResponse,
+        RecoverVolumeResponse,
+        ReplicatedVolume,
+        StoredVolume,
+    )
 
     _Plan = tuple[ReplicatedVolume, PromoteReplicaResponse]  # a volume, and its group's failover
 
@@ -77,6 +90,8 @@ async def recover_project(
 ) -> ExitCode:
     """Promote the replicas of all lost volumes of a project, after one question."""
     volumes, _ = await fetch_replicated_volumes(client, project)
+    if node and not any(replica.node == node for volume in volumes for replica in volume.replicas):
+        return await _choose_project_copies(client, context, project, node, confirm)
     plans: list[_Plan] = []
     errors = []
     for volume in volumes:
@@ -97,6 +112,35 @@ async def recover_project(
         )
     status = await _recover(client, context, plans, confirm)
     return ExitCode.REFUSED if errors else status
+
+
+async def _choose_project_copies(
+    client: Client, context: Context, project: str, node: str, confirm: Callable[[str], None]
+) -> ExitCode:
+    """Make a node's copies of a project's volumes the current ones, after one question."""
+    inventory = await fetch_inventory(client, [node])
+    if inventory.skipped_node_messages:
+        raise Unavailable("; ".join(inventory.skipped_node_messages), hint="see `dray node ls`")
+    plans: dict[str, RecoverVolumeResponse] = {}
+    for storage in inventory.storage_by_node.values():
+        for volume in (volume for volume in storage.volumes if volume.project == project):
+            with contextlib.suppress(NotFound):  # no service has used it, as with replaced data
+                plans[volume_display_name(volume)] = await client.recover_volume(
+                    project, volume.name, Write(dry_run=True), node=node
+                )
+    if not plans:
+        raise NotFound(f"{node} has no copy of a volume of {project}", hint="see `dray volume ls`")
+    if replaced := {name: p.previous_node for name, p in plans.items() if p.previous_node != node}:
+        confirm(
+            f"Use the copy of {', '.join(replaced)} on {node}, without the changes made on "
+            f"{', '.join(sorted(set(replaced.values())))}?"
+        )
+    for name, plan in plans.items():
+        reply = await client.recover_volume(project, plan.volume, node=node)
+        print(f"{name} uses the copy on {node} now", file=context.out)
+    print_warnings(context, reply.header)
+    print(f"no copy was deleted; `dray ps -p {project}` shows the tasks", file=context.out)
+    return ExitCode.CONVERGED
 
 
 async def _preview(

@@ -164,7 +164,10 @@ class DirectoryHandlers(RelayHandlers):
         snapshot, key = self._states.current().snapshot, VolumeKey(project, claim.volume.name)
         command = DirectoryCommand(DirectoryAction.LOCATE, project, "", claim.volume, claim.path)
         asked = claim.nodes[0] if claim.is_required else claim.caller_node
-        if (pin := snapshot.volume_pins.get(key)) is not None and not pin.is_removed:
+        pin = snapshot.volume_pins.get(key)
+        # An import brings back the data that has left the cluster with its node.
+        is_returning = claim.is_required and pin is not None and pin.node_id not in snapshot.nodes
+        if pin is not None and not (pin.is_removed or is_returning):
             report, node = DirectoryReport(), pinned_node_name(snapshot, pin)
             if asked:
                 node_id = find_node(snapshot, asked).node_id
@@ -175,7 +178,7 @@ class DirectoryHandlers(RelayHandlers):
                 label = f"{project}/{claim.volume.key}"
                 raise FailedPrecondition(
                     f"{claim.path} cannot become {label}: that volume has other data on {node}",
-                    hint=f"if that is not needed, run `dray volume rm {label}`",
+                    hint=f"if that is not needed, run `dray volume rm {label} --node {node}`",
                 )
             return replace(report, node=node, host_path=pin.host_path)
         if node := find_imported_file(snapshot, project, claim):
@@ -209,7 +212,7 @@ class DirectoryHandlers(RelayHandlers):
             stored, CompareField.MOD_REVISION, StoreRevision(item.mod_revision if item else 0)
         )
         txn = Txn((unchanged,), (Put(stored, encode(pin)),), is_safe_to_retry=True)
-        is_free = old.is_removed if old else item is None
+        is_free = (old.is_removed or old.node_id not in snapshot.nodes) if old else item is None
         if not is_free or not isinstance(result := await environment.store.commit(txn), Committed):
             raise Unavailable(f"another deployment is creating volume {key.volume}")
         await environment.mirror.wait_revision(result.revision)

@@ -62,6 +62,7 @@ class LostWrites:
         until_unix_s: When the node stopped writing, at the latest.
         kept_volume: The key of the volume that has them; empty: the node has not reported one.
         unreachable_unix_s: When the node became unreachable, at the latest; 0: unknown.
+        has_node_left: The node had left the cluster, so it may write after `until_unix_s` too.
     """
 
     generation: int = 0
@@ -70,6 +71,7 @@ class LostWrites:
     until_unix_s: float = 0.0
     kept_volume: str = ""
     unreachable_unix_s: float = 0.0
+    has_node_left: bool = False
 
 
 @dataclass(frozen=True, slots=True)

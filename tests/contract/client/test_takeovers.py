@@ -36,9 +36,9 @@ from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile import CreateTask, reconcile
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import REBOOT_KEY, takeover_key, volume_key
-from dray.scheduler.store.core.records import SchedulerRecord
+from dray.scheduler.store.core.records import SchedulerRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.core.volume_records import VolumeOperation
+from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.scheduler.store.interface import Put
 from dray.views import (
     ChangedFiles,
@@ -409,6 +409,20 @@ async def test_an_import_does_not_begin_beside_other_data_or_earlier_releases():
         managers = {an_id(n): SchedulerRecord(an_id(n), "", f"0.{n}") for n in (1, 2)}
         with pytest.raises(FailedPrecondition, match="different releases"):
             writes.check_importable(replace(removed, schedulers=managers), "shop", a_node(2))
+
+
+async def test_an_import_brings_back_the_data_that_has_left_the_cluster_with_its_node():
+    """The server has joined again under a new id; its old replica no longer counts."""
+    async with two_nodes() as rig:
+        state = VolumeReplication(is_pooled=True, holders=(node_id(1),))
+        left = VolumePin("shop", "shop_data", node_id(7), 1.0, True, node_name="n2")
+        await rig.made.write(
+            Put(volume_key("shop", "shop_data"), encode(replace(left, replication=state)))
+        )
+        await rig.start()
+        pin = rig.snapshot.volume_pins[VolumeKey("shop", "shop_data")]
+        assert (pin.node_id, pin.generation, pin.replication) == (node_id(2), 2, None)
+        assert not pin.stale_copies
 
 
 async def test_a_node_that_does_not_report_neither_completes_an_import_nor_its_return():

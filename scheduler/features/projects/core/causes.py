@@ -310,11 +310,13 @@ def _list_recovery_actions(loss: reasons.VolumeLost) -> Iterator[NextAction]:
     elif loss.volume.may_return:
         condition = f"only if {node} is gone for good: "
         yield NextAction(purpose=f"bring {node} back; the service then continues with all its data")
+    whole = f"dray volume failover {name.partition('/')[0]}"  # its other volumes too
     if loss.has_rejoined:
-        yield suggest(f"{failover} --from {node}", f"continue from the copy on {node}")
+        yield suggest(f"{whole} --from {node}", f"continue from the copy on {node}")
+    elif loss.holders and loss.volume.absence is reasons.Absence.NODE_REMOVED:
+        yield suggest(whole, f"use a replica, which lacks all that {node} has written since")
     elif loss.holders:
-        failover = f"dray volume failover {name.partition('/')[0]}"  # its other volumes too
-        yield suggest(failover, f"{condition}use a replica, and lose the last writes")
+        yield suggest(whole, f"{condition}use a replica, and lose the last writes")
     elif loss.has_backup:
         restore = f"dray volume restore {name} --at latest"
         yield suggest(restore, f"{condition}lose the writes since its backup")

@@ -9,12 +9,14 @@ from dray.errors import AlreadyExists, FailedPrecondition, NotFound, ResourceExh
 from dray.model import NodeRecord, StoreRevision
 from dray.names import check_project_name
 from dray.scheduler.commands.core import projects
-from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.commands.core.long_operations import LongOperation, check_may_start
 from dray.scheduler.features.takeovers.core.progress import find_closing_reason
+from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import takeover_key
-from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Compare, CompareField, Put
 from dray.views import EndTakeoverResponse, Takeover, TakeoverPhase
 
@@ -39,14 +41,20 @@ def check_importable(snapshot: Snapshot, project: str, node: NodeRecord) -> tupl
         raise FailedPrecondition(
             "the managers run different releases of dray", hint="finish the upgrade first"
         )
-    for pin in snapshot.volume_pins.values():
-        if pin.project == project and not pin.is_removed and pin.node_id != node.node_id:
+    for pin in _list_pins(snapshot, project):
+        if pin.node_id != node.node_id and pin.node_id in snapshot.nodes:
             raise FailedPrecondition(
                 f"an earlier project {project} has left {pin.volume} on {pin.node_name}, so its "
                 f"services would not use the data on {node.name}",
-                hint=f"`dray volume ls -p {project}` lists it; `dray volume rm` deletes it",
+                hint=f"`dray volume failover {project} --from {node.name}` chooses the data on "
+                f"{node.name}, and keeps the other copy",
             )
     return check_may_start(snapshot, LongOperation.IMPORT)
+
+
+def _list_pins(snapshot: Snapshot, project: str) -> list[VolumePin]:
+    pins = snapshot.volume_pins.values()
+    return [pin for pin in pins if pin.project == project and not pin.is_removed]
 
 
 def begin_takeover(
@@ -73,7 +81,15 @@ def begin_takeover(
         )
     draft = projects.apply_project(snapshot, wanted, replace(call, extra_put=lambda _: put))
     draft = replace(draft, compares=(*draft.compares, *conditions))
-    return _with_takeover(snapshot, draft, takeover)
+    # Data that has left the cluster with its node continues in Compose's containers.
+    returned = [
+        pin_volume_to_node(
+            snapshot, VolumeKey(pin.project, pin.volume), takeover.node_id, call.now_unix_s
+        )
+        for pin in _list_pins(snapshot, takeover.project)
+        if pin.node_id not in snapshot.nodes
+    ]
+    return _with_takeover(snapshot, add_pins(snapshot, draft, returned), takeover)
 
 
 def end_takeover(snapshot: Snapshot, project: str, call: WriteContext, *, is_undo: bool) -> Draft:

@@ -159,7 +159,8 @@ def _list_problems(
     view: ReplicationView, group: VolumeGroup, health: GroupHealth, now_s: float
 ) -> Iterator[str]:
     is_waiting = view.is_lost(group.node_id) and group.loss_max_s and group.running_services
-    if is_waiting and (reason := explain_blocked_failover(view, group)):
+    is_registered = group.node_id in view.snapshot.nodes  # else its services report the loss
+    if is_waiting and is_registered and (reason := explain_blocked_failover(view, group)):
         yield f"it has not failed over: {reason}"
     if health.operation_problem:
         yield health.operation_problem

@@ -74,7 +74,7 @@ def list_loss_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
         problem = _describe_loss(pin.project, volume_display_name(snapshot, pin), loss, redo)
         topic, nodes = (
             f"lost writes {loss.generation}",
-            () if loss.kept_volume else (loss.node_name,),
+            () if loss.kept_volume or loss.has_node_left else (loss.node_name,),
         )
         advice = problem.actions[0] if nodes else None
         symptom = Symptom(
@@ -109,6 +109,8 @@ def _describe_span(loss: LostWrites) -> str:
         end = datetime.datetime.fromtimestamp(math.ceil(unix_s), datetime.UTC)
         return f"{end:%T}" if end.date() == since.date() else f"{end:%F %T}"
 
+    if loss.has_node_left:
+        return f"after {since:%F %T} UTC"
     until = format_end(loss.until_unix_s)
     if not loss.unreachable_unix_s:
         return f"between {since:%F %T} and {until} UTC"
@@ -126,6 +128,10 @@ def _describe_loss(project: str, name: str, loss: LostWrites, completed: Sequenc
         summary = "lost writes in a failover"
         cause = f"{writes} was kept in volume {kept} on {loss.node_name}"
         recover = suggest(f"dray volume cp {kept}:/ ./diverged", "copy the old data")
+    elif loss.has_node_left:
+        summary = "may have lost writes in a failover"
+        cause = f"{writes} is only on {loss.node_name}, which has left the cluster"
+        recover = NextAction(purpose=f"copy what you need from the volumes on {loss.node_name}")
     else:
         summary = "may have lost writes in a failover"
         cause = (

@@ -75,8 +75,10 @@ def explain_blocked_failover(view: ReplicationView, group: VolumeGroup) -> str:
     """Return why no automatic failover is even tried for a lost node; empty: one may be."""
     if reason := _explain_data_left_behind(view, group):
         return reason
+    name = pinned_node_name(view.snapshot, group.volumes[0].pin)
+    if group.node_id not in view.snapshot.nodes:
+        return f"{name} has left the cluster, and may have gone on writing without it"
     # An expired lease proves nothing here: the process that enforces it may have died too.
-    name = view.name_of(group.node_id)
     if not is_host_up(view, group):
         if not is_unfenced_host_just_silent(view, group):
             return ""
@@ -162,8 +164,6 @@ def is_failover_due(view: ReplicationView, group: VolumeGroup) -> bool:
         return False
     if explain_blocked_failover(view, group):
         return False
-    if group.node_id not in view.snapshot.nodes:
-        return True
     return view.seconds_in_condition(group.node_id) >= find_start_delay_s(view, group)
 
 
@@ -191,6 +191,8 @@ def choose_takeover(
     # A volume that is yet to be converted back still has its replicas.
     if not all(volume.state.is_pooled for volume in group.volumes):
         return explain_immovable(group) or "it has no replica"
+    if group.node_id not in view.snapshot.nodes:
+        stopped_s = None  # no lease binds a host that has left
     unreachable_s = _measure_unreachable_s(view, group, stopped_s)
     takeovers, reasons = list[Takeover](), []
     for node_id, report in reports.items():
@@ -304,6 +306,8 @@ def _list_lost_writes(
     until_unix_s = since_unix_s + (takeover.loss_max_s or takeover.snapshot.age_s)
     node_name = pinned_node_name(view.snapshot, volume.pin)
     loss = LostWrites(volume.pin.generation, node_name, since_unix_s, until_unix_s)
+    if volume.pin.node_id not in view.snapshot.nodes:
+        loss = replace(loss, has_node_left=True)
     if takeover.crash_loss_s:
         loss = replace(loss, unreachable_unix_s=since_unix_s + takeover.crash_loss_s)
     return [loss]

@@ -182,6 +182,8 @@ def with_copy_generation(snapshot: Snapshot, node_id: NodeId, volume: StoredVolu
         return replace(volume, generation=pin.generation, created_unix_s=min(times, default=0.0))
     if (copy := stale_copy_on(snapshot, pin, node_id)) is not None:
         return replace(volume, generation=copy.generation, is_stale=True)
+    if not pin.is_removed and _is_copy_on_node(snapshot, current_copy(snapshot, pin), node_id):
+        return replace(volume, generation=pin.generation)  # its node has left, and joined again
     return replace(volume, is_stale=not volume.users)  # a global service has one on each node
 
 

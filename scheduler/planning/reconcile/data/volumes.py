@@ -618,7 +618,7 @@ def _find_failover_wait_s(
     state, node = pin.replication, context.node_observation(pin.node_id)
     if state is None or state.problem or node is None or node.is_host_up:
         return None
-    if not (state.holders and is_armed(state.leases)):
+    if not (state.holders and is_armed(state.leases) and context.is_registered(pin.node_id)):
         return None
     cluster = context.snapshot.cluster
     own_s = context.snapshot.services[service].spec.dray.failover_delay_s

@@ -32,6 +32,7 @@ from dray.scheduler.features.projects.core.volume_notes import list_volume_probl
 from dray.scheduler.features.volumes.core import promotion, snapshots
 from dray.scheduler.features.volumes.core.health import GroupHealth, find_problem
 from dray.scheduler.features.volumes.core.holders import choose_holders
+from dray.scheduler.features.volumes.core.lost_writes import list_loss_symptoms
 from dray.scheduler.features.volumes.core.promotion import Takeover
 from dray.scheduler.features.volumes.core.snapshots import plan_cleanup
 from dray.scheduler.planning.reconcile.data.users import list_services
@@ -442,14 +443,13 @@ def test_a_running_job_makes_a_volume_group_busy_but_a_service_does_not():
 
 
 def test_a_failover_waits_for_the_longest_delay_of_the_running_services():
-    """Not for a removed node; longer for a whole zone; and none is due if nothing would start."""
+    """Longer for a whole zone; and none is due if nothing would start."""
 
     def is_due(view):
         return promotion.is_failover_due(view, group_of(view))
 
     specs = [with_extensions(service(n), failover_delay_s=s) for n, s in (("a", 5.0), ("b", 90.0))]
     assert [is_due(lose(cluster(*specs), for_s=s)) for s in (89.0, 90.0)] == [False, True]
-    assert is_due(remove(cluster(*specs), N1))
     assert [is_due(lose(protected(), for_s=61.0, cut_off_zone=z)) for z in ("", "a")] == [
         True,
         False,
@@ -551,9 +551,16 @@ def test_unreplicated_or_anonymous_data_blocks_a_failover():
         assert "replica" in take_over(view, 0.0, n2=1.0)
 
 
-def test_failover_from_a_removed_node_has_a_bounded_data_loss():
-    """The lease alone bounds it."""
-    assert take_over(remove(protected(), N1), 2.0, n2=9.0).loss_max_s == 7.0
+def test_the_replica_of_a_removed_node_is_promoted_only_by_a_user_with_an_open_loss():
+    """Its host may run the project under Compose, whatever the witnesses of its lease say."""
+    view = remove(protected(), N1)
+    assert not promotion.is_failover_due(view, group_of(view))
+    takeover = take_over(view, 2.0, n2=9.0)
+    assert (takeover.loss_max_s, takeover.crash_loss_s) == (None, None)
+    (volume,) = promotion.promote_volumes(view, group_of(view), takeover)
+    (symptom,) = list_loss_symptoms(replace(view.snapshot, volume_pins={volume.key: volume.pin}))
+    assert "was written after" in symptom.problem.cause
+    assert not symptom.needed_nodes
 
 
 @pytest.mark.parametrize(
