@@ -23,19 +23,19 @@ if TYPE_CHECKING:
 EXAMPLES = {
     "dray volume ls -p shop --size": "list the volumes of shop with their sizes",
     "dray volume cp ./photos shop/media:/": "copy a directory into a volume",
-    "dray volume backup shop/pgdata": "back it up to its backup target now",
+    "dray volume backup shop": "back up its volumes to their backup target now",
     "dray volume backup shop/media media.tar": "save a volume to a file",
     "dray volume list-backups shop/pgdata": "list its backups",
     "dray volume restore shop/pgdata --at 2h": "return to the last backup of two hours ago",
     "dray volume restore shop/pgdata --at latest --into staging": "give staging the data",
     "dray volume restore media.tar shop/media": "restore it from a file",
-    "dray volume verify shop/pgdata": "check that the newest backup starts",
+    "dray volume verify shop/pgdata": "check that the newest backup restores and starts",
     "dray volume move shop/pgdata n2": "move it, with its services, to n2",
     "dray volume fork shop/pgdata staging": "give staging a copy of the data",
     "dray volume failover shop": "use the replicas of all its lost volumes",
     "dray volume failover shop/pgdata": "use a replica, or start empty if there is none",
     "dray volume failover shop/pgdata --from n2": "use the stale copy on n2 for a lost volume",
-    "dray volume dismiss shop/pgdata": "stop reporting the writes that its failover lost",
+    "dray volume dismiss shop": "stop reporting the writes that its failover lost",
     "dray volume cancel shop/pgdata": "end its operation, if that is stuck",
     "dray volume rm shop/cache": "delete a volume and its data",
 }
@@ -90,7 +90,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--empty", action="store_true", help="start empty, as a volume without replicas does"
     )
     dismiss = actions.add_parser("dismiss", help="stop reporting the writes that a failover lost")
-    dismiss.add_argument("volume", metavar=_VOLUME_METAVAR)
+    dismiss.add_argument("volume", metavar="PROJECT[/VOLUME]")
     cancel = actions.add_parser("cancel", help="end the move, restore or backup of a volume")
     cancel.add_argument("volume", metavar=_VOLUME_METAVAR)
     remove = actions.add_parser("rm", help="remove volumes with their data")
@@ -112,7 +112,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _add_backup_actions(actions: Any) -> tuple[argparse.ArgumentParser, argparse.ArgumentParser]:
     """Add the actions for backups; return `backup` and `restore`."""
     save = actions.add_parser("backup", help="back up a volume now, or save it to a local file")
-    save.add_argument("volume", metavar=_VOLUME_METAVAR)
+    save.add_argument("volume", metavar="PROJECT[/VOLUME]")
     save.add_argument(
         "file",
         nargs="?",
@@ -148,8 +148,10 @@ def _add_backup_actions(actions: Any) -> tuple[argparse.ArgumentParser, argparse
     restore.add_argument(
         "--discard-present-data", action="store_true", help="do not back up what is replaced"
     )
-    verify = actions.add_parser("verify", help="run the service's health check on a backup")
-    verify.add_argument("volume", metavar=_VOLUME_METAVAR)
+    verify = actions.add_parser(
+        "verify", help="check that a backup restores, and a database starts"
+    )
+    verify.add_argument("volume", metavar="PROJECT[/VOLUME]")
     for action, default in ((restore, None), (verify, "latest")):
         action.add_argument(
             "--at",
@@ -215,8 +217,8 @@ async def _dismiss_lost_writes(args: argparse.Namespace, context: Context) -> Ex
     from dray.cli.base.connection import open_client
 
     project, _, volume = args.volume.partition("/")
-    if not project or not volume:
-        raise UsageError(f"{args.volume} is not PROJECT/VOLUME", hint="see `dray volume ls`")
+    if not project:
+        raise UsageError(f"{args.volume} is not PROJECT[/VOLUME]", hint="see `dray volume ls`")
     async with open_client(context) as client:
         await client.dismiss_lost_writes(project, volume)
     print(f"the lost writes of {args.volume} are no longer reported", file=context.out)

@@ -31,7 +31,12 @@ class RisksView:
     def table(self) -> Table:
         """Return one row per risk."""
         rows = tuple(
-            (risk.if_lost or "(unknown)", risk.effect, risk.fix) for risk in self.list_shown()
+            (
+                risk.if_lost or ("(data)" if risk.kind == "backup" else "(unknown)"),
+                risk.effect,
+                risk.fix,
+            )
+            for risk in self.list_shown()
         )
         return Table(("IF LOST", "EFFECT", "FIX"), rows, has_notes_column=True)
 
@@ -82,5 +87,7 @@ def summarize_risks(reply: ListRisksResponse | None) -> str:
     known = [risk for risk in reply.risks if risk.severity in ("outage", "data-loss", "degraded")]
     if not known:
         return summarize_risks(None)
-    names = join_truncated(sorted({risk.if_lost for risk in known}), 3)
-    return f"{len(known)}, from the loss of {names}{age}: `dray cluster risks`"
+    names = join_truncated(sorted({risk.if_lost for risk in known} - {""}), 3)
+    causes = [f"the loss of {names}"] if names else []
+    causes += ["data without a backup"] if any(risk.kind == "backup" for risk in known) else []
+    return f"{len(known)}, from {' and '.join(causes)}{age}: `dray cluster risks`"

@@ -139,7 +139,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
     def verify_backup(
         self, project: str, volume: str, selection: views.BackupSelection | None = None
     ) -> AsyncGenerator[views.VerifyBackupResponse, None]:
-        """Restore a backup temporarily, and run its service's health check on it."""
+        """Restore a backup temporarily, check its checksums, and start a database on it."""
         request = cluster_pb2.VerifyBackupRequest(
             project=project,
             volume=volume,
@@ -189,7 +189,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
     async def dismiss_lost_writes(
         self, project: str, volume: str, write: Write = DEFAULT_WRITE
     ) -> views.DismissLostWritesResponse:
-        """Stop reporting the writes that a volume's failovers have lost; no data is removed."""
+        """Stop reporting the writes that failovers have lost; an empty `volume` means all."""
         request = cluster_pb2.DismissLostWritesRequest(project=project, volume=volume)
         return await self._call_write(request, write, views.DismissLostWritesResponse)
 

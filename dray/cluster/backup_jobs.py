@@ -167,14 +167,15 @@ class VerifiedSource:
 
 @dataclass(frozen=True, slots=True)
 class VerificationJob:
-    """Restores snapshots into temporary directories, and runs a health check on them.
+    """Restores snapshots into temporary directories, and starts a database server on them.
 
     Attributes:
-        task_id: A task of the node, on which the checked container is modelled.
+        task_id: A task of the node, on which the checked container is modelled. Without one, only
+            the checksums are checked.
         sources: What to restore.
     """
 
-    task_id: TaskId
+    task_id: TaskId | None = None
     sources: tuple[VerifiedSource, ...] = ()
 
 

@@ -25,7 +25,7 @@ class BackupPolicy:
             The cluster stores shorthands such as "@daily" as cron fields.
         timezone: IANA time zone of `schedule` and `verify`; empty: UTC.
         keep: How many of the newest backups are kept, 1 to 1,000.
-        verify: When the newest backup is restored and health-checked; empty: never.
+        verify: When the newest backup is verified; empty: never.
         pause_s: The longest time for which writers may be frozen (`pause`), 0.1 to 300.
         is_consistent: False: the files are read in place, with no pause and no local copy.
         service: Whose container runs the hooks and the health check; empty: the only long-running

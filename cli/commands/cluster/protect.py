@@ -63,7 +63,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     mode.add_argument(
         "--wait",
         action="store_true",
-        help="show the progress until each replicated volume is failover ready, or has an obstacle",
+        help="wait until each volume is failover ready and has a verified backup, or an obstacle",
     )
     add_timeout_flag(parser, "how long --wait waits; the cluster continues afterwards", "1h")
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask")

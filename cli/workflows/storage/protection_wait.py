@@ -1,24 +1,55 @@
-"""Waits until the volumes that the defaults replicate are protected, or says what prevents it."""
+"""Waits until data has its replicas and a verified backup, or says what prevents that."""
 
 from __future__ import annotations
 
-import re
+import asyncio
+import contextlib
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
+from dray.cli.workflows.storage.first_backups import secure_backup
 from dray.client import Client
 from dray.clock import Clock, SystemClock
 from dray.deploy.volume_checks import describe_gap, lacks_only_a_node
 from dray.errors import DeadlineExceeded, Unavailable
+from dray.model import ONLY_BY_HAND
 from dray.utils.polling import poll
 from dray.utils.terminal_text import escape_line, hides_progress
 from dray.views import DataProtection, ReplicatedVolume
 
 POLL_INTERVAL_S: Final = 1.0
-PROGRESS_INTERVAL_S: Final = 5.0  # between two lines that differ only in their numbers
+PROGRESS_INTERVAL_MIN_S: Final = 15.0  # between a project's lines; it grows with the wait
+PROGRESS_INTERVAL_MAX_S: Final = 600.0
 OBSTACLE_AFTER_S: Final = 20.0  # without any progress; until then, a problem may be an old one
+
+
+@dataclass(frozen=True, slots=True)
+class _Result:
+    """What a volume has or lacks, of its replicas or of its backup."""
+
+    name: str
+    text: str
+    is_met: bool
+
+
+class _Progress:
+    """Prints a few lines for each project: the longer the wait, the fewer."""
+
+    def __init__(self, context: Context, clock: Clock) -> None:
+        self._stream, self._clock = context.err, clock
+        self._began_s = clock.monotonic_s()
+        self._due_at_s: dict[str, float] = {}
+
+    def show(self, project: str, line: str) -> None:
+        """Print a line, unless the project's last one is recent."""
+        now_s = self._clock.monotonic_s()
+        if now_s >= self._due_at_s.get(project, now_s) and not hides_progress(self._stream):
+            interval_s = max(now_s - self._began_s, PROGRESS_INTERVAL_MIN_S)
+            self._due_at_s[project] = now_s + min(interval_s, PROGRESS_INTERVAL_MAX_S)
+            print(escape_line(line), file=self._stream, flush=True)
 
 
 async def wait_until_protected(
@@ -28,44 +59,97 @@ async def wait_until_protected(
     timeout_s: float,
     clock: Clock | None = None,
 ) -> ExitCode:
-    """Show the progress of each volume that has replicas or gives them up, and then its result."""
+    """Wait for the replicas, then for verified backups, and print a line for each volume."""
+    clock = clock or SystemClock()
+    deadline_s, progress = clock.monotonic_s() + timeout_s, _Progress(context, clock)
     reply = await client.get_protection(projects)
-    wanted = [
-        data for data in reply.data if data.node and (data.copies > 1 or data.needs_conversion)
+    waits = [
+        _VolumeWait(data)
+        for data in reply.data
+        if data.node and (data.copies > 1 or data.needs_conversion)
     ]
-    waits = {(data.project, data.name): _VolumeWait(data) for data in wanted}
-    is_settled = False
-    async for elapsed_s in poll(clock or SystemClock(), POLL_INTERVAL_S, timeout_s):
+    is_settled = await _wait_for_replicas(client, projects, waits, progress, clock, timeout_s)
+    results = [_Result(wait.name, wait.gap or wait.success, not wait.gap) for wait in waits]
+    saved = {data.project for data in reply.data if data.backup_target}
+    if saved and is_settled:
+        backups, is_settled = await _wait_for_backups(client, saved, progress, clock, deadline_s)
+        results += backups
+    notes = [
+        _Result(f"{data.project}/{data.volume}", "; ".join(data.gaps), is_met=True)
+        for data in reply.data
+        if data.copies == 1 and data.gaps
+    ]
+    _print_results(context, [*notes, *results])
+    if reply.omitted:
+        context.warn(f"warning: {reply.omitted} more were not awaited: choose projects with -p")
+    if not is_settled:
+        context.warn("the wait has timed out; run `dray cluster protect --wait` to continue it")
+        return ExitCode.TIMED_OUT
+    return ExitCode.CONVERGED if all(result.is_met for result in results) else ExitCode.REFUSED
+
+
+def _print_results(context: Context, results: Sequence[_Result]) -> None:
+    texts: dict[str, list[str]] = {}
+    for result in results:
+        texts.setdefault(result.name, []).append(result.text)
+    lines = [f"{name}: {'; '.join(parts)}" for name, parts in texts.items()]
+    for line in lines or ["No volume is to be replicated or backed up."]:
+        print(escape_line(line), file=context.out if context.is_table else context.err)
+
+
+async def _wait_for_replicas(
+    client: Client,
+    projects: Sequence[str],
+    waits: Sequence[_VolumeWait],
+    progress: _Progress,
+    clock: Clock,
+    timeout_s: float,
+) -> bool:
+    """Update the waits; return whether all have settled in time."""
+    by_key = {(wait.data.project, wait.data.name): wait for wait in waits}
+    async for elapsed_s in poll(clock, POLL_INTERVAL_S, timeout_s):
         try:
             listed = (await client.list_replicated_volumes("")).volumes
-            if any(data.copies == 1 for data in wanted):
+            if any(wait.data.copies == 1 for wait in waits):
                 for data in (await client.get_protection(projects)).data:
-                    if wait := waits.get((data.project, data.name)):
+                    if wait := by_key.get((data.project, data.name)):
                         wait.data = data
         except (Unavailable, DeadlineExceeded):  # the leader changes
             continue
         volumes = {(volume.project, volume.name): volume for volume in listed}
-        for key, wait in waits.items():
-            if (line := wait.update(volumes.get(key), elapsed_s)) and not hides_progress(
-                context.err
-            ):
-                print(escape_line(line), file=context.err, flush=True)
-        if is_settled := all(wait.is_settled for wait in waits.values()):
-            break
-    out = context.out if context.is_table else context.err
-    for data in reply.data:
-        if data.copies == 1 and data.gaps:
-            print(escape_line(f"{data.project}/{data.volume}: {'; '.join(data.gaps)}"), file=out)
-    for wait in waits.values():
-        print(escape_line(f"{wait.name}: {wait.gap or wait.success}"), file=out)
-    if not waits:
-        print("No volume is to be replicated.", file=out)
-    if reply.omitted:
-        context.warn(f"warning: {reply.omitted} more were not awaited: choose projects with -p")
-    if not is_settled:
-        context.warn("the wait has timed out; the cluster continues, as `dray volume ls` shows")
-        return ExitCode.TIMED_OUT
-    return ExitCode.REFUSED if any(wait.gap for wait in waits.values()) else ExitCode.CONVERGED
+        for key, wait in by_key.items():
+            if text := wait.update(volumes.get(key), elapsed_s):
+                progress.show(wait.data.project, f"{wait.name}: {text}")
+        if all(wait.is_settled for wait in waits):
+            return True
+    return False
+
+
+async def _wait_for_backups(
+    client: Client, projects: set[str], progress: _Progress, clock: Clock, deadline_s: float
+) -> tuple[list[_Result], bool]:
+    """Return the result of each volume with a schedule, and whether all have one in time."""
+    waiting = [
+        volume
+        for volume in (await client.list_protected_volumes("")).volumes
+        if volume.project in projects and volume.node and volume.schedule != ONLY_BY_HAND
+    ]
+    results = []
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(deadline_s - clock.monotonic_s()):
+            while waiting:
+                project, label = waiting[0].project, waiting[0].volume
+                name = f"{project}/{label}"
+                progress.show(project, f"{name}: waiting for a verified backup")
+                if (gap := await secure_backup(client, clock, project, label)) is None:
+                    results.append(_Result(name, "no backup: it is a single file", is_met=True))
+                else:
+                    results.append(_Result(name, gap or "backed up and verified", not gap))
+                del waiting[0]
+    for volume in waiting:
+        name = f"{volume.project}/{volume.volume}"
+        results.append(_Result(name, "it has no verified backup yet", is_met=False))
+    return results, not waiting
 
 
 class _VolumeWait:
@@ -83,10 +167,9 @@ class _VolumeWait:
         self.gap, self.success, self.is_settled = "its state is not known", "", False
         self.data = data
         self._activity, self._active_at_s = "", 0.0
-        self._shown, self._shown_at_s = "", 0.0
 
     def update(self, volume: ReplicatedVolume | None, elapsed_s: float) -> str:
-        """Note its present state, and return a line of progress; empty: none is due."""
+        """Note its present state, and return what it waits for; empty: nothing."""
         is_plain = self.data.copies == 1
         if (is_plain or volume is None) and not self.data.needs_conversion:
             self.success = "it is a plain volume again" if is_plain else "it has no data yet"
@@ -105,10 +188,4 @@ class _VolumeWait:
             self._activity, self._active_at_s = activity, elapsed_s
         is_stuck = elapsed_s - self._active_at_s >= OBSTACLE_AFTER_S
         self.is_settled = not self.gap or is_stuck or (not is_plain and lacks_only_a_node(volume))
-        text = self.gap and (activity or self.gap)
-        is_new_step = re.sub(r"\d+", "", text) != re.sub(r"\d+", "", self._shown)
-        is_due = text != self._shown and elapsed_s - self._shown_at_s >= PROGRESS_INTERVAL_S
-        if not text or not (is_new_step or is_due):
-            return ""
-        self._shown, self._shown_at_s = text, elapsed_s
-        return f"{self.name}: {text}"
+        return self.gap and (activity or self.gap)

@@ -16,7 +16,7 @@ from dray.cli.views.backups import BackupsView, describe_restore, format_backup,
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
 from dray.client import Client, Write
 from dray.clock import SystemClock
-from dray.errors import DrayError
+from dray.errors import DrayError, NotFound
 from dray.restic.selection import parse_moment
 from dray.views import BackupSelection, RestoreVolumeResponse
 
@@ -26,8 +26,8 @@ async def run_backup_action(
 ) -> ExitCode:
     """Run an action that uses a backup target; `confirm` raises unless the user agrees."""
     project, _, volume = args.volume.partition("/")
-    if not project or (not volume and args.action in ("backup", "verify")):
-        raise UsageError(f"{args.volume} is not PROJECT/VOLUME", hint="see `dray volume ls`")
+    if not project:
+        raise UsageError(f"{args.volume} is not PROJECT[/VOLUME]", hint="see `dray volume ls`")
     if args.action == "backup" and args.nodes:
         raise UsageError("--node needs a FILE: a backup target gets the current copy")
     if args.action == "restore":
@@ -38,6 +38,8 @@ async def run_backup_action(
             case "list-backups":
                 reply = await client.list_backups(project, volume, target=args.backup_target)
                 context.print_result(BackupsView(project, reply.backups, SystemClock().unix_s()))
+            case "backup" | "verify" if not volume:
+                return await _run_for_project(client, context, project, args, selection)
             case "backup":
                 await _back_up(client, context, project, volume, args)
             case "verify":
@@ -54,20 +56,53 @@ def _parse_selection(args: argparse.Namespace) -> BackupSelection:
     return BackupSelection("", None if math.isinf(moment) else moment, args.backup_target)
 
 
+async def _run_for_project(
+    client: Client,
+    context: Context,
+    project: str,
+    args: argparse.Namespace,
+    selection: BackupSelection,
+) -> ExitCode:
+    """Back up or verify each volume of a project. One failure stops no other."""
+    if selection.backup_id:
+        raise UsageError("a backup's id belongs to one volume", hint="name PROJECT/VOLUME")
+    reply = await client.list_protected_volumes(project, with_unprotected=True)
+    # Without any policy, the project stands for all its data, as a volume without one does.
+    names = [volume.volume for volume in reply.volumes or reply.unprotected if volume.node]
+    if not names:
+        raise NotFound(f"project {project} has no data on any node", hint="see `dray volume ls`")
+    for volume in reply.unprotected if reply.volumes else ():
+        context.warn(f"note: {project}/{volume.volume} has no backup policy, and is left out")
+    status, saved = ExitCode.CONVERGED, set[str]()
+    for name in names:
+        try:
+            if args.action == "verify":
+                await _verify(client, context, project, name, selection)
+            elif name not in saved:
+                saved |= await _back_up(client, context, project, name, args)
+        except DrayError as error:
+            context.warn(f"error: {project}/{name}: {error}")
+            status = ExitCode.REFUSED
+    return status
+
+
 async def _back_up(
     client: Client, context: Context, project: str, volume: str, args: argparse.Namespace
-) -> None:
-    subject = f"{project}/{volume}"
+) -> set[str]:
+    """Return the volumes that were saved: others may go with this one."""
+    subject, names = f"{project}/{volume}", set()
     with note_if_interrupted(context, subject), TransferDisplay(context, subject) as display:
         async for reply in client.back_up_volume(
             project, volume, target=args.backup_target, accept_size=args.accept_size
         ):
             display.show(reply.progress)
             if (saved := reply.saved) is not None:
+                names.add(saved.backup.volume)
                 name = f"{project}/{saved.backup.volume}"
                 print(f"{name}: {format_saved(saved)}", file=context.out, flush=True)
                 if saved.warning:
                     context.warn(f"warning: {saved.warning}")
+    return names
 
 
 async def _verify(

@@ -749,16 +749,16 @@ Global___VerifiedSource: _TypeAlias = VerifiedSource  # noqa: Y015
 
 @_typing.final
 class VerificationJob(_message.Message):
-    """Restores snapshots into temporary directories, and runs a health check on them.
-    python: required=task_id
-    """
+    """Restores snapshots into temporary directories, and starts a database server on them."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     TASK_ID_FIELD_NUMBER: _builtins.int
     SOURCES_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
-    """A task of the node, on which the checked container is modelled."""
+    """A task of the node, on which the checked container is modelled. Without one, only the checksums
+    are checked.
+    """
     @_builtins.property
     def sources(self) -> _containers.RepeatedCompositeFieldContainer[Global___VerifiedSource]:
         """What to restore."""

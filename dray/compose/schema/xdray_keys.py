@@ -375,7 +375,7 @@ BACKUP_KEYS: Final = (
     KeySpec(
         "verify",
         XDrayValueKind.STRING,
-        "Schedule on which the newest backup is restored and health-checked; never by default.",
+        "Schedule on which the newest backup is verified; never by default.",
     ),
     KeySpec(
         "pause",

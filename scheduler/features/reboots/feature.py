@@ -128,7 +128,8 @@ class RebootService(Handlers):
 
     async def _predict(self, names: set[str]) -> list[Risk]:
         result = await self._app.get(RiskHandlers).list_risks(cluster_pb2.ListRisksRequest())
-        risks = [risk for risk in result.reply.risks if risk.if_lost in {"", *names}]
+        outages = (risk for risk in result.reply.risks if risk.kind != "backup")
+        risks = [risk for risk in outages if risk.if_lost in {"", *names}]
         if unknown := [risk for risk in risks if risk.severity == UNKNOWN]:
             raise FailedPrecondition(
                 f"the outages cannot be predicted: {unknown[0].effect}", hint=unknown[0].fix

@@ -24,6 +24,7 @@ from dray.scheduler.features.risks.core.effects import (
     DEGRADED,
     INTERRUPTION,
     OUTAGE,
+    SEVERITIES,
     UNKNOWN,
 )
 from dray.scheduler.features.risks.core.losses import Baseline
@@ -34,6 +35,7 @@ from dray.scheduler.features.risks.core.prediction import (
 )
 from dray.scheduler.features.risks.core.rehearsal import Steps, rehearse_deployment
 from dray.scheduler.features.risks.survey import gather_facts
+from dray.scheduler.features.volumes.core.backups.first import list_unsaved_risks
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.state.core.cluster import ClusterState
@@ -126,6 +128,8 @@ class RiskHandlers(Handlers):
             risks = [
                 Risk("", UNKNOWN, "state", "the prediction took too long", "dray cluster risks")
             ]
+        risks = [*risks, *list_unsaved_risks(state.snapshot)]
+        risks.sort(key=lambda risk: SEVERITIES.index(risk.severity))
         risks = [risk for risk in risks if not risk.project or is_wanted(risk.project)]
         reply = ListRisksResponse(
             risks=tuple(risks[:RISKS_MAX]),

@@ -9,6 +9,7 @@ from typing import Final
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.volumes.copy_search import CopySearch
 from dray.scheduler.features.volumes.core import problems
+from dray.scheduler.features.volumes.core.backups.first import list_unsaved_symptoms
 from dray.scheduler.features.volumes.core.backups.missing import list_missing_backup_symptoms
 from dray.scheduler.features.volumes.core.host_paths import (
     list_frozen_mirror_symptoms,
@@ -54,6 +55,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
         "mirrors": partial(list_frozen_mirror_symptoms, state.snapshot),
         "operations": partial(problems.list_operation_symptoms, state.snapshot, arrivals),
         "missing backups": partial(list_missing_backup_symptoms, state.snapshot, nodes),
+        "first backups": partial(list_unsaved_symptoms, state.snapshot),
         "backups": partial(problems.list_backup_symptoms, state.snapshot, state.now_unix_s),
     }
 

@@ -230,9 +230,14 @@ class BackupStatus:
 
 @dataclass(frozen=True, slots=True)
 class ProtectionRecord:
-    """The defaults for data whose Compose file sets no keys: the cluster's, then by project."""
+    """The defaults for data whose Compose file sets no keys: the cluster's, then by project.
+
+    Attributes:
+        changed_unix_s: When they were last stored; 0: unknown.
+    """
 
     defaults: tuple[ProtectionDefaults, ...] = ()
+    changed_unix_s: float = 0.0
 
 
 def is_armed(leases: Sequence[WriteLease]) -> bool:

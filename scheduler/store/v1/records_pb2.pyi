@@ -988,6 +988,7 @@ class LostWrites(_message.Message):
     UNTIL_UNIX_S_FIELD_NUMBER: _builtins.int
     KEPT_VOLUME_FIELD_NUMBER: _builtins.int
     UNREACHABLE_UNIX_S_FIELD_NUMBER: _builtins.int
+    HAS_NODE_LEFT_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     """Of the earlier copy."""
     node_name: _builtins.str
@@ -1000,6 +1001,8 @@ class LostWrites(_message.Message):
     """The key of the volume in which the node has kept them; empty: it has not reported one."""
     unreachable_unix_s: _builtins.float
     """When the node became unreachable, at the latest; 0: unknown."""
+    has_node_left: _builtins.bool
+    """The node had left the cluster, so it may write after `until_unix_s` too."""
     def __init__(
         self,
         *,
@@ -1009,10 +1012,11 @@ class LostWrites(_message.Message):
         until_unix_s: _builtins.float = ...,
         kept_volume: _builtins.str = ...,
         unreachable_unix_s: _builtins.float = ...,
+        has_node_left: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "kept_volume", b"kept_volume", "node_name", b"node_name", "since_unix_s", b"since_unix_s", "unreachable_unix_s", b"unreachable_unix_s", "until_unix_s", b"until_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "has_node_left", b"has_node_left", "kept_volume", b"kept_volume", "node_name", b"node_name", "since_unix_s", b"since_unix_s", "unreachable_unix_s", b"unreachable_unix_s", "until_unix_s", b"until_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2767,6 +2771,9 @@ class ProtectionRecord(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     DEFAULTS_FIELD_NUMBER: _builtins.int
+    CHANGED_UNIX_S_FIELD_NUMBER: _builtins.int
+    changed_unix_s: _builtins.float
+    """When they were last stored; 0: unknown."""
     @_builtins.property
     def defaults(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_pb2.ProtectionDefaults]:
         """The cluster's first, then by project."""
@@ -2775,10 +2782,11 @@ class ProtectionRecord(_message.Message):
         self,
         *,
         defaults: _abc.Iterable[_cluster_pb2.ProtectionDefaults] | None = ...,
+        changed_unix_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["defaults", b"defaults"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_unix_s", b"changed_unix_s", "defaults", b"defaults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import io
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from dray.access.identity import IdentityKind
+from dray.cli.workflows.storage.protection_wait import wait_until_protected
 from dray.client import Write
-from dray.cluster.backup_jobs import BackupReport, SavedSnapshot, StoredSnapshot
+from dray.cluster.backup_jobs import (
+    BackupReport,
+    SavedSnapshot,
+    StoredSnapshot,
+)
+from dray.cluster.verification import CHECKSUMS_VERIFIED, FAILED_START_KEY
 from dray.errors import DrayError, FailedPrecondition, Unimplemented
 from dray.model import (
     BackupPolicy,
     ConstraintOp,
+    Dependency,
     Epoch,
     Mount,
     MountKind,
@@ -27,6 +37,7 @@ from dray.restic.failures import Failure, build_error
 from dray.restic.location import LocationKind
 from dray.scheduler.features.volumes.backups import loop
 from dray.scheduler.features.volumes.core.backups import history
+from dray.scheduler.features.volumes.core.backups.first import list_unsaved_risks
 from dray.scheduler.features.volumes.core.problems import list_backup_symptoms
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -38,6 +49,8 @@ from dray.views import (
     BackupSelection,
     BackupTargetSpec,
     DataInventory,
+    ProtectionChange,
+    ProtectionDefaults,
     Role,
     TransferProgress,
     User,
@@ -94,6 +107,8 @@ class Nodes:
         if job.expire:
             gone = job.expire.snapshot_ids
             self.snapshots = [item for item in self.snapshots if item.snapshot_id not in gone]
+        if job.verify:
+            yield BackupReport(summary=CHECKSUMS_VERIFIED)
         if job.setup:
             yield BackupReport(summary="created")
 
@@ -111,13 +126,13 @@ async def drain(stream):
 
 
 @asynccontextmanager
-async def shop(schedule="never"):
+async def shop(schedule="never", depends_on=()):
     """Run shop/db with two volumes on the worker n2; n3 cannot run it. Clients call a follower."""
     mounts = (Mount(MountKind.VOLUME, "data", "/data"), Mount(MountKind.VOLUME, "wal", "/wal"))
     placement = Placement((PlacementConstraint("node.hostname", ConstraintOp.NOT_EQUAL, "n3"),))
     db = a_service("db", container=replace(a_container(), mounts=mounts), placement=placement)
     project = replace(
-        project_of(db),
+        project_of(replace(db, depends_on=depends_on)),
         volumes=tuple(VolumeSpec(key, f"shop_{key}") for key in ("data", "wal")),
         backups=tuple(BackupPolicy(key, "s3", schedule, keep=2) for key in ("data", "wal")),
     )
@@ -270,6 +285,68 @@ async def test_a_verification_that_lacks_a_health_check_records_no_problem(conte
             await drain(root.verify_backup("shop", "data"))
         volume = (await root.list_protected_volumes()).volumes[0]
         assert bool(volume.verifications.problem) != bool(context)
+
+
+@pytest.mark.parametrize("depends_on", [(), (Dependency("etcd", required=False),)])
+async def test_a_failed_start_is_no_fault_of_the_backup_if_the_service_needs_others(depends_on):
+    """Without a running service, only the checksums are checked; that result replaces the last."""
+    async with shop(depends_on=depends_on) as (made, root, nodes):
+
+        async def fail_to_start(job):
+            if job.verify and job.verify.task_id:
+                raise FailedPrecondition("it exited", context={FAILED_START_KEY: "shop/db"})
+
+        async def verify():
+            with contextlib.suppress(DrayError):
+                await drain(root.verify_backup("shop", "data"))
+            return (await root.list_protected_volumes()).volumes[0].verifications.problem
+
+        await drain(root.back_up_volume("shop", "data"))
+        nodes.before = fail_to_start
+        assert bool(await verify()) == (not depends_on)
+        await made.assign({2: []})
+        assert not await verify()
+
+
+async def test_protect_takes_the_first_backups_at_once_and_their_lack_is_a_risk(monkeypatch):
+    """The schedule's next time is most of an hour away."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop("@hourly") as (made, root, nodes):
+        mirror = made.first.mirror
+        async with asyncio.timeout(DEADLINE_S):
+            while len(mirror.snapshot.backup_statuses) < 2:
+                await mirror.wait_changed(mirror.snapshot.revision)
+            assert [risk.fix for risk in list_unsaved_risks(mirror.snapshot)] == [
+                "dray volume backup shop"
+            ]
+            values = ProtectionDefaults(backup_target="s3")
+            await root.update_protection(ProtectionChange(values=values))
+            while list(list_unsaved_risks(mirror.snapshot)):
+                await mirror.wait_changed(mirror.snapshot.revision)
+        assert nodes.count == 2
+
+
+@pytest.mark.parametrize(
+    ("failing", "text"),
+    [
+        ("restore", "backed up and verified"),
+        ("back_up", "it is not backed up: broken"),
+        ("verify", "its backup is not verified: broken"),
+    ],
+)
+async def test_the_wait_of_protect_succeeds_only_with_a_verified_backup(failing, text):
+    """It takes the backups that the leader has not taken."""
+    async with shop("@hourly") as (_, root, nodes):
+
+        async def fail(job):
+            if getattr(job, failing):
+                raise FailedPrecondition("broken")
+
+        nodes.before, out = fail, io.StringIO()
+        context = SimpleNamespace(out=out, err=io.StringIO(), is_table=True)
+        status = await wait_until_protected(root, context, [], DEADLINE_S)
+        assert out.getvalue().splitlines() == [f"shop/data: {text}", f"shop/wal: {text}"]
+        assert bool(status) == (failing != "restore")
 
 
 async def test_a_volume_renamed_in_the_compose_file_has_no_backups_yet():

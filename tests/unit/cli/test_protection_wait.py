@@ -62,7 +62,7 @@ async def test_the_wait_outlasts_a_leader_change_and_an_old_problem_while_the_co
     copying = [replace(PLAIN, activity=f"copying, {n}%", problem="old") for n in range(40)]
     status, out, err = await wait([None, *copying, Unavailable("no leader"), SYNCED, READY])
     assert (status, out) == (ExitCode.CONVERGED, "shop/db: failover ready\n")
-    assert err.count("copying") == 8
+    assert err.count("\n") == 3
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Starts a trial container of a service on restored data, and waits for its health check."""
+"""Starts a trial container of a database on restored data, and waits for its health check."""
 
 from __future__ import annotations
 
@@ -9,16 +9,18 @@ import secrets
 import socket
 import stat
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Collection, Coroutine, Iterable, Iterator, Mapping
 from itertools import islice
 from pathlib import Path
 from typing import Final, TypeVar
 
 from dray.clock import Clock
+from dray.cluster.verification import FAILED_START_KEY
 from dray.daemon.tasks import convert_foreign_cancellation
-from dray.data.catalogue import REDIS
+from dray.data.catalogue import REDIS, STORE_BY_NAME
+from dray.data.databases import serves_database_files
 from dray.errors import DrayError, FailedPrecondition
-from dray.model import Health, Mount, MountKind
+from dray.model import Health, Healthcheck, HealthcheckKind, Mount, MountKind
 from dray.names import ClusterId, TaskId, id_text
 from dray.node.agent.agent import Agent
 from dray.node.agent.core.anonymous_volumes import substitute_anonymous_volumes
@@ -43,6 +45,7 @@ from dray.utils.secret_text import hide_known_values
 POLL_INTERVAL_S: Final = 0.2
 # Checks start much earlier than the service's own, and may pass before the program reads its data.
 STAY_HEALTHY_S: Final = 2.0
+STAY_RUNNING_S: Final = 10.0  # without a health check; a server rejects damaged files sooner
 LOG_TAIL_LINES: Final = 10
 LOG_TAIL_TIMEOUT_S: Final = 5.0
 SCANNED_ENTRIES_MAX: Final = 20_000  # of a read-only directory, in the search for sockets
@@ -52,6 +55,20 @@ _HARMLESS_DEVICES: Final = frozenset({"/dev/null", "/dev/random", "/dev/urandom"
 _T = TypeVar("_T")
 
 
+async def is_database_server(agent: Agent, task_id: TaskId, directories: Mapping[str, str]) -> bool:
+    """Return whether a task's spec or its restored files show a database server.
+
+    An application with an embedded database is none: it may need other services to start.
+    """
+    state = agent.tasks.states.get(task_id)
+    if state is None or agent.assigned is None or task_id not in agent.assigned.tasks:
+        return True  # the check reports that the task has gone
+    if serves_database_files(agent.get_attempt_spec(state).spec_entry.template.container):
+        return True
+    names = (await asyncio.to_thread(_find_databases, directories)).values()
+    return any(store and store.markers for store in map(STORE_BY_NAME.get, names))
+
+
 async def check_restored_data(
     agent: Agent,
     runtime: Runtime,
@@ -59,7 +76,6 @@ async def check_restored_data(
     *,
     task_id: TaskId,
     directories: Mapping[str, str],
-    download: Callable[[], Awaitable[None]] | None = None,
 ) -> str:
     """Run an isolated copy of a task on restored data; return one sentence on what it proved.
 
@@ -68,7 +84,6 @@ async def check_restored_data(
     Args:
         task_id: A task that is assigned to this node; it need not be running.
         directories: Restored directories, by Docker volume name or by bind mount source.
-        download: Fills `directories`; it is called once the task is known to have a health check.
 
     Raises:
         FailedPrecondition: The service did not become healthy, or cannot be checked.
@@ -92,20 +107,12 @@ async def check_restored_data(
             source.work.spec_entry.template.container.healthcheck,
             await runtime.read_image_healthcheck(source.image_id),
         )
-        if check is None:
-            raise FailedPrecondition(
-                f"{service} has no health check, so its restored data cannot be verified",
-                hint="add a `healthcheck` that queries the data, then run `dray up`",
-                context={"missing": "healthcheck"},
-            )
-        if download is not None:
-            await download()
         request = build_trial_request(
             source.work,
             trial_id,
             mounts=await _build_mounts(runtime, source, state.container_id, directories, service),
             files=source.files,
-            healthcheck=check.healthcheck,
+            healthcheck=check.healthcheck if check else Healthcheck(HealthcheckKind.DISABLED),
             node_hostname=socket.gethostname(),
         )
         before = await asyncio.to_thread(_find_databases, directories)
@@ -115,10 +122,13 @@ async def check_restored_data(
         container_id = _raise_if_refused(created, service).container_id
         _raise_if_refused(await runtime.start(container_id), service)
         hidden = steps.secrets.get_values(trial_id)
+        timeout_s = check.healthy_timeout_s if check else None
         after_s = await _wait_until_healthy(
-            runtime, clock, container_id, service, check.healthy_timeout_s, hidden
+            runtime, clock, container_id, service, timeout_s, hidden
         )
     _refuse_new_databases(service, before, await asyncio.to_thread(_find_databases, directories))
+    if check is None:
+        return f"{service} has no health check, and ran on it for {STAY_RUNNING_S:g} s"
     return f"{service} became healthy on it after {after_s:.1f} s"
 
 
@@ -179,10 +189,13 @@ async def _wait_until_healthy(
     clock: Clock,
     container_id: str,
     service: str,
-    timeout_s: float,
+    timeout_s: float | None,
     hidden: Collection[str],
 ) -> float:
-    """Return after how many seconds a container became healthy, once it has stayed so."""
+    """Return after how many seconds a container became healthy, once it has stayed so.
+
+    Without `timeout_s` it has no health check, and only has to keep running.
+    """
     started_s = clock.monotonic_s()
     healthy_after_s: float | None = None
     check_failure = ""
@@ -197,7 +210,10 @@ async def _wait_until_healthy(
         if container.state is ContainerState.EXITED:
             problem = f"{service} {_describe_exit(container)} on the restored data"
             break
-        if container.health is Health.HEALTHY:
+        if timeout_s is None:
+            if elapsed_s >= STAY_RUNNING_S:
+                return 0.0
+        elif container.health is Health.HEALTHY:
             healthy_after_s = elapsed_s if healthy_after_s is None else healthy_after_s
             if elapsed_s - healthy_after_s >= STAY_HEALTHY_S:
                 return healthy_after_s
@@ -214,7 +230,8 @@ async def _wait_until_healthy(
                 break
         await clock.sleep(POLL_INTERVAL_S)
     log_tail = await _read_log_tail(runtime, container_id, hidden)
-    raise FailedPrecondition(f"{problem}; its log ends with:\n{log_tail}" if log_tail else problem)
+    message = f"{problem}; its log ends with:\n{log_tail}" if log_tail else problem
+    raise FailedPrecondition(message, context={FAILED_START_KEY: service})
 
 
 def _describe_exit(container: Container) -> str:

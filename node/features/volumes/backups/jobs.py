@@ -24,6 +24,7 @@ from dray.cluster.backup_jobs import (
     VolumeBackupJob,
     VolumeRestoreJob,
 )
+from dray.cluster.verification import CHECKSUMS_VERIFIED
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.machine.disk_space import free_bytes_min
@@ -31,6 +32,7 @@ from dray.node.agent.agent import Agent
 from dray.node.features.volumes.backups.context import JobContext, ScratchDirectories
 from dray.node.features.volumes.backups.health_check import (
     check_restored_data,
+    is_database_server,
     remove_leftover_containers,
 )
 from dray.node.features.volumes.backups.save import back_up_volumes
@@ -194,32 +196,28 @@ async def restore_volume(context: JobContext, job: VolumeRestoreJob) -> None:
 
 
 async def verify_backups(context: JobContext, job: VerificationJob) -> str:
-    """Restore snapshots beside their volumes, and return what the health check has proven.
+    """Restore snapshots beside their volumes, start a database on them, and say what was checked.
 
     Raises:
-        DrayError: They cannot be restored, or the service does not become healthy on them.
+        DrayError: They cannot be restored, or the database does not become healthy on them.
     """
     async with contextlib.AsyncExitStack() as stack:
         directories: dict[str, str] = {}
-
-        async def download() -> None:
-            for source in job.sources:
-                near = ""
-                with contextlib.suppress(NotFound):
-                    near = await context.volumes.locate_data("", source.name)
-                    near = await locate_scratch(context.runtime, source.name, near)
-                parent = await stack.enter_async_context(context.scratch.create(near))
-                directories[source.name] = await _download(context, source.snapshot_id, parent)
-            context.begin_step("running the health check")
-
-        return await check_restored_data(
-            context.agent,
-            context.runtime,
-            context.clock,
-            task_id=job.task_id,
-            directories=directories,
-            download=download,
+        for source in job.sources:
+            near = ""
+            with contextlib.suppress(NotFound):
+                near = await context.volumes.locate_data("", source.name)
+                near = await locate_scratch(context.runtime, source.name, near)
+            parent = await stack.enter_async_context(context.scratch.create(near))
+            directories[source.name] = await _download(context, source.snapshot_id, parent)
+        agent, task_id = context.agent, job.task_id
+        if task_id is None or not await is_database_server(agent, task_id, directories):
+            return CHECKSUMS_VERIFIED
+        context.begin_step("starting the database")
+        proof = await check_restored_data(
+            agent, context.runtime, context.clock, task_id=task_id, directories=directories
         )
+        return f"{CHECKSUMS_VERIFIED}; {proof}"
 
 
 async def _download(context: JobContext, snapshot_id: str, parent: str) -> str:

@@ -40,7 +40,8 @@ def draft_change(snapshot: Snapshot, change: ProtectionChange, call: WriteContex
     revision = get_revision(snapshot)
     check_revision("the protection defaults", call.if_revision, revision)
     after = apply_change(snapshot, change)
-    record = after.protection
+    record = after.protection and replace(after.protection, changed_unix_s=call.now_unix_s)
+    after = replace(after, protection=record)
     write = Put(PROTECTION_KEY, encode(record)) if record else Delete(PROTECTION_KEY)
     unchanged = Compare(PROTECTION_KEY, CompareField.MOD_REVISION, revision)
     return Draft((unchanged,), (write,), after, UpdateProtectionResponse())

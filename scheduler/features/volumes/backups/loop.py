@@ -16,6 +16,7 @@ from dray.model import ONLY_BY_HAND, NodeCondition
 from dray.names import NodeId
 from dray.scheduler.features.volumes.backups.cluster_state import ClusterStateBackups
 from dray.scheduler.features.volumes.backups.operations import BackupOperations, expire_backups
+from dray.scheduler.features.volumes.core.backups.first import is_first_backup_due
 from dray.scheduler.features.volumes.core.backups.history import RunSlot, is_due, is_slow, may_start
 from dray.scheduler.features.volumes.core.backups.status import (
     find_status,
@@ -262,10 +263,13 @@ class BackupLoop:
         for volume in list_policy_volumes(snapshot):
             if volume.pin is not None and (status := find_status(snapshot, volume)) is not None:
                 target = snapshot.backup_targets[volume.policy.target]
-                yield from self._list_volume_runs(volume, volume.pin.node_id, target, status)
+                yield from self._list_volume_runs(
+                    snapshot, volume, volume.pin.node_id, target, status
+                )
 
     def _list_volume_runs(
         self,
+        snapshot: Snapshot,
         volume: PolicyVolume,
         node_id: NodeId,
         target: BackupTargetRecord,
@@ -273,7 +277,10 @@ class BackupLoop:
     ) -> Iterator[_Run]:
         policy, since_s = volume.policy, status.since_unix_s
         name, history = ("backup", volume.display_name), status.backups
-        if self._is_due(name, policy.schedule, policy.timezone, history, since_s):
+        is_first_due = self._started_unix_s.get(name, 0.0) < since_s and is_first_backup_due(
+            snapshot, volume, status, self._clock.unix_s()
+        )
+        if is_first_due or self._is_due(name, policy.schedule, policy.timezone, history, since_s):
             start = partial(self._operate, Kind.BACKUP, volume, target)
             last_s = max(history.succeeded_unix_s, history.failed_unix_s)
             yield _Run(name, target.name, node_id, last_s, start, volume)

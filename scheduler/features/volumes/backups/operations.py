@@ -19,6 +19,7 @@ from dray.cluster.backup_jobs import (
     VolumeBackupJob,
 )
 from dray.cluster.backup_tags import SnapshotKind, format_tags
+from dray.cluster.verification import CHECKSUMS_VERIFIED, FAILED_START_KEY
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.model import ONLY_BY_HAND, Hook, NodeRecord
 from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
@@ -30,8 +31,10 @@ from dray.scheduler.features.volumes.core.backups.volumes import (
     PolicyVolume,
     describe_unrestored_mounts,
     find_service_task,
+    find_trial_task,
     group_with,
     list_policy_volumes,
+    needs_other_services,
     require_pin,
 )
 from dray.scheduler.features.volumes.core.inventory.findings import (
@@ -157,7 +160,7 @@ class BackupOperations:
         selection: BackupSelection,
         on_progress: OnProgress,
     ) -> tuple[Backup, str]:
-        """Run the health check on a backup; return it, and one sentence on what was proven.
+        """Verify a backup; return it, and one sentence on what was checked.
 
         Raises:
             DrayError: It could not be restored or checked, or the check failed.
@@ -168,7 +171,7 @@ class BackupOperations:
             try:
                 result = await self._run_verification(volume, target, selection, on_progress)
             except DrayError as error:
-                # That says nothing about the backup, and matters only to a schedule.
+                # An earlier release needs a health check, which says nothing about the backup.
                 is_unchecked = error.context.get("missing") == "healthcheck"
                 if is_newest and not (is_unchecked and volume.policy.verify in ("", ONLY_BY_HAND)):
                     await self.results.record_verification(volume, target.spec.url, error)
@@ -188,29 +191,38 @@ class BackupOperations:
     ) -> tuple[Backup, str]:
         snapshot = self.environment.mirror.snapshot
         node = self._find_data_node(snapshot, volume)
-        user = find_service_task(snapshot, volume, "the verification")
         if gap := self._describe_gap(snapshot, volume):
             raise FailedPrecondition(
-                f"a health check would prove nothing: {gap}", hint=ANONYMOUS_DATABASE_FIX
+                f"a verification would prove nothing: {gap}", hint=ANONYMOUS_DATABASE_FIX
             )
         snapshots = await self.list_project_snapshots(target, volume.key.project, [node])
         chosen = catalog.select_backup(snapshots, volume, selection, snapshot.cluster)
+        backup = catalog.describe_snapshot(chosen, target.name, snapshot.cluster)
+        user = find_trial_task(snapshot, volume)
         sources = [VerifiedSource(volume.name_on_node, chosen.snapshot_id)]
         sources += (
             VerifiedSource(other.name_on_node, member.snapshot_id)
             for other in group_with(snapshot, volume)[1:]
             if (member := catalog.find_group_member(snapshots, chosen, other)) is not None
+            and user is not None
             and other.name_on_node in user.names
         )
-        caveat = describe_unrestored_mounts(user, [source.name for source in sources])
+        names = [source.name for source in sources]
+        caveat = describe_unrestored_mounts(user, names) if user else ""
         job = await self.repositories.prepare_job(target)
-        job = replace(job, verify=VerificationJob(user.task.task_id, tuple(sources)))
+        task_id = user.task.task_id if user else None
+        job = replace(job, verify=VerificationJob(task_id, tuple(sources)))
         reports: list[BackupReport] = []
-        await self.repositories.run(node, job, on_progress, reports.append)
-        if not reports or not reports[-1].summary:
+        try:
+            await self.repositories.run(node, job, on_progress, reports.append)
+        except DrayError as error:
+            if user and FAILED_START_KEY in error.context and needs_other_services(snapshot, user):
+                note = f"{user.spec.name} does not start without the services that it needs"
+                return backup, f"{CHECKSUMS_VERIFIED}; {note}"
+            raise
+        if not reports or not (summary := reports[-1].summary):
             raise PeerMisbehaved(f"node {node.name} reported no result")
-        backup = catalog.describe_snapshot(chosen, target.name, snapshot.cluster)
-        return backup, reports[-1].summary + caveat
+        return backup, summary + caveat
 
     async def list_project_snapshots(
         self, target: BackupTargetRecord, project: str, nodes: Sequence[NodeRecord]

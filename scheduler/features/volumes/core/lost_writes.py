@@ -11,9 +11,9 @@ from typing import Final
 from dray.errors import NotFound
 from dray.names import check_project_name
 from dray.scheduler.access.core.policy.enforcement import check_tenant_volume
-from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
-from dray.scheduler.features.volumes.core.moves import pin_draft
+from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.features.volumes.core.snapshots import name_diverged_suffix
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
 from dray.scheduler.state.core.symptoms import Symptom, suggest
@@ -42,20 +42,30 @@ def with_kept_volume(pin: VolumePin, generation: int, kept_keys: Sequence[str]) 
 
 
 def dismiss_lost_writes(snapshot: Snapshot, project: str, name: str, call: WriteContext) -> Draft:
-    """Forget what a volume's failovers have lost; the volumes that have those writes stay.
+    """Forget what the failovers of a volume, or without `name` of a project, have lost.
+
+    The volumes that have those writes stay.
 
     Raises:
-        NotFound: No lost writes are reported for the volume.
+        NotFound: No lost writes are reported.
     """
-    volume = find_policy_volume(snapshot, check_project_name(project), name)
-    check_tenant_volume(snapshot, call.user, project, volume.key.volume)
-    pin = volume.pin
-    if pin is None or pin.replication is None or not pin.replication.lost_writes:
-        raise NotFound(
-            f"no lost writes are reported for {volume.display_name}", hint="see `dray status`"
-        )
-    dismissed = replace(pin, replication=replace(pin.replication, lost_writes=()))
-    return pin_draft(snapshot, dismissed, DismissLostWritesResponse())
+    check_project_name(project)
+    pins = [pin for pin in snapshot.volume_pins.values() if pin.project == project]
+    subject = project
+    if name:
+        volume = find_policy_volume(snapshot, project, name)
+        check_tenant_volume(snapshot, call.user, project, volume.key.volume)
+        pins, subject = [volume.pin] if volume.pin else [], volume.display_name
+    dismissed = []
+    for pin in pins:
+        if pin.replication and pin.replication.lost_writes:
+            check_tenant_volume(snapshot, call.user, project, pin.volume)
+            check_editable(snapshot, pin)
+            dismissed.append(replace(pin, replication=replace(pin.replication, lost_writes=())))
+    if not dismissed:
+        raise NotFound(f"no lost writes are reported for {subject}", hint="see `dray status`")
+    draft = Draft((), (), snapshot, DismissLostWritesResponse(), project)
+    return add_pins(snapshot, draft, dismissed)
 
 
 def list_loss_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
@@ -122,7 +132,7 @@ def _describe_span(loss: LostWrites) -> str:
 
 def _describe_loss(project: str, name: str, loss: LostWrites, completed: Sequence[str]) -> Problem:
     writes = f"what was written {_describe_span(loss)}"
-    dismiss = suggest(f"dray volume dismiss {name}", "stop reporting this; no data is removed")
+    dismiss = suggest(f"dray volume dismiss {project}", "stop reporting this; no data is removed")
     if loss.kept_volume:
         kept = f"{project}/{loss.kept_volume}"
         summary = "lost writes in a failover"

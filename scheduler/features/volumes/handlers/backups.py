@@ -123,7 +123,7 @@ class VolumeBackupHandlers(VolumeHandlers):
 
     @Rpc("VerifyBackup", Right.DEPLOY, Routing.LEADER)
     async def verify(self, request: cluster_pb2.VerifyBackupRequest, emit: Emit) -> None:
-        """Run a service's health check on a backup."""
+        """Restore a backup temporarily, and check it."""
         volume = self._find_volume(request, request.project, request.volume)
         selection = from_proto(request.selection, BackupSelection, name="selection")
         selection = replace(selection, target=self._find_target(volume, selection.target).name)

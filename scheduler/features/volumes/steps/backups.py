@@ -45,7 +45,7 @@ async def back_up(jobs: BackupOperations, attempt: Attempt) -> None:
 
 
 async def verify(jobs: BackupOperations, attempt: Attempt) -> None:
-    """Run the service's health check on a backup."""
+    """Restore a backup temporarily, and check it."""
     attempt.report.verified = await jobs.verify(*_resolve(attempt), attempt.show)
     await attempt.finish()
 

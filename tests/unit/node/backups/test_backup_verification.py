@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from dray.clock import ManualClock
+from dray.cluster.verification import FAILED_START_KEY
 from dray.errors import FailedPrecondition
 from dray.model import (
     AttemptState,
@@ -30,6 +31,7 @@ from dray.model import (
 from dray.node.agent.tasks.contents import Content
 from dray.node.features.volumes.backups.health_check import (
     check_restored_data,
+    is_database_server,
     remove_leftover_containers,
 )
 from dray.node.runtime.interface import LogStream
@@ -104,7 +106,7 @@ class Node(Rig):
         self.trial_request = self.trials[0].request
         self.trials[0].health = Health.HEALTHY
 
-    async def check(self, on_sleep=None, *, origin: str = "shop_data", download=None) -> str:
+    async def check(self, on_sleep=None, *, origin: str = "shop_data") -> str:
         """Check the restored directory."""
         return await check_restored_data(
             self.agent,
@@ -112,7 +114,6 @@ class Node(Rig):
             ScriptedClock(on_sleep or self.become_healthy),
             task_id=task_id(1),
             directories={origin: str(self.restored)},
-            download=download,
         )
 
 
@@ -195,16 +196,40 @@ async def test_a_subpath_without_restored_files_is_refused(node: Node, subpath, 
             await node.check()
 
 
-async def test_verification_is_refused_without_the_mount_health_check_or_task(node: Node) -> None:
-    """The service does not mount the data, has no health check, or has left the node."""
+async def test_only_the_files_of_a_database_server_are_started(node: Node) -> None:
+    """An application may need other services, also if it has an SQLite file."""
+    directories = {"shop_data": str(node.restored)}
+    async with node.run_service():
+        await asyncio.to_thread((node.restored / "app.db").write_bytes, b"SQLite format 3\0" * 64)
+        assert not await is_database_server(node.agent, task_id(1), directories)
+        await asyncio.to_thread((node.restored / "app.db").unlink)
+        await asyncio.to_thread((node.restored / "pg/PG_VERSION").write_text, "17")
+        assert await is_database_server(node.agent, task_id(1), directories)
+
+
+async def test_a_database_without_a_health_check_must_keep_running(node: Node) -> None:
+    """The plain file is verified too."""
+
+    def exit_after(duration_s: float):
+        async def on_sleep(elapsed_s: float) -> None:
+            if elapsed_s > duration_s:
+                node.engine.end(node.trials[0].container_id, 1)
+
+        return on_sleep
+
+    node.engine.image_healthchecks.clear()
+    async with node.run_service():
+        assert "ran on it for 10 s" in await node.check(exit_after(11.0))
+        with pytest.raises(FailedPrecondition, match="exited with code 1") as caught:
+            await node.check(exit_after(9.0))
+        assert FAILED_START_KEY in caught.value.context
+
+
+async def test_verification_is_refused_without_the_mount_or_task(node: Node) -> None:
+    """The service does not mount the data, or has left the node."""
     async with node.run_service():
         with pytest.raises(FailedPrecondition, match="does not mount shop_other"):
             await node.check(origin="shop_other")
-        node.engine.image_healthchecks.clear()
-        with pytest.raises(FailedPrecondition, match="has no health check") as caught:
-            await node.check(download=lambda: pytest.fail("the backup is downloaded in vain"))
-        assert caught.value.hint
-        assert caught.value.context["missing"] == "healthcheck"
         await node.assign()
         with pytest.raises(FailedPrecondition, match="no longer on this node"):
             await node.check()

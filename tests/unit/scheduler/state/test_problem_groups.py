@@ -276,7 +276,7 @@ def test_a_dead_host_is_still_one_problem_after_its_failover(ago_s, warnings):
     )
     assert [step.command for step in alone.problems[0].actions] == [
         "",
-        "dray volume dismiss shop/data",
+        "dray volume dismiss shop",
     ]
 
 

@@ -10,9 +10,10 @@ from dray.cluster.anonymous_volumes import make_anonymous_name, parse_anonymous_
 from dray.cluster.directories import is_directory_key, make_directory_volume_name
 from dray.data.databases import find_database_mounts
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
-from dray.model import BackupPolicy, ServiceSpec, TaskAssignment, is_everywhere
+from dray.model import BackupPolicy, DependencyCondition, ServiceSpec, TaskAssignment, is_everywhere
 from dray.scheduler.features.volumes.core.inventory.unowned import locate_external
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
+from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.protection import list_backup_policies
 from dray.scheduler.planning.reconcile.data.users import (
     list_all_data_mounts,
@@ -261,6 +262,25 @@ def find_service_task(snapshot: Snapshot, volume: PolicyVolume, purpose: str) ->
     )
 
 
+def find_trial_task(snapshot: Snapshot, volume: PolicyVolume) -> VolumeUser | None:
+    """Return the task that a verification may start on a backup; None: none runs on that data.
+
+    A database's other volumes, such as that of its dumps, are no data to start it on.
+    """
+    try:
+        user = find_service_task(snapshot, volume, "the verification")
+    except FailedPrecondition:
+        return None
+    return user if volume.name_on_node in (user.database_names or user.names) else None
+
+
+def needs_other_services(snapshot: Snapshot, user: VolumeUser) -> bool:
+    """Return whether a task may fail to start alone, however sound its data is."""
+    conditions = {dependency.condition for dependency in user.spec.depends_on}
+    is_member = find_set(snapshot, user.task.slot.service_key) is not None
+    return is_member or bool(conditions - {DependencyCondition.COMPLETED})
+
+
 def _describe_users(snapshot: Snapshot, volume: PolicyVolume) -> Sequence[VolumeUser]:
     """Return the tasks of a volume's project that mount it on its node."""
     users = []
@@ -292,7 +312,6 @@ def describe_unrestored_mounts(user: VolumeUser, restored: Collection[str]) -> s
             f"{missing[0]}, which this backup does not contain",
             hint="give both volumes the same target and schedule; test a dump by loading it",
         )
-    empty = sorted(
-        name for name in user.written_names.difference(restored) if not is_everywhere(name)
-    )
+    others = user.written_names.difference(restored) if user.database_names else ()
+    empty = sorted(name for name in others if not is_everywhere(name))
     return f", with nothing in {', '.join(empty)}" if empty else ""

@@ -188,7 +188,7 @@ def test_verification_lists_unrestored_mounts_and_refuses_an_unrestored_database
     db, archiver = find_user("data"), find_user("archive")
     assert volumes.describe_unrestored_mounts(db, ["pg", "shop_wal"]) == ""
     assert volumes.describe_unrestored_mounts(db, ["pg"]) == ", with nothing in shop_wal"
-    assert volumes.describe_unrestored_mounts(archiver, []).endswith("in shop_archive, shop_hourly")
+    assert volumes.describe_unrestored_mounts(archiver, []) == ""
     with pytest.raises(FailedPrecondition, match="would prove nothing: its database is in pg"):
         volumes.describe_unrestored_mounts(db, ["shop_wal"])
 
