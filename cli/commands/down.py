@@ -88,7 +88,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.workflows.services.images import find_images, remove_images
 
     images = context.call(lambda client: find_images(client, project, services, local, args.rmi))
-    return asyncio.run(removal()) or remove_images(context, images)
+    return asyncio.run(removal()) or remove_images(context, project, images)
 
 
 async def _remove_project_or_services(

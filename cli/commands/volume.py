@@ -516,7 +516,8 @@ async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCod
         require_confirmation(args, context, "Remove these volumes with all their data?")
         problems = 0
         for node, volume in copies:
-            async for result in client.remove_storage(node, StorageRemoval(volumes=(volume.name,))):
+            removal = StorageRemoval(volumes=(volume.name,), removes_kept_containers=True)
+            async for result in client.remove_storage(node, removal):
                 problems += bool(result.problem)
                 what = f"stays: {result.problem}" if result.problem else "removed"
                 print(f"{volume_display_name(volume)} on {node} {what}", file=context.out)

@@ -1,33 +1,40 @@
 # Where dray deliberately differs from `docker compose`. The manual's table is generated from this.
 # `compose`, `dray` and `reason` are short Markdown; `says` is a pattern for dray's message.
+# `scope` is `own` if `dray compose` behaves as Compose does, `commands` if it differs too, and
+# otherwise `files`.
 
 # --- up, wait ---
 
 up-does-not-attach:
+  scope: own
   compose: "`up` follows the logs until Ctrl-C, which stops the containers"
   dray: returns when the services run or have completed, unless [a flag follows the logs](#running-in-the-foreground)
   reason: a deployment outlives its terminal
   says: dray logs -f
 
 detach-returns-at-once:
+  scope: own
   compose: "`up -d` returns when the containers have started"
   dray: returns when the cluster has accepted the project; `--wait` waits
   reason: a rolling update can take minutes, and continues without the command
   says: did not wait
 
 usage-errors-are-2:
+  scope: own
   compose: exits with 1 for an unknown flag, or an unknown service in `up`
   dray: exits with 2
   reason: scripts tell a mistyped command from a failed deployment
   says: there is no service
 
 up-waits-until-its-timeout:
+  scope: own
   compose: "`up --wait` fails with 1 as soon as a container is unhealthy; `--timeout` is the time to stop"
   dray: waits until `--timeout` or `--wait-timeout`, then exits with 4
   reason: the container may recover
   says: not done after
 
 completed-services-do-not-run-again:
+  scope: own
   compose: every `up` starts exited containers again, and `run` those of its dependencies
   dray: only after a change, with `--force-recreate`, or in the foreground once all replicas have exited
   reason: an unchanged file changes nothing, and a seed job must not overwrite data
@@ -40,32 +47,37 @@ job-container-is-removed:
   says: containers are removed when they end
 
 failed-job-is-retried:
+  scope: own
   compose: "`up` fails when such a service fails"
   dray: 'retries it, unless it has `restart: "no"`; in the foreground, `up` fails at once'
   reason: a migration must outlast its database's start
   says: retried until they succeed
 
 completed-job-does-not-abort:
+  scope: commands
   compose: "`--abort-on-container-exit` and `--exit-code-from` also abort when a migration succeeds"
   dray: goes on after a job that other services wait for
   reason: the tests have yet to run
   says: the others go on
 
 only-finished-work-succeeds:
+  scope: commands
   compose: "`--exit-code-from`, `wait` and `run` return a stopped container's own code, even 0; an `up` that does not abort ignores failures"
-  dray: returns 143 for a stopped container (`run` only in place of 0), and 1 after such a failure
+  dray: returns 143 for a stopped container (`run` only in place of 0); `dray up`, but not `dray compose up`, returns 1 after such a failure
   reason: interrupted or failed tests must not pass
   says: which counts as exit code
 
 jobs-and-global-services-do-not-stop:
+  scope: commands
   compose: an `up` that aborts stops all containers
   dray: leaves running jobs and global services, and names them; `down` removes them
   reason: a stop scales to 0 replicas, which these modes cannot
   says: cannot be stopped
 
 failed-update-is-rolled-back:
+  scope: commands
   compose: replaces all changed containers at once, and leaves failed ones
-  dray: "[updates them in turn](../concepts/rolling-updates.md); after a failure it rolls back and exits with 3"
+  dray: "[updates them in turn](../concepts/rolling-updates.md); after a failure it rolls back and fails (`dray up` with 3)"
   reason: the service stays available
   says: rolled back
 
@@ -73,48 +85,56 @@ failed-update-is-rolled-back:
 # --- run ---
 
 run-start-failure-is-125:
+  scope: own
   compose: "`run` exits with 1 if the container cannot start"
   dray: exits with 125
   reason: scripts tell it from a failure of the command
   says: did not start
 
 run-input-is-not-cut:
+  scope: commands
   compose: "`run` passes on the end of piped input that a signal has cut off"
   dray: stops the container with its input still open; `exec` behaves as in Compose
   reason: "`psql --single-transaction` would commit half a dump"
   says: input was cut off
 
 run-is-no-replica:
+  scope: commands
   compose: a run has its service's labels and health check
   dray: has neither, and says so with `-d`, ports or aliases
   reason: proxies would send it the service's requests, and a failing check would stop it
   says: neither the labels nor the health check
 
 run-volume-is-declared:
+  scope: commands
   compose: "`run -v NAME:/path` creates a volume outside the project if the file has no NAME"
   dray: refuses it
   reason: the cluster tracks the node of a volume through its project
   says: declare it under
 
 run-path-is-on-this-host:
+  scope: commands
   compose: "`run -v ./out:/out` always works"
   dray: fails if the run cannot start on this host, for example because its volume is elsewhere
   reason: the files would be written on another node
   says: mounts a path of this host
 
 run-tty-needs-no-terminal:
+  scope: commands
   compose: "`run -t` fails if the input is not a terminal"
   dray: warns, and runs without a terminal
   reason: the same command works in a shell and in CI
   says: -t has no effect
 
 run-keeps-replicas:
+  scope: commands
   compose: "`run` scales its dependencies back to the file's number of replicas"
   dray: keeps the deployed number
   reason: a one-off command must not stop healthy containers
   says: keeps its number of replicas
 
 run-keeps-other-deployment:
+  scope: commands
   compose: "`run` recreates changed dependencies, and applies the default files, whichever files `up` was given"
   dray: warns, and keeps running dependencies; after other files it runs the deployed service, unless `-f` is given
   reason: a development file must not replace a production database
@@ -124,11 +144,13 @@ run-keeps-other-deployment:
 # --- down, stop, start, restart, scale ---
 
 restart-replaces-containers:
+  scope: own
   compose: "`restart` keeps the container, with its own files"
   dray: "[replaces it](#stopping-and-starting) in a rolling update, unless you add `--in-place`"
   reason: the other replicas keep serving
   says: "`dray restart --in-place` keeps the containers"
 stopped-services-stay-stopped:
+  scope: own
   compose: "`scale` starts stopped dependencies, and `restart` all stopped services"
   dray: starts only those that you name
   reason: a database may be stopped for maintenance
@@ -139,6 +161,7 @@ renamed-network-replaces-containers:
   reason: every change is a rolling update
   says: 'replaced .*\n +networks\.\S+\.name'
 scale-acts-on-the-deployment:
+  scope: own
   compose: "`scale` also applies the file, even before the first `up`"
   dray: changes only the number of replicas; `up --scale` does both
   reason: scaling must not deploy an unfinished edit
@@ -159,16 +182,19 @@ pre-stop-always-runs:
   reason: a rolling update must hand over the work
   says: pre_stop also runs
 whole-project-is-affected:
+  scope: own
   compose: "`down`, `stop`, `start` and `restart` skip orphans and inactive profiles"
   dray: includes and names them; `down -v` keeps their volumes
   reason: these commands act on the deployed project, also without its file
   says: includes orphans and services of inactive
 volumes-of-one-service-stay:
+  scope: own
   compose: "`down -v SERVICE` removes the service's volumes"
   dray: refuses it
   reason: the rest of the project still declares them; `volume rm` removes one
   says: not of single services
 anonymous-volumes-survive-down:
+  scope: commands
   compose: "`up` after `down` creates new anonymous volumes"
   dray: "[reuses them](../guides/volumes.md#anonymous-volumes)"
   reason: a database without a named volume would start empty
@@ -179,6 +205,7 @@ deploy-implies-restart:
   reason: such a file is a Swarm stack, and Swarm restarts by default
   says: always restart, as in Swarm
 timeout-limits-the-wait:
+  scope: own
   compose: "`--timeout` is the long form of `-t`"
   dray: "`--timeout` limits how long the command waits; `-t` works as in Compose"
   reason: it means the same in every command that waits
@@ -188,30 +215,35 @@ timeout-limits-the-wait:
 # --- other commands, flags and variables ---
 
 listings-describe-the-cluster:
+  scope: own
   compose: "`ps`, `images` and `top` list one project's containers, images and processes"
   dray: lists the cluster's tasks, images and resource usage, with its own columns and JSON keys (also in `ls`); replicas are named `web.1`
   reason: they describe several nodes
   says: unlike `docker compose`
 
 events-end:
+  scope: own
   compose: "`events` streams the engine's events"
   dray: lists the cluster's past events, and streams with `--follow`
   reason: the cluster stores its events, which explain a past failure
   says: --follow waits
 
 logs-outlive-containers:
+  scope: own
   compose: "`logs` loses the lines of a replaced container"
   dray: shows them too
   reason: they explain a rollback or a failover
   says: includes replaced containers
 
 logs-outlast-a-stop:
+  scope: own
   compose: "`logs -f` ends when the services are stopped"
   dray: goes on if `-p`, `$COMPOSE_PROJECT_NAME` or `PROJECT/SERVICE` names the project
   reason: a log shipper must outlast a stop
   says: following until they start again
 
 cp-archive-keeps-owners:
+  scope: commands
   compose: "`cp -a` gives files to the container's `user`, or to the local user"
   dray: keeps the owners of the source
   reason: a copy out and back in keeps its owners
@@ -242,12 +274,14 @@ ambiguous-files:
   says: is used, and not|the project directory is|after the link
 
 create-makes-no-container:
+  scope: commands
   compose: "`create` and `up --no-start` make containers and volumes, and leave a changed service stopped"
   dray: stores the services as stopped, and makes their containers at their start; updates those that run, and leaves out new jobs and global services
   reason: a replica has no node before it starts, and a healthy service is not stopped
   says: ""
 
 kill-is-a-stop:
+  scope: commands
   compose: "`kill` sends only SIGKILL"
   dray: stops the service as `stop -t 0` does, with `pre_stop` and the stop signal first
   reason: the cluster would restart a container that was only killed

@@ -65,6 +65,7 @@ class Difference:
     dray: str
     reason: str
     says: str
+    scope: str = "files"
 
 
 def load_scenarios(*patterns):

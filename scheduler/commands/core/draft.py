@@ -37,6 +37,8 @@ class WriteContext:
         extra_put: Returns a value to commit with a project's write, from the resulting snapshot.
         data_snapshot_id: The snapshot of the project's volumes from before an apply; empty: none.
         stop_grace_s: The grace period of the tasks that it stops; None: their own.
+        stopped_replicas: Services that it leaves without replicas, each with the number that
+            `dray start` gives it.
     """
 
     request_id: RequestId
@@ -51,6 +53,7 @@ class WriteContext:
     extra_put: Callable[[Snapshot], Put] | None = None
     data_snapshot_id: str = ""
     stop_grace_s: float | None = None
+    stopped_replicas: tuple[tuple[str, int], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

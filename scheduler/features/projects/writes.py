@@ -31,7 +31,11 @@ from dray.scheduler.commands.core import projects, runs
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.releases import promote_service, revert_project
 from dray.scheduler.commands.core.rules.autoscaled_replicas import manual_scale_warnings
-from dray.scheduler.commands.core.rules.checks import check_project, list_ipv6_warnings
+from dray.scheduler.commands.core.rules.checks import (
+    REPLICAS_MAX,
+    check_project,
+    list_ipv6_warnings,
+)
 from dray.scheduler.commands.core.rules.contents import (
     StoredContents,
     plan_contents,
@@ -225,6 +229,7 @@ class ProjectWriteHandlers(Handlers):
             )
             if _content_refs_of(snapshot, spec.name) != before or not is_kept:
                 raise _ContentsChangedError("the project's contents have changed")
+            call = dataclasses.replace(call, stopped_replicas=_parse_stopped(request))
             made = draft_apply(snapshot, wanted, call)
             if not request.resolves_directories:
                 check_directories_stay_mounted(snapshot, made.snapshot_after, spec.name)
@@ -432,6 +437,14 @@ def _with_stored_contents(
         record = find_project(snapshot, spec.name)
         spec = with_relabeled_entries(spec, _parse_relabeled(request), record.spec, known)
     return spec
+
+
+def _parse_stopped(request: cluster_pb2.ApplyProjectRequest) -> tuple[tuple[str, int], ...]:
+    if not all(0 < scale.replicas <= REPLICAS_MAX for scale in request.stopped):
+        raise InvalidRequest(
+            f"a stopped service has 1 to {REPLICAS_MAX} replicas", context={"field": "stopped"}
+        )
+    return tuple((scale.service, scale.replicas) for scale in request.stopped)
 
 
 def _with_data_snapshot(draft: DraftMaker, snapshot_id: str) -> DraftMaker:

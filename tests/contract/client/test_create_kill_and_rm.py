@@ -2,6 +2,9 @@
 
 import json
 
+import pytest
+
+from dray.errors import InvalidRequest
 from dray.views import ExecOutput
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, project_of
@@ -13,6 +16,18 @@ async def read_replicas(client):
     """Return the replicas of each service of shop, and those that a start would give it."""
     records = (service.record for service in (await client.list_services("shop")).services)
     return {r.spec.name: (r.spec.mode.replicas, r.stopped_replicas) for r in records}
+
+
+async def test_start_gives_a_created_service_the_replicas_of_its_file():
+    """The number is stored with the service, and checked like that of `dray scale`."""
+    async with cluster() as made, made.client() as client:
+        held = project_of(a_service("web", replicas=0))
+        with pytest.raises(InvalidRequest):
+            await client.apply_project(held, stopped_replicas={"web": -1})
+        await client.apply_project(held, stopped_replicas={"web": 2})
+        assert await read_replicas(client) == {"web": (0, 2)}
+        assert (await run_command(made, "start", "-p", "shop", "-d"))[0] == 0
+        assert await read_replicas(client) == {"web": (2, 0)}
 
 
 async def test_a_signal_reaches_every_replica_and_stops_nothing():

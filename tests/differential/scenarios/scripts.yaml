@@ -255,13 +255,15 @@ script-b07:
     - *start
     - set -e; compose ps --filter status=running | grep -c $PROJECT; compose stop; for v in $(docker volume ls -q --filter label=com.docker.compose.project=$PROJECT); do docker run --rm -v $v:/d dray-test/busybox:1 cat /d/table; done; compose up -d
 
+# `docker start` finds no container after `create`, so this one fails under dray.
 script-b08:
   compose: *pulled
   files: *files
   steps:
     - *start
     - docker exec ${PROJECT}_db cat /data/table | gzip >dump.gz; zcat dump.gz
-    - compose down -v; compose pull; compose create; docker start ${PROJECT}_db >&2 && zcat dump.gz | docker exec -i ${PROJECT}_db sh -c 'cat >/data/table' && compose up -d
+    - do: compose down -v; compose pull; compose create; docker start ${PROJECT}_db >&2 && zcat dump.gz | docker exec -i ${PROJECT}_db sh -c 'cat >/data/table' && compose up -d
+      differs: {create-makes-no-container: [exit, containers, volumes]}
 
 script-c01:
   compose: *pulled

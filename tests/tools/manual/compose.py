@@ -179,7 +179,8 @@ def _change_lines() -> Iterator[tuple[str, str]]:
         yield ", ".join(f"`{name}`" for name in names), remark
 
 
-def list_differences() -> str:
-    """Return the deliberate differences from `docker compose`."""
-    rows = ((entry.compose, entry.dray, entry.reason) for entry in load_differences().values())
+def list_differences(scope: str) -> str:
+    """Return the deliberate differences from `docker compose` of one scope."""
+    entries = (entry for entry in load_differences().values() if entry.scope == scope)
+    rows = ((entry.compose, entry.dray, entry.reason) for entry in entries)
     return table(("Compose", "dray", "why"), rows)
