@@ -19,10 +19,6 @@ def main() -> int:
     gc.disable()  # until the command is known: imports leave little garbage
     from dray.cli import app  # it needs modules that Windows lacks
 
-    if sys.argv[1:2] not in ([], ["--help"], ["-h"], ["help"]):  # these define no dataclass
-        from dray.utils import lazy_dataclasses
-
-        lazy_dataclasses.install()
     if sys.argv[1:3] == ["node", "run"]:  # singleton leases run out during every import
         from dray.utils.priority import raise_daemon_priority
 
