@@ -33,7 +33,7 @@ async def run_both(
         await asyncio.gather(task, return_exceptions=True)
 
 
-async def wait_for_first(*waits: Coroutine[Any, Any, None]) -> None:
+async def wait_for_first(*waits: Coroutine[Any, Any, object]) -> None:
     """Wait until one of the coroutines ends, and cancel the others."""
     tasks = [asyncio.create_task(wait) for wait in waits]
     try:

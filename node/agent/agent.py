@@ -63,6 +63,7 @@ from dray.node.agent.scale_to_zero import ScaleToZeroController
 from dray.node.agent.shutdown import stop_all_containers
 from dray.node.agent.singletons import NullGuard, SingletonGuard, SingletonLeaseManager
 from dray.node.agent.tasks.contents import ContentFileStore
+from dray.node.agent.tasks.damaged_containers import DamagedContainers
 from dray.node.agent.tasks.docker_sockets import DockerSockets
 from dray.node.agent.tasks.engine_outage import EngineOutageMonitor
 from dray.node.agent.tasks.images import (
@@ -171,8 +172,10 @@ class Agent:
         self.cluster_id: ClusterId | None = None
         self.pull_progress_by_image: dict[str, PullProgress] = {}
         self.volumes_changed = ChangeSignal()
+        self.damaged = DamagedContainers(parts.runtime, parts.disk.path, clock, parts.log)
         self.volume_remover = VolumeRemover(
-            parts.runtime, self.tasks, parts.log, self.volumes_changed.notify
+            *(parts.runtime, self.tasks, parts.log),
+            *(self.volumes_changed.notify, self.remove_kept_containers),
         )
         self.volume_keeping = VolumeKeeping(
             parts.runtime, parts.disk.path, self.volumes_changed, parts.log
@@ -237,6 +240,7 @@ class Agent:
         """Read the tasks and the assignment that the previous daemon stored; called once, first."""
         await self.pauses.recover()
         await self.log_archive.load()
+        await self.damaged.load()
         disk = self._parts.disk
         stored = await asyncio.to_thread(disk.read_tasks)
         boot_id = await asyncio.to_thread(disk.read_boot_id)
@@ -432,10 +436,11 @@ class Agent:
         return is_listed and not self.is_assigned(task_id)
 
     async def remove_kept_containers(self, volume: str) -> None:
-        """Remove the containers of kept tasks that have a volume, or the engine would keep it."""
+        """Remove kept and abandoned containers that have a volume, or the engine would keep it."""
         for state in tuple(self.tasks.states.values()):
             if state.is_kept:
                 await self.steps.remove_kept_container(state, volume)
+        await self.steps.remove_abandoned_containers(volume)
 
     async def wait_until_startable(self, task_id: TaskId) -> None:
         """Wait until an attempt of a task may start; its reason says what it is waiting for."""
@@ -623,6 +628,8 @@ class Agent:
             group.create_task(self.tasks.run(), name="store tasks")
             group.create_task(self.singletons.run(), name="singletons")
             group.create_task(self._outage_monitor.run(), name="engine outage")
+            damage = self.damaged.run(self.cluster_id, lambda: list(self.tasks.states.values()))
+            group.create_task(damage, name="damage")
             stored = group.create_task(self._publish_stored_endpoints(), name="stored endpoints")
             await self._adopt_containers()
             stored.cancel()

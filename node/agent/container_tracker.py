@@ -11,7 +11,7 @@ from typing import Final, Protocol, TypeVar
 
 from dray.clock import Clock
 from dray.daemon.log import Logger
-from dray.errors import DeadlineExceeded, DrayError, PeerMisbehaved, Unavailable
+from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.model import (
     AttemptState,
     Health,
@@ -31,6 +31,7 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.core.task_events import (
     HealthObserved,
 )
+from dray.node.agent.tasks.damaged_containers import DamagedContainers
 from dray.node.agent.tasks.engine_outage import EngineOutageMonitor
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.agent.tasks.task_table import TaskTable
@@ -51,6 +52,7 @@ from dray.utils.backoff import Backoff
 
 RESYNC_INTERVAL_S: Final = 30.0  # the engine's list is compared with ours: an event may be lost
 ENGINE_RETRY_INTERVAL_S: Final = 0.5
+INSPECT_TIMEOUT_S: Final = 10.0
 HEALTH_RECHECK_INTERVAL_S: Final = 1.0  # while a backup's pause explains failed checks
 _ADOPTION_BACKOFF: Final = Backoff(first_s=0.2, max_s=5.0)
 _T = TypeVar("_T")
@@ -62,6 +64,7 @@ class TaskOwner(Protocol):
     tasks: TaskTable
     steps: TaskStepExecutor
     pauses: PauseRegistry
+    damaged: DamagedContainers
     assigned: AssignedTasks | None
     cluster_id: ClusterId | None
 
@@ -113,7 +116,8 @@ class ContainerTracker:
         assert self._agent.cluster_id is not None
         running = await self._call_with_retry(self._runtime.list_running_health)
         unchanged = self._list_unchanged_container_ids(running)
-        others = partial(self._runtime.list_containers, but=unchanged)
+        abandoned_ids = self._agent.damaged.abandoned_ids
+        others = partial(self._runtime.list_containers, but=unchanged | abandoned_ids)
         newest = find_newest_containers(
             self._filter_task_containers(await self._call_with_retry(others)), self._tasks.states
         )
@@ -223,17 +227,23 @@ class ContainerTracker:
             elif event.kind is RuntimeEventKind.STARTED and event.identity is not None:
                 self._wake_if_kept(event.identity.task_id)
             elif event.kind is RuntimeEventKind.HEALTH:
-                container = await self._runtime.inspect(event.container_id)
+                container = await self._inspect_briefly(event.container_id)
                 if container is not None:
                     self._apply_container_health(container)
             elif event.kind is RuntimeEventKind.PAUSE_CHANGED:
-                container = await self._runtime.inspect(event.container_id)
+                container = await self._inspect_briefly(event.container_id)
                 is_paused = container is not None and container.state is ContainerState.PAUSED
                 self._tasks.set_paused(event.container_id, is_paused=is_paused)
         except (Unavailable, DeadlineExceeded):
-            return  # RECONNECTED follows
-        except PeerMisbehaved as error:
-            self._log.warning("event ignored", error=str(error))
+            return  # RECONNECTED follows, or the periodic resync catches up
+
+    async def _inspect_briefly(self, container_id: str) -> Container | None:
+        """Inspect a container, without letting a hung one hold up the events of the others."""
+        try:
+            async with asyncio.timeout(INSPECT_TIMEOUT_S):
+                return await self._runtime.inspect(container_id)
+        except TimeoutError as error:
+            raise DeadlineExceeded("the Docker Engine does not respond") from error
 
     def forget_exit(self, container_id: str) -> None:
         """Stop treating a container as exited, because it runs again or is about to."""
@@ -287,7 +297,7 @@ class ContainerTracker:
             container_ids, self._excused_container_ids = self._excused_container_ids, set()
             for container_id in sorted(container_ids):
                 with contextlib.suppress(DrayError):  # the periodic resync catches up
-                    container = await self._runtime.inspect(container_id)
+                    container = await self._inspect_briefly(container_id)
                     if container is not None and container.state is ContainerState.RUNNING:
                         self._apply_container_health(container)
 
@@ -296,7 +306,9 @@ class ContainerTracker:
 
         That the engine lists it as running proves nothing: it may not have handled the exit yet.
         """
-        container = await self._runtime.inspect(container_id)
+        container = None
+        with contextlib.suppress(DrayError):  # the next resync asks again
+            container = await self._inspect_briefly(container_id)
         return container is not None and any(
             state.container_id == container_id and state.started_unix_s < container.started_unix_s
             for state in self._tasks.states.values()
@@ -309,9 +321,8 @@ class ContainerTracker:
         for container_id in self.may_restart_by_exited_id.keys() & running.keys():
             if await self._was_restarted(container_id):
                 self.forget_exit(container_id)
-        others = await self._runtime.list_containers(
-            self._agent.cluster_id, but=self._list_unchanged_container_ids(running)
-        )
+        skipped = self._list_unchanged_container_ids(running) | self._agent.damaged.abandoned_ids
+        others = await self._runtime.list_containers(self._agent.cluster_id, but=skipped)
         for container in self._filter_task_containers(others):
             self._apply_container_health(container)
             is_paused = container.state is ContainerState.PAUSED
@@ -319,7 +330,7 @@ class ContainerTracker:
             identity = container.identity
             assert identity is not None, container
             state = self._tasks.states.get(identity.task_id)
-            if container.pid:
+            if container.is_alive:
                 self._wake_if_kept(identity.task_id)
             # A new container inherits anonymous volumes from the one before it.
             if state and identity.attempt < state.container_number - (not state.container_id):

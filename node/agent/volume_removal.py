@@ -6,11 +6,11 @@ here, and a removal that fails is left to the next request.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from dray.daemon.log import Logger
-from dray.errors import DeadlineExceeded, Unavailable
+from dray.errors import DrayError
 from dray.names import ClusterId
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.core.volumes import (
@@ -30,9 +30,20 @@ class VolumeRemover:
     """Removes volumes, one project after the other, in `run`."""
 
     def __init__(
-        self, runtime: Runtime, tasks: TaskTable, log: Logger, removed: Callable[[], None]
+        self,
+        runtime: Runtime,
+        tasks: TaskTable,
+        log: Logger,
+        removed: Callable[[], None],
+        make_way: Callable[[str], Awaitable[None]],
     ) -> None:
-        """Start with an empty queue; `removed` is called after each handled request."""
+        """Start with an empty queue.
+
+        Args:
+            removed: Called after each handled request.
+            make_way: Removes the abandoned containers that have a volume.
+        """
+        self._make_way = make_way
         self._runtime = runtime
         self._tasks = tasks
         self._log = log
@@ -66,7 +77,7 @@ class VolumeRemover:
                 self._current_project = project
                 try:
                     await self._remove_project_volumes(project, names, cluster_id)
-                except (Unavailable, DeadlineExceeded) as error:
+                except DrayError as error:
                     self._log.warning("volumes not removed", project=project, error=str(error))
                 finally:
                     self._current_project = None
@@ -85,6 +96,7 @@ class VolumeRemover:
                     await self._runtime.label_volume(name, ())
                 self._log.info("adopted volume kept", project=project, volume=name)
                 continue
+            await self._make_way(name)
             refused = await self._runtime.remove_volume(name)
             if refused is None:
                 self._log.info("volume removed", project=project, volume=name)

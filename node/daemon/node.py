@@ -110,7 +110,7 @@ class Node:
         self.gossip = self._make_gossip()
         self.network = OverlayNetwork(
             settings.data_dir / "network",
-            DockerNetworkClient(settings.engine_socket),
+            DockerNetworkClient(settings.engine_socket, runtime.failures),
             clock=clock,
             log=log,
             resolv_conf=_build_resolv_conf,

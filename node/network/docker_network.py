@@ -16,6 +16,7 @@ from dray.node.runtime.docker.client import EngineApiError, EngineClient
 from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
+from dray.node.runtime.failures import EngineFailed, EngineFailures
 
 RESPONSE_TIMEOUT_S: Final = 20.0
 _BRIDGE_NAME_OPTION: Final = "com.docker.network.bridge.name"
@@ -32,9 +33,11 @@ _NETWORK_API_PATH: Final = f"/networks/{DOCKER_NETWORK}"
 class DockerNetworkClient:
     """Manages dray's bridge network in one Docker Engine."""
 
-    def __init__(self, socket_path: Path) -> None:
-        """Create the client without connecting."""
-        self._client = EngineClient(socket_path, answer_timeout_s=RESPONSE_TIMEOUT_S)
+    def __init__(self, socket_path: Path, failures: EngineFailures | None = None) -> None:
+        """Create the client without connecting; it adds those of its calls to `failures`."""
+        self._client = EngineClient(
+            socket_path, answer_timeout_s=RESPONSE_TIMEOUT_S, failures=failures
+        )
 
     async def inspect_network(self) -> DockerNetwork | None:
         """Return dray's network, or None if the engine has none.
@@ -134,8 +137,8 @@ class DockerNetworkClient:
             raise _make_engine_error("list the containers of", error) from error
         indexes = set()
         for container_id in containers:
-            # A container that ends meanwhile is left out.
-            with contextlib.suppress(EngineApiError, OSError, ValueError):
+            # A container that is damaged, or ends meanwhile, is left out.
+            with contextlib.suppress(EngineApiError, EngineFailed, OSError, ValueError):
                 container = await self._client.call("GET", f"/containers/{container_id}/json")
                 indexes.add(
                     await asyncio.to_thread(_read_veth_peer_index, int(container["State"]["Pid"]))

@@ -13,7 +13,7 @@ from typing import Final
 
 from dray.clock import Clock, sleep_in_step
 from dray.daemon.log import Logger
-from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
+from dray.errors import DeadlineExceeded, Unavailable
 from dray.machine.restart_settings import describe_applying_settings
 from dray.model import FaultKind, NodeCapacity, NodeUsage, SlotKey, TaskUsage
 from dray.names import TaskId
@@ -49,6 +49,7 @@ _PACKET_HEADER_BYTES: Final = 78  # of a packet without data: Ethernet, IPv4, TC
 MEASURE_INTERVAL_S: Final = 5.0
 ENGINE_PING_INTERVAL_S: Final = 5.0
 PING_TIMEOUT_S: Final = 5.0  # a ping takes no lock of the engine: only a hung one is so slow
+FIRST_INFO_TIMEOUT_S: Final = 5.0  # the fence, leases and replication start only afterwards
 ENGINE_INFO_INTERVAL_S: Final = 30.0  # the engine starts other programs to describe itself
 GPU_SCAN_INTERVAL_S: Final = 300.0  # a GPU that has failed disappears from the list
 LAG_CHECK_INTERVAL_S: Final = 1.0
@@ -247,8 +248,11 @@ class HostMonitor:
 
     async def _find_container_cgroup(self, container_id: str) -> CgroupFiles | None:
         try:
-            container = await self._runtime.inspect(container_id, seen_within_s=INSPECT_CACHE_TTL_S)
-        except (Unavailable, DeadlineExceeded, PeerMisbehaved):  # the next sample tries again
+            async with asyncio.timeout(PING_TIMEOUT_S):  # the others are not measured meanwhile
+                container = await self._runtime.inspect(
+                    container_id, seen_within_s=INSPECT_CACHE_TTL_S
+                )
+        except (Unavailable, DeadlineExceeded, TimeoutError):  # the next sample tries again
             return None
         if container is None or not container.pid:
             return None
@@ -260,7 +264,11 @@ class HostMonitor:
 
     async def take_first_readings(self) -> None:
         """Measure what the node's first Hello reports."""
-        await self.refresh_engine_info()
+        try:
+            async with asyncio.timeout(FIRST_INFO_TIMEOUT_S):
+                await self.refresh_engine_info()
+        except TimeoutError:
+            self._report_engine_down(f"no response within {FIRST_INFO_TIMEOUT_S:g} s")
         await self.scan_gpus_quickly()
         await self.measure_host()
 

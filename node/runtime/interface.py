@@ -29,6 +29,7 @@ from dray.model import (
     StringMap,
 )
 from dray.names import ClusterId, TaskId
+from dray.node.runtime.failures import EngineFailures
 from dray.node.runtime.setups import ContainerSetup
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
@@ -161,7 +162,8 @@ class Container:
         finished_unix_s: When it ended last; 0: never.
         image_digest: Id of its image.
         ipv4_address: Its address on its network; empty without one.
-        parse_error: Why the engine's description of it could not be read; empty: it could.
+        damage: Why the engine cannot describe it, or cannot start it again; empty: it can. Only
+            its id, name, identity, state and mounts are certain then.
         check_failure: How its health check failed, with its last output, on one line of at most 400
             characters; empty unless it is UNHEALTHY.
         volumes: Its writable volumes.
@@ -172,7 +174,6 @@ class Container:
         exposed_ports: Those of its image and its host ports, such as "80/tcp".
         is_ended_by_engine: It has EXITED because the engine was restarted.
         failed_check: The exit code and the unfiltered output behind `check_failure`.
-        is_dead: The engine is removing it, or has failed to, so it cannot start again.
         requested_address: The IPv4 address that it was created with; empty: none.
         mount_sources: The volume or the path of the node behind each mount, by target.
         joined_ids: The containers whose network, PID or IPC namespace it shares.
@@ -191,7 +192,7 @@ class Container:
     finished_unix_s: float = 0.0
     image_digest: str = ""
     ipv4_address: str = ""
-    parse_error: str = ""
+    damage: str = ""
     check_failure: str = ""
     volumes: tuple[MountedVolume, ...] = ()
     has_task_scoped_volumes: bool = False
@@ -200,10 +201,15 @@ class Container:
     exposed_ports: tuple[str, ...] = ()
     is_ended_by_engine: bool = False
     failed_check: tuple[int, str] | None = None
-    is_dead: bool = False
     requested_address: str = ""
     mount_sources: StringMap = ()
     joined_ids: frozenset[str] = frozenset()
+    stop_signal: str = "SIGTERM"
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether it runs or is paused."""
+        return self.state in (ContainerState.RUNNING, ContainerState.PAUSED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,6 +246,8 @@ class RefusalKind(enum.Enum):
     OTHER = 16
     NETWORK_MISSING = 17
     """The Docker network, or the container whose network is shared, does not exist."""
+    HOST_FAILED = 18
+    """Something outside the container has failed: a share, a log collector, a runtime's hook."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -559,8 +567,10 @@ class Runtime(Protocol):
 
     Every method raises `Unavailable` when the engine cannot be reached and `DeadlineExceeded` when
     it does not respond in time. The engine may have executed the request all the same: inspect
-    before repeating it.
+    before repeating it. `EngineFailed` concerns only the object of that call.
     """
+
+    failures: EngineFailures
 
     async def info(self) -> EngineInfo:
         """Return the engine's description of itself."""
@@ -674,12 +684,17 @@ class Runtime(Protocol):
     ) -> tuple[Container, ...]:
         """Return all containers with the cluster's label, running or not, sorted by name.
 
-        Those whose other labels are incomplete have no identity.
+        Those whose other labels are incomplete have no identity. One that the engine does not
+        describe, or not soon, has `damage`.
 
         Args:
             but: Ids to leave out, which saves a request for each.
             task_id: Only those with this task's label.
         """
+        ...
+
+    async def list_container_ids(self, cluster_id: ClusterId) -> frozenset[str]:
+        """Return the ids of the cluster's containers, running or not, with a single request."""
         ...
 
     async def list_running_health(self, cluster_id: ClusterId) -> Mapping[str, Health]:

@@ -59,6 +59,7 @@ from dray.node.system.signals import wait_at_most
 from dray.node.volumes.inventory.files import has_lasting_database
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.pool.runtime import list_host_paths, list_unreadable_volumes
+from dray.utils.concurrency import wait_for_first
 from dray.views import Orphan, SecondServer
 from dray.wire_versions import WireMinor
 
@@ -221,10 +222,13 @@ class StatusReporter:
             await self._clock.sleep(USAGE_REPORT_INTERVAL_S)
 
     async def _report_faults(self, send: SendToLeader) -> None:
-        number = -1
+        faults, damaged = self._faults, self._agent.damaged
         while True:
-            number = await self._faults.changed.wait(number)
-            await send(FaultReport(tuple(self._faults.list_faults())))
+            versions = faults.changed.version, damaged.changed.version
+            await send(FaultReport(tuple(faults.list_faults()), damaged.reported))
+            await wait_for_first(
+                faults.changed.wait(versions[0]), damaged.changed.wait(versions[1])
+            )
 
     async def _report_probe_results(self, send: SendToLeader) -> None:
         number = -1

@@ -42,7 +42,7 @@ def explain_foreign_container(container: Container, known: Collection[str]) -> s
     """
     identity = container.identity
     if identity is None:
-        return container.parse_error or "its labels do not name a task"
+        return "its labels do not name a task"
     if not is_id(identity.task_id):
         return f"its label names task {identity.task_id!r}, which is not a valid task id"
     if max(identity.attempt, identity.slot.slot) > LABEL_NUMBER_MAX:

@@ -14,15 +14,31 @@ from typing import Final
 from dray.model import MountKind
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.runtime.core.exits import KILLED_EXIT_CODE
-from dray.node.runtime.interface import Container, ContainerRequest
+from dray.node.runtime.interface import Container, ContainerRequest, RefusalKind, Refused
 
 REMOVED_REASON: Final = "its stopped container was removed"
+START_REFUSALS_MAX: Final = 2  # in a row; a single one may be a passing fault of the engine
 _CONSEQUENCE: Final = ", so it has a new one, without the files outside its mounts"
 
 
 def describe_replacement(cause: str) -> str:
     """Return the reason for users when a container that was to be kept is replaced."""
     return cause + _CONSEQUENCE
+
+
+def describe_damage(damage: str) -> str:
+    """Return the reason for users when a damaged container is replaced."""
+    return f"{describe_replacement('its container is damaged')}; the old one stays: {damage}"
+
+
+def blames_container(refused: Refused, *, has_run: bool) -> bool:
+    """Return whether a new container might start where this one was refused.
+
+    A program or a user that is missing after a run has gone from the container's own files.
+    """
+    lost = (RefusalKind.COMMAND_NOT_FOUND, RefusalKind.COMMAND_NOT_EXECUTABLE, RefusalKind.INVALID)
+    is_suspect = refused.kind is RefusalKind.OTHER or (has_run and refused.kind in lost)
+    return is_suspect and not refused.retryable
 
 
 def find_replacement_cause(

@@ -32,6 +32,7 @@ from dray.node.agent.core.container_request import (
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.images import TaskImageProvider
 from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
+from dray.node.runtime.failures import EngineFailed
 from dray.node.runtime.interface import Container, RefusalKind, Refused, Runtime
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
@@ -104,7 +105,7 @@ class AnonymousVolumeManager:
         self, work: AttemptSpec, targets: Sequence[str]
     ) -> TaskVolumes | Refused:
         """Inherit the slot's volumes, unless another task of the slot may still write to them."""
-        existing = await self._runtime.inspect(format_container_name(work))
+        existing = await self._inspect(format_container_name(work))
         if existing is not None and existing.identity == work.identity:  # the step is repeated
             return TaskVolumes(await self._label_volumes(existing))
         others = [
@@ -122,7 +123,7 @@ class AnonymousVolumeManager:
         for state in others:  # an ended task may not have been cleaned up yet
             for attempt in range(max(1, state.container_number - 2), state.container_number + 1):
                 name = format_attempt_container_name(state.task_id, state.slot, attempt)
-                if (container := await self._runtime.inspect(name)) is not None:
+                if (container := await self._inspect(name)) is not None:
                     await self._label_volumes(container)
         volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, work.cluster_id))
         names, remark, pinned = {}, "", list_pinned_volumes(work)
@@ -148,11 +149,18 @@ class AnonymousVolumeManager:
             self._on_volume_changed()
         if work.has_task_scoped_volumes or (known is not None and not known.names_by_path):
             return
-        container = await self._runtime.inspect(container_id, seen_within_s=INSPECT_CACHE_MAX_AGE_S)
+        container = await self._inspect(container_id, INSPECT_CACHE_MAX_AGE_S)
         if container is not None:
             self._volumes_by_task[work.task.task_id] = TaskVolumes(
                 await self.retain_volumes(container, work)
             )
+
+    async def _inspect(self, reference: str, seen_within_s: float = 0.0) -> Container | None:
+        """Return a container, unless it is damaged: that one stays, and so do its volumes."""
+        try:
+            return await self._runtime.inspect(reference, seen_within_s=seen_within_s)
+        except EngineFailed:
+            return None
 
     async def retain_volumes(
         self, container: Container, work: AttemptSpec | None = None

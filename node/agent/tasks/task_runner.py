@@ -220,9 +220,9 @@ class TaskRunner:
         try:
             await self._tasks.flush()
             await (self._steps.keep_task if is_kept else self._steps.clean_up_task)(work, state)
-        except DrayError as error:
-            if not error.retryable:
-                raise
+        except InternalError:
+            raise
+        except DrayError:  # it concerns this task alone, and the node reports what keeps failing
             await self._clock.sleep(1.0)
             return False
         if context.is_assigned(task_id) or context.is_kept(task_id) != is_kept:

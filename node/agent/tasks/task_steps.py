@@ -26,7 +26,7 @@ from dray.model import (
     SlotKey,
     has_data,
 )
-from dray.names import TaskId
+from dray.names import ClusterId, TaskId
 from dray.node.agent.core.adoption import explain_foreign_container, make_exit_event
 from dray.node.agent.core.anonymous_volumes import list_pinned_volumes, substitute_anonymous_volumes
 from dray.node.agent.core.container_request import (
@@ -41,6 +41,9 @@ from dray.node.agent.core.container_request import (
 )
 from dray.node.agent.core.reuse import (
     REMOVED_REASON,
+    START_REFUSALS_MAX,
+    blames_container,
+    describe_damage,
     describe_replacement,
     find_replacement_cause,
     may_have_lost_pid_namespace,
@@ -65,6 +68,7 @@ from dray.node.agent.core.task_transitions import predict_restart_delay_s
 from dray.node.agent.tasks.anonymous_volumes import AnonymousVolumeManager
 from dray.node.agent.tasks.attach_gate import AttachGate
 from dray.node.agent.tasks.contents import ContentFileStore
+from dray.node.agent.tasks.damaged_containers import DamagedContainers
 from dray.node.agent.tasks.docker_sockets import API_NOT_SERVED_WARNING, DockerSockets
 from dray.node.agent.tasks.images import (
     PeerImageFetcher,
@@ -79,6 +83,7 @@ from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachme
 from dray.node.resources.memory_kills import MemoryKills
 from dray.node.runtime.core.exits import KILLED_EXIT_CODE, format_log_tail
 from dray.node.runtime.core.volumes import VolumePlan, build_volume_request, plan_volumes
+from dray.node.runtime.failures import EngineFailed
 from dray.node.runtime.interface import (
     Container,
     ContainerIdentity,
@@ -177,6 +182,7 @@ class StepContext(Protocol):
     """The services of this node: their containers, and their published endpoints."""
 
     volume_keeping: VolumeKeeping
+    damaged: DamagedContainers
     drain_deadline_s: float  # monotonic; a host's shutdown ends all waits for clients then
 
     def list_running_container_ids(self, service: ServiceKey) -> list[str]:
@@ -285,6 +291,9 @@ class TaskStepExecutor:
         self._context = services
         self._clock = clock
         self._memory_kills = memory_kills or MemoryKills(clock)
+        self._damaged = services.damaged
+        self._start_refusals: dict[TaskId, tuple[str, ...]] = {}  # in a row, of one container
+        self._doomed_ids: set[str] = set()
         self._removals: dict[ContainerIdentity | None, asyncio.Task[TaskEvent | None]] = {}
 
     async def pull(
@@ -322,14 +331,46 @@ class TaskStepExecutor:
         created = await self._images.create_container(prepared.work, prepared.request)
         if isinstance(created, Refused) and created.kind is RefusalKind.NAME_TAKEN:
             existing = await self.find_container(work)
+            if self._damaged.find_cause(prepared.request.name):
+                return ContainerDiscarded()  # the next number is free
             created = CreateResult(existing.container_id) if existing is not None else created
         if isinstance(created, Refused):
             return StepRejected(created)
         return await self._finish_creation(prepared, created)
 
+    async def _inspect(self, work: AttemptSpec, reference: str) -> Container | None:
+        """Return a task's container by id or name, with `damage` if the engine only lists it.
+
+        An abandoned container counts as missing. A timeout is raised: it reveals no state.
+        """
+        if not reference or self._damaged.find_cause(reference):
+            return None
+        with contextlib.suppress(EngineFailed):  # the list has its state
+            if (container := await self._runtime.inspect(reference)) is not None:
+                return container
+        listed = await self._list_containers(work.cluster_id, work.task.task_id)
+        return next((item for item in listed if reference in (item.container_id, item.name)), None)
+
+    async def _list_containers(self, cluster_id: ClusterId, task_id: TaskId) -> Sequence[Container]:
+        abandoned_ids = self._damaged.abandoned_ids
+        return await self._runtime.list_containers(cluster_id, but=abandoned_ids, task_id=task_id)
+
+    async def _find_intact(self, work: AttemptSpec, reference: str) -> Container | None:
+        """Return a task's container; abandon a damaged one, or raise while that may run."""
+        container = await self._inspect(work, reference)
+        if container is None or not container.damage:
+            return container
+        if container.identity is not None:
+            await self._damaged.abandon(container, container.damage)
+        return None
+
     async def _find_reusable(self, work: AttemptSpec, state: TaskState) -> Container | None:
-        container = await self._runtime.inspect(state.container_id) if state.container_id else None
-        if container is None or container.is_dead:
+        if (container := await self._find_intact(work, state.container_id)) is None:
+            return None
+        refusals = self._start_refusals.get(state.task_id, ())
+        if len(refusals) >= START_REFUSALS_MAX and not container.is_alive:
+            if container.started_unix_s:  # otherwise it has no files, and is simply replaced
+                await self._damaged.abandon(container, f"it does not start: {refusals[-1]}")
             return None
         # One that has not exited is this attempt's own, which an earlier daemon has created.
         has_exited = container.state is ContainerState.EXITED
@@ -342,7 +383,10 @@ class TaskStepExecutor:
     async def _reuse_container(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         """Prepare the last attempt's container for another run; a reboot has erased its secrets."""
         if (container := await self._find_reusable(work, state)) is None:
-            is_lost = work.spec_entry.keeps_container
+            has_refusals = bool(self._start_refusals.pop(state.task_id, ()))
+            if damage := self._damaged.find_cause(state.container_id):
+                return ContainerDiscarded(describe_damage(damage))
+            is_lost = work.spec_entry.keeps_container and not has_refusals
             return ContainerDiscarded(describe_replacement(REMOVED_REASON) if is_lost else "")
         prepared = await self._prepare_container(work, container)
         if isinstance(prepared, Refused):
@@ -529,7 +573,7 @@ class TaskStepExecutor:
 
     async def find_container(self, work: AttemptSpec) -> Container | None:
         """Return the attempt's container, found by name and labels; None: there is none."""
-        container = await self._runtime.inspect(format_container_name(work))
+        container = await self._find_intact(work, format_container_name(work))
         return container if container is not None and container.identity == work.identity else None
 
     # ---- copies of a task's container ------------------------------------------------------------
@@ -632,14 +676,18 @@ class TaskStepExecutor:
             spec = work.spec_entry.template.container
             words = (*(spec.entrypoint or ()), *(spec.command or ()))
             message = hide_known_text(hide_in_quotes(result.message, words), hidden)
+            earlier = self._start_refusals.pop(state.task_id, ())
+            if blames_container(result, has_run=bool(state.earlier_start_unix_s)):
+                self._start_refusals[state.task_id] = (*earlier[-1:], message)
             return StepRejected(replace(result, message=message))
         assert isinstance(result, StartResult)
+        self._start_refusals.pop(state.task_id, None)
         await self._connect_ipv6(work, state)
         for hook in work.spec_entry.template.container.post_start:
             failure = await run_hook(self._runtime, state.container_id, hook, hidden)
             if failure:
                 return HookFailed(f"post_start `{describe_hook(hook, hidden)}` {failure}")
-        container = await self._runtime.inspect(state.container_id)
+        container = await self._inspect(work, state.container_id)
         if container is None:
             return ContainerGone()
         started_unix_s = container.started_unix_s or self._clock.unix_s()
@@ -763,17 +811,11 @@ class TaskStepExecutor:
 
     async def stop(self, work: AttemptSpec, state: TaskState, decision: Stop) -> TaskEvent:
         """Withdraw the endpoint, drain connections, run pre_stop hooks, then stop the container."""
-        container_id = state.container_id
-        if not container_id:
-            container = await self.find_container(work)
-            if container is None:
-                return ContainerStopped()
-            container_id = container.container_id
-        container = await self._runtime.inspect(container_id)
-        if container is None or container.state not in (
-            ContainerState.RUNNING,
-            ContainerState.PAUSED,
-        ):
+        container = await self._inspect(work, state.container_id or format_container_name(work))
+        if not state.container_id and (container is None or container.identity != work.identity):
+            return ContainerStopped()
+        container_id = container.container_id if container else state.container_id
+        if container is None or not container.is_alive:
             await self._recover_journals(container_id)
             return ContainerStopped()
         await self._track_journals(work, container_id)
@@ -783,7 +825,7 @@ class TaskStepExecutor:
         has_others = False
         if state.started_unix_s:
             has_others = await self._context.wait_for_endpoint_withdrawal(state)
-        if state.address and decision.cause.is_graceful:
+        if state.address and container.pid and decision.cause.is_graceful:
             with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
                 if has_others or not are_clients_down:
                     await self._drain(work, container.pid, has_others=has_others)
@@ -868,18 +910,28 @@ class TaskStepExecutor:
 
     async def remove_kept_container(self, state: TaskState, volume: str) -> None:
         """Remove a kept task's container if it has a volume, which is to be removed."""
-        container = await self._runtime.inspect(state.container_id) if state.container_id else None
-        if container and not container.pid and volume in dict(container.mount_sources).values():
+        container = await self._inspect(self._context.get_attempt_spec(state), state.container_id)
+        if (
+            container
+            and not container.is_alive
+            and volume in dict(container.mount_sources).values()
+        ):
             await self._remove_container(container)
+
+    async def remove_abandoned_containers(self, volume: str) -> None:
+        """Remove the abandoned containers that have a volume, which a user has told to remove."""
+        for container_id in self._damaged.list_users(volume):
+            with contextlib.suppress(DrayError):  # the volume's removal is refused, and says why
+                await self._runtime.remove(container_id)
 
     async def clean_up_task(self, work: AttemptSpec, state: TaskState) -> None:
         """Remove a task's containers, address and files from the node. Volumes stay."""
         await self._wait_for_removals(state.task_id)
         # Quick crashes and daemon restarts can leave containers of any earlier attempt.
-        containers = await self._runtime.list_containers(work.cluster_id, task_id=state.task_id)
-        for container in containers:
+        for container in await self._list_containers(work.cluster_id, state.task_id):
             if not explain_foreign_container(container, known=()):
                 await self._remove_container(container)
+        self._start_refusals.pop(state.task_id, None)
         self._anonymous_volumes.forget_task(state.task_id)
         self.attach_gate.forget_task(state.task_id)
         await self._network.release_addresses(state.task_id)
@@ -891,7 +943,20 @@ class TaskStepExecutor:
             await asyncio.wait(removals)
 
     async def _remove_container(self, container: Container) -> None:
-        """Remove a container once its log is archived and its log readers have finished."""
+        """Remove a container once its log is archived, or abandon it if it is damaged."""
+        if container.container_id not in self._doomed_ids:
+            if container.damage:
+                with contextlib.suppress(EngineFailed):  # a timeout proves no damage, and is raised
+                    container = await self._runtime.inspect(container.container_id) or container
+            if container.damage:
+                await self._damaged.abandon(container, container.damage)
+                return
+            await self._save_before_removal(container)
+        self._doomed_ids.add(container.container_id)  # a failed removal leaves it dead
+        await self._runtime.remove(container.container_id)
+        self._doomed_ids.discard(container.container_id)
+
+    async def _save_before_removal(self, container: Container) -> None:
         if self._archive_log is not None and container.identity is not None:
             await self._archive_log(container, self.secrets.get_values(container.identity.task_id))
         await self._wait_for_log_readers(container.container_id)
@@ -899,4 +964,3 @@ class TaskStepExecutor:
         await self._anonymous_volumes.retain_volumes(container)
         with contextlib.suppress(DrayError):  # on a full disk, the removal frees space
             await self._runtime.keep_mounted_volumes(container.container_id)
-        await self._runtime.remove(container.container_id)

@@ -32,7 +32,6 @@ from dray.errors import (
     FailedPrecondition,
     InvalidRequest,
     NotFound,
-    PeerMisbehaved,
     Unavailable,
 )
 from dray.model import Health, Healthcheck, ImageOptions, StringMap
@@ -48,6 +47,7 @@ from dray.node.runtime.docker.core.answers import (
     EVENT_ACTIONS,
     EngineJson,
     container_from_inspect,
+    container_from_list_entry,
     find_dropped_settings,
     health_from_list_entry,
     healthcheck_from_image,
@@ -105,6 +105,7 @@ from dray.node.runtime.docker.storage import (
     read_storage,
 )
 from dray.node.runtime.docker.streams import open_archive, open_exec, open_logs, send_archive
+from dray.node.runtime.failures import EngineFailed
 from dray.node.runtime.interface import (
     Attachment,
     Container,
@@ -149,6 +150,7 @@ CONCURRENT_STARTS_BEYOND_CORES: Final = 1
 STUCK_START_TIMEOUT_FRACTION: Final = 1 / 6
 STUCK_STARTS_MAX: Final = 3  # stuck starts that may give up their slots
 KILL_TIMEOUT_S: Final = 30.0  # a process that outlives SIGKILL for so long is stuck in the kernel
+_NOT_FOUND_DAMAGE: Final = "the Docker Engine lists it, but does not find it"
 
 assert CONCURRENT_STARTS_MAX + STUCK_STARTS_MAX < CONCURRENT_CALLS_MAX
 
@@ -187,6 +189,7 @@ class DockerRuntime:
         """
         self._default_pids = default_pids
         self._client = EngineClient(socket_path, answer_timeout_s=answer_timeout_s)
+        self.failures = self._client.failures
         self._start_semaphore = asyncio.Semaphore(concurrent_start_limit(os.cpu_count() or 1))
         self._stuck_start_count = 0
         self._slot_timeout_s = answer_timeout_s
@@ -349,8 +352,12 @@ class DockerRuntime:
     ) -> StartResult | Refused:
         """Start a container, unless it runs or was started since `last_started_unix_s`."""
         if container_id not in self._unstarted_container_ids:
-            container = await self.inspect(container_id)
-            if container and (container.pid or container.started_unix_s != last_started_unix_s):
+            container = await self._inspect_or_list(container_id)
+            if container and container.damage and not container.is_alive:
+                return Refused(RefusalKind.OTHER, container.damage)
+            if container and (
+                container.is_alive or container.started_unix_s != last_started_unix_s
+            ):
                 return StartResult(container_id)
         result = await self._start(container_id)
         if isinstance(result, Refused) and result.kind is RefusalKind.NETWORK_MISSING:
@@ -373,14 +380,10 @@ class DockerRuntime:
     async def stop(self, container_id: str, *, signal: str, grace_s: float) -> None:
         """Send the signal, wait for the grace period, then kill."""
         async with self._event_hub.listen(container_id) as listener:
-            details = await self._inspect_raw(container_id)
-            if details is None:
+            container = await self._inspect_or_list(container_id)
+            if container is None or not container.is_alive:
                 return
-            container = _parse_container(details)
-            if container.state in (ContainerState.CREATED, ContainerState.EXITED):
-                return
-            stop_signal = signal or str(details["Config"].get("StopSignal") or "SIGTERM")
-            if not await self._send_signal(container_id, stop_signal):
+            if not await self._send_signal(container_id, signal or container.stop_signal):
                 return
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(grace_s):
@@ -401,6 +404,8 @@ class DockerRuntime:
             path = f"/containers/{container_id}/kill"
             await self._client.call("POST", path, query={"signal": signal})
         except EngineApiError as err:
+            if err.status == 404 and await self._inspect_or_list(container_id):
+                raise EngineFailed(to_single_line(err.message)) from err
             if err.status in (404, 409):
                 return False
             raise InvalidRequest(to_single_line(err.message)) from err
@@ -423,7 +428,7 @@ class DockerRuntime:
         """Return whether an anonymous volume of a container is labelled, or might be."""
         try:
             container = await self.inspect(container_id, seen_within_s=INSPECT_CACHE_MAX_AGE_S)
-        except PeerMisbehaved:
+        except EngineFailed:
             return True
         mounts = container.volumes if container is not None else ()
         names = [label_volume_name(mount.name) for mount in mounts if mount.is_anonymous]
@@ -465,7 +470,7 @@ class DockerRuntime:
         has_inspected = False
         while True:
             try:
-                container = await self.inspect(
+                container = await self._inspect_or_list(
                     container_id, seen_within_s=0.0 if has_inspected else INSPECT_CACHE_MAX_AGE_S
                 )
                 if container is None:
@@ -484,7 +489,9 @@ class DockerRuntime:
             ):
                 await on_process(container.pid)
             has_inspected = True
-            await wait_for_event(listener, INSPECT_INTERVAL_S)
+            # The event that a failed inspection has followed does not come again.
+            timeout_s = INSPECT_INTERVAL_S if container else self._client.overdue_s
+            await wait_for_event(listener, timeout_s)
 
     async def was_oom_killed(self, container_id: str) -> bool:
         """Return whether the kernel has killed a process of an ended container for memory."""
@@ -511,6 +518,22 @@ class DockerRuntime:
             self._inspect_cache.store(sequence, at_s, container)
         return container
 
+    async def _inspect_or_list(
+        self, container_id: str, *, seen_within_s: float = 0.0
+    ) -> Container | None:
+        """Like `inspect`, but one that the engine only lists is returned with `damage`."""
+        try:
+            if container := await self.inspect(container_id, seen_within_s=seen_within_s):
+                return container
+            damage = _NOT_FOUND_DAMAGE
+        except EngineFailed as err:
+            damage = err.message
+        query = {"all": "1", "filters": json.dumps({"id": [container_id]})}
+        for entry in await self._client.call("GET", "/containers/json", query=query):
+            if entry["Id"] == container_id and entry.get("State") != "removing":
+                return container_from_list_entry(entry, damage)
+        return None
+
     async def _inspect_raw(self, container_id: str) -> EngineJson | None:
         return await self._get_or_none(f"/containers/{quote_path_segment(container_id)}/json")
 
@@ -529,21 +552,24 @@ class DockerRuntime:
     ) -> tuple[Container, ...]:
         """Return all containers of the cluster but some, sorted by name."""
         labels = () if task_id is None else (f"{LABEL_TASK_ID}={task_id}",)
-        ids = [entry["Id"] for entry in await self._list_containers(cluster_id, *labels, all="1")]
+        entries = await self._list_containers(cluster_id, *labels, all="1")
         inspected = await _gather_all(
-            [self._inspect_allowing_parse_error(item) for item in ids if item not in but]
+            [self._inspect_listed(entry) for entry in entries if entry["Id"] not in but]
         )
         containers = [container for container in inspected if container is not None]
         return tuple(sorted(containers, key=lambda container: container.name))
 
-    async def _inspect_allowing_parse_error(self, container_id: str) -> Container | None:
-        """Return a container, with `parse_error` if its description cannot be read."""
+    async def _inspect_listed(self, entry: EngineJson) -> Container | None:
+        """Return a listed container, without a long wait: the caller needs the others too."""
         try:
-            return await self.inspect(container_id)
-        except PeerMisbehaved as err:
-            return Container(
-                container_id, container_id, None, ContainerState.EXITED, parse_error=err.message
-            )
+            async with asyncio.timeout(2 * self._client.overdue_s):
+                return await self._inspect_or_list(entry["Id"])
+        except (TimeoutError, DeadlineExceeded):
+            return container_from_list_entry(entry, "the Docker Engine does not respond")
+
+    async def list_container_ids(self, cluster_id: ClusterId) -> frozenset[str]:
+        """Return the ids of the cluster's containers, running or not."""
+        return frozenset(entry["Id"] for entry in await self._list_containers(cluster_id, all="1"))
 
     async def list_running_health(self, cluster_id: ClusterId) -> Mapping[str, Health]:
         """Return the health of the cluster's running containers by id."""
@@ -573,7 +599,7 @@ class DockerRuntime:
             path = f"/containers/{container_id}/stats"
             query = {"stream": "0", "one-shot": "1"}
             stats = await self._client.call("GET", path, query=query)
-        except EngineApiError:  # the container has exited
+        except (EngineApiError, EngineFailed):  # it has exited, or is damaged
             return None
         return usage_from_stats(container_id, stats)
 
@@ -822,7 +848,17 @@ class DockerRuntime:
 
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
-        return await self._get_or_none(_get_volume_path(name)) is not None
+        return await self._inspect_volume(name) is not None
+
+    async def _inspect_volume(self, name: str) -> EngineJson | None:
+        """Return a volume; its entry in the list, if the engine cannot describe it."""
+        try:
+            return await self._get_or_none(_get_volume_path(name))
+        except EngineFailed:
+            listed = (await self._client.call("GET", "/volumes"))["Volumes"] or ()
+            if (entry := next((item for item in listed if item["Name"] == name), None)) is None:
+                raise  # the list also omits the volumes of a driver that is down
+            return dict(entry)
 
     async def list_volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
@@ -839,10 +875,15 @@ class DockerRuntime:
             )
         }
         for name in set(map(labelled_volume_name, entries)) - {"", *entries}:
-            if entry := volumes.get(name) or await self._get_or_none(_get_volume_path(name)):
+            try:
+                entry = volumes.get(name) or await self._get_or_none(_get_volume_path(name))
+            except EngineFailed:  # it must not look as if it were gone
+                entry = {"Name": name, "Driver": "local"}
+            if entry:
                 entries[name] = entry
             else:  # removed with `docker volume rm`
-                await self._delete(_get_volume_path(label_volume_name(name)))
+                with contextlib.suppress(EngineFailed):  # the next call tries again
+                    await self._delete(_get_volume_path(label_volume_name(name)))
         listed = map(volume_from_json, merge_companion_labels(entries.values()))
         return tuple(sorted(listed, key=lambda volume: volume.name))
 
@@ -869,7 +910,7 @@ class DockerRuntime:
 
     async def find_volume(self, name: str) -> Volume | None:
         """Return a volume with its own and its added labels; None: there is none."""
-        details = await self._get_or_none(_get_volume_path(name))
+        details = await self._inspect_volume(name)
         if details is None:
             return None
         companion = await self._get_or_none(_get_volume_path(label_volume_name(name)))
@@ -887,14 +928,14 @@ def _parse_container(details: EngineJson) -> Container:
     """Return a container from the engine's description.
 
     Raises:
-        PeerMisbehaved: Its form is not known.
+        EngineFailed: Its form is not known.
     """
     try:
         return container_from_inspect(details)
     except (KeyError, ValueError, TypeError, AttributeError) as err:
         name = details.get("Name") or details.get("Id")
         text = f"cannot read the Docker Engine's description of {name}: {err!r}"
-        raise PeerMisbehaved(text, retryable=True) from err  # the container itself may be fine
+        raise EngineFailed(text) from err
 
 
 def _to_refused(err: EngineApiError, container_id: str = "") -> Refused:

@@ -26,14 +26,18 @@ from dray.errors import (
 from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.core.create_request import API_VERSION_MIN, ApiVersion, JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
+from dray.node.runtime.docker.core.routes import Route, parse_route
 from dray.node.runtime.docker.http import EngineSocket, EngineStream
+from dray.node.runtime.failures import EngineFailed, EngineFailures
 
 # Twice what keeps a small host's engine busy with starts.
 CONCURRENT_CALLS_MAX: Final = 16
 # The newest one whose responses this code was written for.
 API_VERSION_MAX: Final[ApiVersion] = (1, 48)
 RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024  # a list of 500 containers has about 2 MB
+OVERDUE_TIMEOUT_FRACTION: Final = 1 / 12
 
+_NO_RESPONSE: Final = "the Docker Engine does not respond"
 _VERSION_MISMATCH_PATTERN: Final = re.compile(r"client version \S+ is too (old|new)")
 
 
@@ -53,14 +57,24 @@ class EngineApiError(DrayError):
 
 
 class EngineClient:
-    """A client of one engine. Make and use it within one event loop; `close` it at the end."""
+    """A client of one engine. Make and use it within one event loop; `close` it at the end.
 
-    def __init__(self, path: Path, *, answer_timeout_s: float) -> None:
+    Attributes:
+        overdue_s: After this long without a response, others stop waiting for a call.
+        failures: The objects for which calls fail.
+    """
+
+    def __init__(
+        self, path: Path, *, answer_timeout_s: float, failures: EngineFailures | None = None
+    ) -> None:
         """Set the engine's socket; nothing is sent yet.
 
         Args:
             answer_timeout_s: Timeout for the response to a call, and for the start of a stream.
+            failures: Those of another client of the same engine, to add to.
         """
+        self.overdue_s = answer_timeout_s * OVERDUE_TIMEOUT_FRACTION
+        self.failures = failures or EngineFailures(self.overdue_s)
         self._socket = EngineSocket(path, answer_timeout_s)
         self._response_timeout_s = answer_timeout_s
         self._call_semaphore = asyncio.Semaphore(CONCURRENT_CALLS_MAX)
@@ -87,7 +101,8 @@ class EngineClient:
 
         Raises:
             EngineApiError: The engine refused.
-            Unavailable: It cannot be reached, failed by itself, or the client was closed.
+            EngineFailed: It failed by itself, or its response is malformed.
+            Unavailable: It cannot be reached, or the client was closed.
             DeadlineExceeded: It did not respond in time.
         """
         api = await self.get_api_version()
@@ -107,46 +122,85 @@ class EngineClient:
     async def _call(
         self, method: str, target: str, body: JsonObject | None = None, blames_request: bool = False
     ) -> Any:
-        async with self._acquire_call_slot():
+        """Send a request, and record whether the engine fails for its object."""
+        route = parse_route(method, target)
+        async with self._acquire_call_slot(route):
             try:
-                async with (
-                    self._socket.stream(method, target, body=body) as response,
-                    asyncio.timeout(self._response_timeout_s),
-                ):
-                    if response.status >= 400:
-                        raise _make_status_error(
-                            response.status, await response.read_error_message(), blames_request
-                        )
-                    content = await response.read_exactly(RESPONSE_BYTES_MAX + 1)
-            except TimeoutError as error:
-                raise DeadlineExceeded("the Docker Engine does not respond") from error
-            except Unavailable:
-                self._check_open()
+                result = await self._exchange(route, method, target, body, blames_request)
+            except (EngineFailed, DeadlineExceeded) as error:
+                if route.is_quick or route.can_be_missing:  # else it may just have much to do
+                    self._record_failure(route, error.message)
                 raise
+            except EngineApiError as error:
+                if route.subject is not None and error.status == 404:
+                    self.failures.forget(route.subject)
+                raise
+        if route.subject is not None:
+            self.failures.record_response(route.subject, route.action)
+        return result
+
+    async def _exchange(
+        self, route: Route, method: str, target: str, body: JsonObject | None, blames_request: bool
+    ) -> Any:
+        try:
+            async with (
+                self._socket.stream(method, target, body=body) as response,
+                asyncio.timeout(self._response_timeout_s),
+            ):
+                if response.status >= 400:
+                    message = await response.read_error_message()
+                    raise _make_status_error(route, response.status, message, blames_request)
+                content = await response.read_exactly(RESPONSE_BYTES_MAX + 1)
+        except TimeoutError as error:
+            raise DeadlineExceeded(_NO_RESPONSE) from error
+        except PeerMisbehaved as error:
+            raise EngineFailed(error.message) from error
+        except Unavailable:
+            self._check_open()
+            raise
         if len(content) > RESPONSE_BYTES_MAX:
             limit = f"{RESPONSE_BYTES_MAX // 2**20} MiB"
-            raise PeerMisbehaved(f"the Docker Engine's response is larger than {limit}")
-        if not content or "json" not in response.headers.get("content-type", ""):
-            return None
-        try:
-            return json.loads(content)
-        except ValueError as error:
-            raise PeerMisbehaved("the Docker Engine sent a response that is not JSON") from error
+            raise EngineFailed(f"the Docker Engine's response is larger than {limit}")
+        is_json = bool(content) and "json" in response.headers.get("content-type", "")
+        with contextlib.suppress(ValueError):
+            if route.accepts(result := json.loads(content) if is_json else None):
+                return result
+        raise EngineFailed("the Docker Engine sent a malformed response")
+
+    def _record_failure(self, route: Route, cause: str) -> None:
+        if route.subject is not None:
+            now_s = asyncio.get_running_loop().time()
+            self.failures.record_failure(route.subject, route.action, cause, now_s)
 
     @contextlib.asynccontextmanager
-    async def _acquire_call_slot(self) -> AsyncIterator[None]:
-        """Hold one of the slots that limit concurrent calls."""
+    async def _acquire_call_slot(self, route: Route) -> AsyncIterator[None]:
+        """Hold one of the slots that limit concurrent calls.
+
+        An overdue call gives its slot up, or a few hung containers would take them all.
+        """
         self._check_open()
         try:
             async with asyncio.timeout(self._response_timeout_s):
                 await self._call_semaphore.acquire()
         except TimeoutError as error:
             raise DeadlineExceeded("the Docker Engine is busy with other calls") from error
+        is_overdue = False
+
+        def make_room() -> None:
+            nonlocal is_overdue
+            is_overdue = True
+            self._call_semaphore.release()
+            if route.is_quick:
+                self._record_failure(route, _NO_RESPONSE)
+
+        timer = asyncio.get_running_loop().call_later(self.overdue_s, make_room)
         try:
             self._check_open()
             yield
         finally:
-            self._call_semaphore.release()
+            timer.cancel()
+            if not is_overdue:
+                self._call_semaphore.release()
 
     def _check_open(self) -> None:
         if self._is_closed:
@@ -233,10 +287,13 @@ def select_api_version(versions: EngineJson) -> ApiVersion:
     return version
 
 
-def _make_status_error(status: int, message: str, blames_request: bool) -> DrayError:
+def _make_status_error(route: Route, status: int, message: str, blames_request: bool) -> DrayError:
     """Return the error for a status >= 400; 503 means that the engine is shutting down."""
-    if status == 503 or (status >= 500 and not blames_request):
-        return Unavailable(f"the Docker Engine failed: {to_single_line(message)}")
+    text = f"the Docker Engine failed: {to_single_line(message)}"
+    if status == 503:
+        return Unavailable(text)
+    if (status >= 500 and not blames_request) or (status == 404 and not route.can_be_missing):
+        return EngineFailed(text)
     return EngineApiError(status, message)
 
 
@@ -256,5 +313,5 @@ def _format_version(version: ApiVersion) -> str:
 def _parse_version(text: str) -> ApiVersion:
     major, dot, minor = text.partition(".")
     if not dot or not major.isdecimal() or not minor.isdecimal():
-        raise PeerMisbehaved(f"the Docker Engine's API version is {text!r}")
+        raise EngineFailed(f"the Docker Engine's API version is {text!r}")
     return int(major), int(minor)

@@ -22,6 +22,7 @@ from dray.node.runtime.docker.core.log_rotation import (
 )
 from dray.node.runtime.docker.storage import HELPER_LABELS
 from dray.node.runtime.docker.streams import open_logs
+from dray.node.runtime.failures import EngineFailed
 from dray.node.runtime.interface import ContainerRequest, LogQuery
 
 FIRST_LINE_DELAY_MAX_NS: Final = 1_000_000_000  # after the start, in a log that counts as complete
@@ -76,7 +77,7 @@ class LogDefaults:
                 config = (await self._client.call("GET", f"{path}/json"))["HostConfig"]["LogConfig"]
             finally:
                 # It never ran, and must not fail the task.
-                with contextlib.suppress(EngineApiError):
+                with contextlib.suppress(EngineApiError, EngineFailed):
                     await self._client.call("DELETE", path, query={"v": "1"})
             return Logging(config["Type"], string_map(config.get("Config") or {}))
         return None

@@ -26,6 +26,7 @@ from dray.node.runtime.docker.core.storage import (
     parse_container_mounts,
     read_labels,
 )
+from dray.node.runtime.failures import EngineFailed
 from dray.node.runtime.interface import HELPER_VOLUME_PATH, ContainerMounts
 from dray.views import StorageAnswer
 
@@ -87,7 +88,7 @@ async def _read_disk_usage(client: EngineClient) -> dict[str, Any]:
     )
     sizes: dict[str, Any] = {}
     for kind in kinds:
-        with contextlib.suppress(DeadlineExceeded):  # these sizes are then unknown
+        with contextlib.suppress(DeadlineExceeded, EngineFailed):  # these sizes are then unknown
             usage = await client.call("GET", "/system/df", query={"type": kind} if kind else None)
             sizes |= {name: value for name, value in usage.items() if value is not None}
             if kind == "build-cache":
@@ -163,7 +164,7 @@ async def open_volume(client: EngineClient, name: str, path: str = "") -> AsyncI
 
 async def ensure_helper_image(client: EngineClient) -> None:
     """Create the empty helper image if it is missing."""
-    with contextlib.suppress(EngineApiError):  # it is created below
+    with contextlib.suppress(EngineApiError, EngineFailed):  # it is created below
         await client.call("GET", f"/images/{HELPER_IMAGE}/json")
         return
 
@@ -186,7 +187,7 @@ async def ensure_helper_image(client: EngineClient) -> None:
 
 
 async def _remove_container(client: EngineClient, container_id: str) -> None:
-    with contextlib.suppress(EngineApiError):  # another client is removing it
+    with contextlib.suppress(EngineApiError, EngineFailed):  # it is being removed, or is damaged
         await client.call("DELETE", f"/containers/{container_id}")
 
 
@@ -267,8 +268,8 @@ class VolumeKeepers:
     async def release(self, name: str, *, is_final: bool = False) -> AsyncIterator[None]:
         """Remove a volume's keeper for the block; unless final, it returns with the volume."""
         async with self._locks.setdefault(name, asyncio.Lock()):
-            keeper = await self._find("containers", _NAME_PREFIX + name, "/json")
-            cluster_id = (keeper["Config"].get("Labels") or {}).get(KEEPER_LABEL) if keeper else ""
+            keeper = await self._find_keeper(name)
+            cluster_id = (keeper.get("Labels") or {}).get(KEEPER_LABEL) if keeper else ""
             if keeper and cluster_id:
                 await _remove_container(self._client, keeper["Id"])
             yield
@@ -283,7 +284,7 @@ class VolumeKeepers:
             async with self._locks.setdefault(name, asyncio.Lock()):
                 try:
                     await self._keep(name, cluster_id)
-                except EngineApiError as error:
+                except (EngineApiError, EngineFailed) as error:
                     problem = f"cannot protect volume {name}: {to_single_line(error.message)}"
         if problem:
             raise FailedPrecondition(problem)
@@ -292,7 +293,7 @@ class VolumeKeepers:
         volume = None if name in self._released else await self._find("volumes", name)
         if volume is None or volume["Driver"] != "local" or volume.get("Options"):
             return
-        if await self._find("containers", _NAME_PREFIX + name, "/json"):
+        if await self._find_keeper(name):
             return
         names = [name]
         if await self._find("volumes", label_volume_name(name)):
@@ -315,6 +316,16 @@ class VolumeKeepers:
             "POST", "/containers/create", query=query, body=body, blames_request=True
         )
 
+    async def _find_keeper(self, name: str) -> EngineJson | None:
+        """Return the id and the labels of a volume's keeper, also of a damaged one."""
+        try:
+            keeper = await self._find("containers", _NAME_PREFIX + name, "/json")
+        except EngineFailed:
+            names = f"/{_NAME_PREFIX}{name}"
+            entries = await self._list_containers(KEEPER_LABEL)
+            return next((entry for entry in entries if names in (entry.get("Names") or ())), None)
+        return keeper and {"Id": keeper["Id"], "Labels": keeper["Config"].get("Labels")}
+
     async def _list_containers(self, label: str) -> list[EngineJson]:
         query = {"all": "1", "filters": json.dumps({"label": [label]})}
         entries: list[EngineJson] = await self._client.call("GET", "/containers/json", query=query)
@@ -327,7 +338,6 @@ class VolumeKeepers:
             )
             return found
         except EngineApiError as error:
-            # A container may be too damaged to inspect; an unprotected volume must be reported.
-            if kind == "volumes" and error.status != 404:
+            if error.status != 404:
                 raise
         return None

@@ -33,6 +33,7 @@ from dray.node.runtime.core.volumes import (
     find_volume_conflict,
     needs_recreation,
 )
+from dray.node.runtime.failures import EngineFailures
 from dray.node.runtime.interface import (
     HELPER_VOLUME_PATH,
     Container,
@@ -154,6 +155,7 @@ class FakeRuntime:
         self._listeners: set[EventListener] = set()
         self._is_closed = False
         self._kept_ids: frozenset[str] = frozenset()
+        self.failures = EngineFailures()
 
     async def _get_engine(self) -> FakeEngine:
         """Return the engine, or raise if it is unreachable; yields to other tasks."""
@@ -317,6 +319,10 @@ class FakeRuntime:
             and task_id in (None, container.request.identity.task_id)
         ]
         return tuple(sorted(ours, key=lambda container: container.name))
+
+    async def list_container_ids(self, cluster_id: ClusterId) -> frozenset[str]:
+        """Return the ids of the cluster's containers."""
+        return frozenset(item.container_id for item in await self.list_containers(cluster_id))
 
     async def list_running_health(self, cluster_id: ClusterId) -> Mapping[str, Health]:
         """Return the health of the cluster's running containers by id."""

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, TypeAlias
 
 from dray.cluster.node_attributes import architecture_of
-from dray.model import Health, Healthcheck, HealthcheckKind, ResourceLimits, string_map
+from dray.model import Health, Healthcheck, HealthcheckKind, ResourceLimits, StringMap, string_map
 from dray.node.runtime.core.exits import describe_check_failure
 from dray.node.runtime.docker.core.create_request import LABEL_TASK_VOLUMES, identity_from_labels
 from dray.node.runtime.interface import (
@@ -45,6 +45,11 @@ _STATE_BY_STATUS: Final[Mapping[str, ContainerState]] = {
     "removing": ContainerState.EXITED,
     "dead": ContainerState.EXITED,
 }
+_DAMAGE_BY_STATUS: Final[Mapping[str, str]] = {
+    "removing": "the Docker Engine is removing it",
+    "dead": "the Docker Engine has marked it as dead",
+}
+_EXIT_STATUS_PATTERN: Final = re.compile(r"Exited \((\d+)\)")
 _HEALTH_BY_STATUS: Final[Mapping[str, Health]] = {
     "starting": Health.STARTING,
     "healthy": Health.HEALTHY,
@@ -103,16 +108,41 @@ def container_from_inspect(data: EngineJson) -> Container:
         volumes=_parse_volumes(data),
         has_task_scoped_volumes=LABEL_TASK_VOLUMES in labels,
         failed_checks_unix_s=_parse_failed_checks(data) if health is Health.UNHEALTHY else (),
-        is_dead=state["Status"] in ("removing", "dead"),
+        damage=_DAMAGE_BY_STATUS.get(state["Status"], ""),
         requested_address=_parse_requested_address(data),
-        mount_sources=string_map(
-            {
-                m["Destination"]: m.get("Name") or m.get("Source", "")
-                for m in data.get("Mounts") or ()
-            }
-        ),
+        mount_sources=_parse_mount_sources(data),
         joined_ids=_parse_joined_ids(data.get("HostConfig") or {}),
+        stop_signal=str(data["Config"].get("StopSignal") or "SIGTERM"),
     )
+
+
+def container_from_list_entry(entry: EngineJson, damage: str) -> Container:
+    """Return what `GET /containers/json` says of a container that the engine does not describe.
+
+    In an unknown state it counts as running. The list does not say whether a failed health check
+    has run at all, so it is never unhealthy.
+    """
+    state = _STATE_BY_STATUS.get(entry.get("State", ""), ContainerState.RUNNING)
+    names = [name[1:] for name in entry.get("Names") or () if name.count("/") == 1]
+    exit_code = _EXIT_STATUS_PATTERN.match(str(entry.get("Status", "")))
+    health = health_from_list_entry(entry)
+    return Container(
+        container_id=entry["Id"],
+        name=names[0] if names else entry["Id"],
+        identity=identity_from_labels(entry.get("Labels") or {}),
+        state=state,
+        health=Health.STARTING if health is Health.UNHEALTHY else health,
+        exit_code=int(exit_code[1]) if exit_code else None,
+        image_digest=entry.get("ImageID", ""),
+        ipv4_address=_parse_address(entry),
+        damage=damage,
+        mount_sources=_parse_mount_sources(entry),
+    )
+
+
+def _parse_mount_sources(data: EngineJson) -> StringMap:
+    mounts = data.get("Mounts") or ()
+    return string_map({m["Destination"]: m.get("Name") or m.get("Source", "") for m in mounts})
 
 
 def _parse_requested_address(data: EngineJson) -> str:

@@ -61,6 +61,14 @@ _ERROR_PATTERNS: Final[tuple[tuple[str, RefusalKind, bool], ...]] = (
         RefusalKind.INVALID,
         False,
     ),
+    (
+        r"while mounting volume|mount local volume|volumedriver\.|error mounting \"|mount source"
+        r"|logging driver|running (\w+ )?hook|nvidia|cgroup|external connectivity|iptables"
+        r"|endpoint|sandbox|containerd\.sock|ttrpc|context deadline|cannot allocate memory"
+        r"|resource temporarily unavailable|too many open files|apparmor|selinux",
+        RefusalKind.HOST_FAILED,
+        False,
+    ),
 )
 
 # Before a registry's status.

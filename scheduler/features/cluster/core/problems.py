@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import math
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
 from dray.cluster import older_wording
+from dray.cluster.node_messages import DamagedObject
 from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
 from dray.model import Availability, Fault, FaultKind, NodeCondition
 from dray.scheduler.features.cluster.core.links import BrokenLinks, describe_link_fault
@@ -182,6 +184,8 @@ def _list_fault_symptoms(
             topic, problem = fault.kind.name.lower(), _describe_fault(name, fault)
             symptom = Symptom(topic, FAULT_GRACE_S, problem, absent_nodes=absent)
             yield links.add_cause(symptom, fault)
+    for damaged in observation.damaged_objects if observation else ():
+        yield Symptom("damage", FAULT_GRACE_S, _describe_damage(name, damaged))
     size_bytes = node.info.capacity.disk_bytes if node.info else 0
     if node.usage and size_bytes and node.usage.disk_bytes >= DISK_USED_FRACTION_MAX * size_bytes:
         message = f"Docker's disk is {100 * node.usage.disk_bytes // size_bytes} % full"
@@ -203,6 +207,20 @@ def _find_unpublished_services(fault: Fault, observation: NodeObservation | None
     ]
     is_only_ports = older_wording.is_only_unpublished(fault.message, refusals)
     return frozenset(service for service, _ in refusals if is_only_ports)
+
+
+def _describe_damage(node: str, damaged: DamagedObject) -> Problem:
+    owner = f" of {damaged.project}/{damaged.service}" if damaged.project else ""
+    what = f"{damaged.kind} {damaged.name}{owner}"
+    headline = f"Docker on {node} fails for the {what}"
+    action = suggest("journalctl -u docker", f"on {node}: see why; then check its disk")
+    if damaged.is_abandoned:
+        headline = f"the {what} on {node} is damaged, and no longer used"
+        purpose = f"on {node}, if you need none of the files outside its mounts"
+        action = suggest(f"docker rm {shlex.quote(damaged.name)}", purpose)
+    subject, message = f"{damaged.name} on {node}", f"{headline}: {damaged.cause}"
+    problem = Problem("node", subject, damaged.project, "", node, message, action.command)
+    return replace(problem, headline=headline, cause=damaged.cause, actions=(action,))
 
 
 def _describe_full_disk(name: str, message: str) -> Problem:

@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from dray.cluster.node_messages import KeptVolumeReport, LoadedRoutes, NodeVolume, TaskLayer
+from dray.cluster.node_messages import (
+    DamagedObject,
+    KeptVolumeReport,
+    LoadedRoutes,
+    NodeVolume,
+    TaskLayer,
+)
 from dray.cluster.port_reports import ServicePorts
 from dray.model import (
     AttemptReport,
@@ -122,6 +128,7 @@ class NodeObservation:
     unused_volumes: frozenset[str] = frozenset()
     entry: EntryReport | None = None
     floating: FloatingReport | None = None
+    damaged_objects: tuple[DamagedObject, ...] = ()
 
     @property
     def is_shutting_down(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,6 +19,7 @@ from dray.node.agent.core.task_events import ContainerStopped, TaskEvent
 from dray.node.agent.logs.sources import LogReaderCounts
 from dray.node.agent.null_adapters import SingleDockerNetwork
 from dray.node.agent.tasks.contents import ContentFileStore
+from dray.node.agent.tasks.damaged_containers import DamagedContainers
 from dray.node.agent.tasks.images import PlatformChecker
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.core.running_requests import TcpConnection
@@ -107,6 +109,7 @@ async def stopped_after_s(
     runtime = FakeRuntime(engine)
     around = TaskContext(clock, has_others=has_others, busy_until_s=clock.monotonic_s() + busy_s)
     around.is_blind = is_blind
+    around.damaged = DamagedContainers(runtime, folder, clock, Mock())
     contents = ContentFileStore(Contents(), folder, folder / "run")
     platforms = PlatformChecker(runtime, lambda: None)
     steps = TaskStepExecutor(

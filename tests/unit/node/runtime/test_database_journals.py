@@ -26,6 +26,7 @@ from dray.model import (
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.agent.core.stop_gate import StopCause, decide_stop
 from dray.node.agent.core.task import TaskState
+from dray.node.agent.tasks.damaged_containers import DamagedContainers
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.runtime.interface import ContainerNetwork, ContainerState
 from dray.node.volumes.journals import core, files, records
@@ -275,11 +276,12 @@ def test_only_files_whose_journal_is_in_the_container_are_recorded():
     assert list_file_mounts(spec) == recorded
 
 
-async def test_a_task_does_not_start_end_or_lose_its_container_before_the_recovery():
+async def test_a_task_does_not_start_end_or_lose_its_container_before_the_recovery(tmp_path):
     """A move begins when the task has ended."""
     clock, others, journals = SystemClock(), AsyncMock(), AsyncMock()
     journals.prepare_start.side_effect = journals.recover.side_effect = Unavailable("disk full")
     runtime = FakeRuntime(FakeEngine(clock.unix_s, images=[IMAGE]))
+    others.damaged = DamagedContainers(runtime, tmp_path, clock, Mock())
     steps = TaskStepExecutor(
         runtime, others, others, others, clock, Mock(), others, others, journals=journals
     )

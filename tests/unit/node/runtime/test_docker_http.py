@@ -12,6 +12,7 @@ from dray.errors import PeerMisbehaved, Unavailable
 from dray.node.runtime.docker.client import EngineClient
 from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineSocket, EngineStream
 from dray.node.runtime.docker.streams import filter_by_time, read_multiplexed_log, read_tty_log
+from dray.node.runtime.failures import EngineFailed
 from dray.node.runtime.interface import LogQuery, LogStream
 from tests.unit.node.runtime.log_streams import NS, frame, stream
 
@@ -161,7 +162,7 @@ async def test_an_oversized_response_is_refused(
     client = EngineClient(Path("engine.sock"), answer_timeout_s=1.0)
     monkeypatch.setattr(EngineSocket, "stream", answering)
     if is_taken:
-        assert len(await client.fetch_version()) == 18
+        assert len(await client._call("GET", "/_ping")) == 18
         return
-    with pytest.raises(PeerMisbehaved, match="larger than"):
-        await client.fetch_version()
+    with pytest.raises(EngineFailed, match="larger than"):
+        await client._call("GET", "/_ping")
