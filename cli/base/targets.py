@@ -213,12 +213,13 @@ def are_declared(services: Sequence[str], args: argparse.Namespace) -> bool:
 
 def _read_compose_file(args: argparse.Namespace, context: Context) -> CanonicalProject:
     """Load the selected Compose file, once per command."""
-    from dray.compose.variables import UNKNOWN_MESSAGE
+    from dray.cluster.notices import NoticeKind
 
     if "canonical" not in args:
         args.canonical = _load_canonical(args, dict(context.settings.environment))
         for problem in args.canonical.warnings:
-            if problem.message == UNKNOWN_MESSAGE:  # it may have been meant to choose the project
+            # Such a variable may have been meant to choose the project.
+            if problem.kind is NoticeKind.UNKNOWN_VARIABLE:
                 context.warn(f"warning: {problem}")
     canonical: CanonicalProject = args.canonical
     return canonical

@@ -117,11 +117,7 @@ async def fetch_explanation(service: ServiceKey, client: Client) -> tuple[str, .
         DrayError: The cluster did not say.
     """
     reply = await client.explain_service(service.project, service.service, LOG_LINES_IN_DETAILS)
-    return tuple(
-        line
-        for line in ExplainView(reply).lines()[1:]
-        if line and not line.startswith("published ")
-    )
+    return tuple(filter(None, ExplainView(reply, shows_published_ports=False).lines()[1:]))
 
 
 async def load_table(location: PageLocation, sources: PageDataSources) -> Table | None:

@@ -284,17 +284,19 @@ def _summarize_slots(service: Service) -> str:
     return "no containers"
 
 
-def _port_lines(service: Service) -> list[str]:
-    """Return where a service's ports are published, by mode."""
+def _port_lines(service: Service, *, shows_published: bool) -> list[str]:
+    """Return where a service's ports are published or are not, by mode."""
     lacking = service.unpublished_nodes
     is_running = any(count.state is SlotState.RUNNING for count in service.slots)
-    ingress = (
-        f"not published on {pluralize(lacking, 'node')}" if lacking else "published on every node"
-    )
-    host = (
-        "published on the nodes that run it" if is_running else "not published while no task runs"
-    )
-    heads = {PublishMode.INGRESS: ingress, PublishMode.HOST: host}
+    heads = {}
+    if lacking:
+        heads[PublishMode.INGRESS] = f"not published on {pluralize(lacking, 'node')}"
+    elif shows_published:
+        heads[PublishMode.INGRESS] = "published on every node"
+    if not is_running:
+        heads[PublishMode.HOST] = "not published while no task runs"
+    elif shows_published:
+        heads[PublishMode.HOST] = "published on the nodes that run it"
     return [
         f"{head}: {format_ports(ports)}"
         for mode, head in heads.items()
@@ -308,6 +310,7 @@ class ExplainView:
 
     reply: ExplainServiceResponse
     now_s: float = 0.0
+    shows_published_ports: bool = True
 
     def lines(self, width: int = 0) -> list[str]:
         """Return its replicas, its diagnosis, and the details; wrapped unless `width` is 0."""
@@ -348,7 +351,7 @@ class ExplainView:
 
         service, lines = reply.service, list[str]()
         if service is not None:
-            lines += _port_lines(service)
+            lines += _port_lines(service, shows_published=self.shows_published_ports)
             lines += [f"URL: {route.url}" for route in service.record.spec.dray.ingress]
             if service.blocked_reason and is_new(service.blocked_reason):
                 lines.append(f"blocked: {service.blocked_reason}")

@@ -11,8 +11,6 @@ from typing import Final
 from dray.views.text import join_truncated
 
 DIGEST_BYTES: Final = 4
-DELETED_DATABASE_WARNING: Final = "this deletes the database in the container of"  # in a dry run
-UNKNOWN_DATABASE_WARNING: Final = "it is unknown whether this deletes a database in a container"
 _VARIABLE_BIT: Final = 0x80  # in a digest's first byte
 _SUBJECTS_SHOWN_MAX: Final = 5
 _CHOOSE_NODE: Final = "choose the node with deploy.placement.constraints"
@@ -50,6 +48,7 @@ class NoticeKind(enum.Enum):
     # The files.
     FILE = _Style(Importance.ADVICE)
     IGNORED_KEY = _Style(Importance.ADVICE, label="ignored")
+    UNKNOWN_VARIABLE = _Style(Importance.ADVICE)  # noqa: PIE796 - styles are compared by identity
     MISPLACED_EXTENSION = _Style(Importance.UNMET)
     UNSET_VARIABLE = _Style(  # it may be a password
         Importance.DANGER,

@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from dray.views import DatabaseLoss
+
 
 def are_port_problems(problems: Iterable[str]) -> bool:
     """Stand in for `Service.has_only_port_problems`."""
@@ -50,3 +52,16 @@ def is_only_unpublished(message: str, refusals: Iterable[tuple[str, str]]) -> bo
     for service, reason in refusals:
         message = message.replace(f"{service} is not published here: {reason}", "")
     return not message.strip("; ")
+
+
+def parse_database_losses(warnings: Iterable[str]) -> list[DatabaseLoss]:
+    """Stand in for `database_losses` in the response to a dry run."""
+    deleted = r"this deletes the database in the container of (\S+), at (.+); `dray status` "
+    unknown = r"it is unknown whether this deletes a database in a container: (\S+) was not read: "
+    losses = []
+    for warning in warnings:
+        if found := re.match(deleted, warning, re.DOTALL):
+            losses.append(DatabaseLoss(found[1], path=found[2]))
+        elif found := re.match(unknown, warning):
+            losses.append(DatabaseLoss(found[1], problem=warning[found.end() :]))
+    return losses

@@ -6,10 +6,10 @@ import difflib
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from dray.cluster.notices import NoticeKind
 from dray.compose.types import PROBLEMS_MAX, Problem
 
 PREFIX: Final = "COMPOSE_"
-UNKNOWN_MESSAGE: Final = "is not a variable that dray knows, and has no effect"
 PROCESS_VARIABLES: Final = frozenset({"COMPOSE_ANSI", "COMPOSE_ENV_FILES", "COMPOSE_PROGRESS"})
 """These are applied before any env file is read."""
 
@@ -66,7 +66,9 @@ def find_ignored_variables(environment: Mapping[str, str], used: Collection[str]
             warnings.append(Problem(None, name, "has no effect in an env file", "export it"))
         elif name not in _HINTS_BY_IGNORED_VARIABLE:
             shown = name[:_NAME_LENGTH_MAX]
-            warnings.append(Problem(None, shown, UNKNOWN_MESSAGE, _suggest_variable(shown)))
+            message = "is not a variable that dray knows, and has no effect"
+            hint = _suggest_variable(shown)
+            warnings.append(Problem(None, shown, message, hint, NoticeKind.UNKNOWN_VARIABLE))
         elif environment[name].lower() not in _OFF_VALUES:
             warnings.append(Problem(None, name, "has no effect", _HINTS_BY_IGNORED_VARIABLE[name]))
     return warnings

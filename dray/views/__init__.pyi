@@ -147,6 +147,7 @@ from .problems import Verdict as Verdict
 from .projects import ApplyProjectResponse as ApplyProjectResponse
 from .projects import CanaryStatus as CanaryStatus
 from .projects import ChangeKind as ChangeKind
+from .projects import DatabaseLoss as DatabaseLoss
 from .projects import DiffRevisionsResponse as DiffRevisionsResponse
 from .projects import GetConfigResponse as GetConfigResponse
 from .projects import GetProjectResponse as GetProjectResponse

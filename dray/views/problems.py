@@ -78,9 +78,9 @@ class Problem:
     """A bad state. The fields from `headline` on are set only within a `Diagnosis`.
 
     Attributes:
-        kind: One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
-            database, route, replication, volume, quorum, cluster, alerts, zone-down, sync, memory
-            and port. Later releases may add more.
+        kind: One of address, alerts, backup, certificate, cluster, crash-loop, database, disk,
+            dns-records, job, memory, node, node-down, port, quorum, replicas, replication, rollout,
+            route, sync, volume and zone-down. Later releases may add more.
         subject: What has it, such as "shop/web" or "host1".
         project: The project that it concerns; empty: the cluster.
         service: The service that it concerns; empty: none.

@@ -14,6 +14,7 @@ __all__ = [
     "ApplyProjectResponse",
     "CanaryStatus",
     "ChangeKind",
+    "DatabaseLoss",
     "DiffRevisionsResponse",
     "GetConfigResponse",
     "GetProjectResponse",
@@ -507,6 +508,22 @@ class ListServicesResponse:
 
 
 @dataclass(frozen=True, slots=True)
+class DatabaseLoss:
+    """A database outside every mount that a write would delete with its container, or might.
+
+    Attributes:
+        service: The service of the container, as PROJECT/SERVICE.
+        path: The database's path in the container. Empty: it is unknown whether the container has
+            one.
+        problem: Why the container could not be read; set only without `path`.
+    """
+
+    service: str = ""
+    path: str = ""
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class ScaleServicesResponse:
     """What scaling did: the project's revision afterwards, and one entry a service.
 
@@ -516,6 +533,8 @@ class ScaleServicesResponse:
         services: One entry a service.
         actions: With `dry_run`: what the leader would do.
         is_repeated: The same `request_id` had been carried out before.
+        database_losses: With `dry_run`: the databases that the write would delete. Empty before
+            `wire_minor` 20.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -523,6 +542,7 @@ class ScaleServicesResponse:
     services: tuple[ServiceChange, ...] = ()
     actions: tuple[PlannedAction, ...] = ()
     is_repeated: bool = False
+    database_losses: tuple[DatabaseLoss, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -534,12 +554,15 @@ class RestartServicesResponse:
         revision: The project's revision afterwards.
         services: One entry a service.
         is_repeated: The same `request_id` had been carried out before.
+        database_losses: With `dry_run`: the databases that the write would delete. Empty before
+            `wire_minor` 20.
     """
 
     header: ResponseHeader = NO_HEADER
     revision: int = 0
     services: tuple[ServiceChange, ...] = ()
     is_repeated: bool = False
+    database_losses: tuple[DatabaseLoss, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, types_pb2
+from dray.cluster.database_losses import describe_database_loss
 from dray.convert import from_proto
 from dray.errors import (
     DrayError,
@@ -30,7 +31,7 @@ from dray.scheduler.commands.commit import Committer, WriteIntent, WriteOutcome
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.preview import DryRunPlanner
 from dray.scheduler.planning.reconcile import ObservedState
-from dray.scheduler.planning.reconcile.data.layer_databases import list_deletion_warnings
+from dray.scheduler.planning.reconcile.data.layer_databases import list_database_losses
 from dray.scheduler.planning.wall_clock import ObservedAttempt
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
@@ -154,16 +155,18 @@ class Writer:
         after = dataclasses.replace(state, snapshot=draft.snapshot_after)
         fields = {field.name for field in dataclasses.fields(draft.reply)}
         nodes = state.leader_state.observed.nodes if state.leader_state else {}
-        deleted = list_deletion_warnings(state.snapshot, draft.snapshot_after, nodes)
+        losses = list_database_losses(state.snapshot, draft.snapshot_after, nodes)
+        warnings = tuple(map(describe_database_loss, losses))
+        updates: dict[str, Any] = {"database_losses": losses} if "database_losses" in fields else {}
         if "actions" not in fields:
-            return HandlerResult(draft.reply, after, tuple(deleted))
+            return HandlerResult(dataclasses.replace(draft.reply, **updates), after, warnings)
         planned = await self._previews.preview_plan(
             state.leader_state, draft.snapshot_after, project=draft.project
         )
-        updates: dict[str, Any] = {"actions": planned.actions[:_DRY_RUN_ACTIONS_MAX]}
+        updates["actions"] = planned.actions[:_DRY_RUN_ACTIONS_MAX]
         if "unplaced" in fields:
             updates["unplaced"] = planned.unplaced[:_DRY_RUN_ACTIONS_MAX]
-        warnings = (*deleted, *planned.warnings)
+        warnings = (*warnings, *planned.warnings)
         if (more := len(planned.actions) - _DRY_RUN_ACTIONS_MAX) > 0:
             warnings = (f"{more} further tasks would change, which are not listed", *warnings)
         return HandlerResult(dataclasses.replace(draft.reply, **updates), after, warnings)

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.terminal.confirm import ask_yes_no
-from dray.cluster.notices import DELETED_DATABASE_WARNING, UNKNOWN_DATABASE_WARNING
+from dray.cluster import older_wording
+from dray.cluster.database_losses import describe_database_loss, describe_unknown_loss
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
-    from dray.views import RestartServicesResponse, ScaleServicesResponse
+    from dray.views import DatabaseLoss, RestartServicesResponse, ScaleServicesResponse
 
 _PREVIEW_TIMEOUT_S: Final = 5.0
 
@@ -29,10 +30,11 @@ async def confirm_deleted_databases(
         FailedPrecondition: The user declined.
         DrayError: The request is wrong, so that the write would fail too.
     """
-    deleted, problem = list[str](), ""
+    losses: Sequence[DatabaseLoss] = ()
+    problem = ""
     try:
         async with asyncio.timeout(_PREVIEW_TIMEOUT_S):
-            header = (await dry_run).header
+            reply = await dry_run
     except (InvalidRequest, NotFound, PermissionDenied):
         raise
     except DrayError as error:  # the write may still succeed, since it needs no leader
@@ -40,15 +42,13 @@ async def confirm_deleted_databases(
     except TimeoutError:
         problem = f"the cluster did not respond within {_PREVIEW_TIMEOUT_S:g} s"
     else:
-        deleted = [text for text in header.warnings if text.startswith(DELETED_DATABASE_WARNING)]
-        prefix = f"{UNKNOWN_DATABASE_WARNING}: "
-        problem = "; ".join(t.removeprefix(prefix) for t in header.warnings if t.startswith(prefix))
-        if header.is_observed is False:  # only the leader has the nodes' reports
+        losses = reply.database_losses or older_wording.parse_database_losses(reply.header.warnings)
+        if reply.header.is_observed is False:  # only the leader has the nodes' reports
             problem = "there is no leader"
-    for text in deleted:
-        context.warn(f"warning: {text}")
+    for loss in losses:
+        context.warn(f"warning: {describe_database_loss(loss)}")
     if problem:
-        context.warn(f"warning: {UNKNOWN_DATABASE_WARNING}: {problem}")
-    question = "Delete that data?" if deleted else "Continue anyway?"
-    if (deleted or problem) and sys.stdin.isatty() and not ask_yes_no(context, question):
+        context.warn(f"warning: {describe_unknown_loss(problem)}")
+    question = "Delete that data?" if any(loss.path for loss in losses) else "Continue anyway?"
+    if (losses or problem) and sys.stdin.isatty() and not ask_yes_no(context, question):
         raise FailedPrecondition("nothing was changed")

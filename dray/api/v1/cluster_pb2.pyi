@@ -2842,6 +2842,7 @@ class ScaleServicesResponse(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     ACTIONS_FIELD_NUMBER: _builtins.int
     IS_REPEATED_FIELD_NUMBER: _builtins.int
+    DATABASE_LOSSES_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The project's revision afterwards."""
     is_repeated: _builtins.bool
@@ -2858,6 +2859,10 @@ class ScaleServicesResponse(_message.Message):
     def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedAction]:
         """With `dry_run`: what the leader would do."""
 
+    @_builtins.property
+    def database_losses(self) -> _containers.RepeatedCompositeFieldContainer[Global___DatabaseLoss]:
+        """With `dry_run`: the databases that the write would delete. Empty before `wire_minor` 20."""
+
     def __init__(
         self,
         *,
@@ -2866,14 +2871,45 @@ class ScaleServicesResponse(_message.Message):
         services: _abc.Iterable[Global___ServiceChange] | None = ...,
         actions: _abc.Iterable[Global___PlannedAction] | None = ...,
         is_repeated: _builtins.bool = ...,
+        database_losses: _abc.Iterable[Global___DatabaseLoss] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "revision", b"revision", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "database_losses", b"database_losses", "header", b"header", "is_repeated", b"is_repeated", "revision", b"revision", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ScaleServicesResponse: _TypeAlias = ScaleServicesResponse  # noqa: Y015
+
+@_typing.final
+class DatabaseLoss(_message.Message):
+    """A database outside every mount that a write would delete with its container, or might."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    """The service of the container, as PROJECT/SERVICE."""
+    path: _builtins.str
+    """The database's path in the container. Empty: it is unknown whether the container has one."""
+    problem: _builtins.str
+    """Why the container could not be read; set only without `path`."""
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        path: _builtins.str = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "problem", b"problem", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DatabaseLoss: _TypeAlias = DatabaseLoss  # noqa: Y015
 
 @_typing.final
 class RestartServicesRequest(_message.Message):
@@ -3368,6 +3404,7 @@ class RestartServicesResponse(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
     IS_REPEATED_FIELD_NUMBER: _builtins.int
+    DATABASE_LOSSES_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The project's revision afterwards."""
     is_repeated: _builtins.bool
@@ -3380,6 +3417,10 @@ class RestartServicesResponse(_message.Message):
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
         """One entry a service."""
 
+    @_builtins.property
+    def database_losses(self) -> _containers.RepeatedCompositeFieldContainer[Global___DatabaseLoss]:
+        """With `dry_run`: the databases that the write would delete. Empty before `wire_minor` 20."""
+
     def __init__(
         self,
         *,
@@ -3387,10 +3428,11 @@ class RestartServicesResponse(_message.Message):
         revision: _builtins.int = ...,
         services: _abc.Iterable[Global___ServiceChange] | None = ...,
         is_repeated: _builtins.bool = ...,
+        database_losses: _abc.Iterable[Global___DatabaseLoss] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_repeated", b"is_repeated", "revision", b"revision", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["database_losses", b"database_losses", "header", b"header", "is_repeated", b"is_repeated", "revision", b"revision", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -13313,9 +13355,9 @@ class Problem(_message.Message):
     DOWN_SITES_FIELD_NUMBER: _builtins.int
     AFFECTED_SITES_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
-    """One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
-    database, route, replication, volume, quorum, cluster, alerts, zone-down, sync, memory and
-    port. Later releases may add more.
+    """One of address, alerts, backup, certificate, cluster, crash-loop, database, disk, dns-records,
+    job, memory, node, node-down, port, quorum, replicas, replication, rollout, route, sync, volume
+    and zone-down. Later releases may add more.
     """
     subject: _builtins.str
     """What has it, such as "shop/web" or "host1"."""

@@ -31,6 +31,8 @@ class Terminal(io.StringIO):
     ("preview", "warning"),
     [
         ("works", "this deletes the database in the container of shop/web"),
+        ("older", "this deletes the database in the container of shop/web, at /shop.db;"),
+        ("reworded", "this deletes the database in the container of shop/web, at /shop.db;"),
         ("hangs", "unknown whether this deletes a database in a container: the cluster did not"),
         ("fails", "unknown whether this deletes a database in a container: it broke"),
         ("no leader", "unknown whether this deletes a database in a container"),
@@ -45,7 +47,12 @@ async def test_a_restart_asks_also_if_its_preview_fails(monkeypatch, keyboard, p
             await asyncio.Event().wait()
         if write.dry_run and preview == "fails":
             raise Unavailable("it broke")
-        return await restart(client, project, names, write, **options)
+        reply = await restart(client, project, names, write, **options)
+        if preview == "older":  # such a scheduler sends only the warning
+            return replace(reply, database_losses=())
+        if preview == "reworded":
+            return replace(reply, header=replace(reply.header, warnings=("other words",)))
+        return reply
 
     monkeypatch.setattr(Client, "restart_services", restart_with_preview)
     monkeypatch.setattr(databases, "_PREVIEW_TIMEOUT_S", 0.0 if preview == "hangs" else 60.0)

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable
 
 from dray.errors import FailedPrecondition, NotFound
 from dray.machine.core.capabilities import Use
+from dray.model import Availability
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core import promotion
 from dray.scheduler.features.volumes.core.operations import Postponed
@@ -169,7 +170,9 @@ def explain_premature_conversion(view: ReplicationView, group: VolumeGroup) -> s
     )
     if would_stop and (reason := view.explain_unavailable(group.node_id)):
         command = f"dray node activate {view.name_of(group.node_id)}"
-        advice = f"; run `{command}` first" if reason.endswith(("drained", "paused")) else ""
+        record = view.snapshot.nodes.get(group.node_id)
+        is_inactive = record is not None and record.availability is not Availability.ACTIVE
+        advice = f"; run `{command}` first" if is_inactive else ""
         return f"it waits, since its services could not start again: {reason}{advice}"
     if any(volume.pin.anonymous_key and not volume.state.is_pooled for volume in group.volumes):
         for node_id, node in view.observed.nodes.items():

@@ -12,7 +12,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
-from dray.cluster.notices import DELETED_DATABASE_WARNING, UNKNOWN_DATABASE_WARNING
 from dray.model import (
     JOB_KINDS,
     AttemptState,
@@ -31,6 +30,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.node_checks import LayerNeed
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import DatabasePin
+from dray.views import DatabaseLoss
 from dray.wire_versions import WireMinor
 
 _VOLUNTARY_MOVES: Final = frozenset(
@@ -71,11 +71,11 @@ def list_layer_databases(
             yield task, layer.databases[0]
 
 
-def list_deletion_warnings(
+def list_database_losses(
     before: Snapshot, after: Snapshot, nodes: Mapping[NodeId, NodeObservation]
-) -> list[str]:
-    """Return a warning for each database that a write deletes by replacing or stopping a task."""
-    warnings = set()
+) -> tuple[DatabaseLoss, ...]:
+    """Return the databases that a write deletes by replacing or stopping a task, or might."""
+    losses = set()
     for node_id, node in nodes.items():
         for task, layer in list_reported_layers(before, node_id, node):
             key = task.slot.service_key
@@ -91,13 +91,10 @@ def list_deletion_warnings(
                 continue
             name = f"{key.project}/{key.service}"
             if layer.databases:
-                warnings.add(
-                    f"{DELETED_DATABASE_WARNING} {name}, at {layer.databases[0].path}; "
-                    "`dray status` shows how to keep it"
-                )
+                losses.add(DatabaseLoss(name, path=layer.databases[0].path))
             elif layer.problem:
-                warnings.add(f"{UNKNOWN_DATABASE_WARNING}: {name} was not read: {layer.problem}")
-    return sorted(warnings)
+                losses.add(DatabaseLoss(name, problem=layer.problem))
+    return tuple(sorted(losses, key=lambda loss: (loss.service, loss.path, loss.problem)))
 
 
 def find_reported_layer(
