@@ -30,6 +30,7 @@ from dray.node.system.files import write_file
 from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.capture.mounts import read_mounts
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
+from dray.node.volumes.project_files import list_own_paths
 
 _OVERRIDE_HEADER: Final = "# Written by `dray export compose`. Without it, services start empty.\n"
 _EXTRA_FILE_NAME: Final = "compose.volumes.yaml"
@@ -140,11 +141,8 @@ def _locate_retired_note(place: Path, volume: LeftVolume) -> Path:
 
 def _list_kept_paths(checkout: Checkout, place: Path, current: Iterable[Path]) -> set[Path]:
     """Return what a volume must not replace: the project's own files, current data, and disks."""
-    secrets: Any = checkout.loaded.config.get("secrets") or {}
-    files = [secret["file"] for secret in secrets.values() if secret and secret.get("file")]
-    own = (Path(checkout.directory, name) for name in (*checkout.compose_files, ".env", *files))
-    # An empty file stands for a secret that a service generates in the volume.
-    kept = {path.resolve() for path in own if path.is_file() and path.stat().st_size}
+    own = list_own_paths(Path(checkout.directory), checkout.compose_files, checkout.loaded.config)
+    kept = {path.resolve() for path in own}
     kept |= {Path(mount.path) for mount in read_mounts()}
     return kept | {path for path in (place / ".git", *current) if os.path.lexists(path)}
 

@@ -6,10 +6,12 @@ import asyncio
 import contextlib
 import json
 import os
+import stat
 import sys
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final
 
 from dray.daemon.failures import log_failure
@@ -19,12 +21,14 @@ from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.names import ClusterId
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
+    LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
     build_adoption_labels,
     build_volume_request,
     find_in_place_directory,
 )
 from dray.node.runtime.interface import Runtime
+from dray.node.volumes import project_files
 from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.directories import (
     ensure_replaceable_directory,
@@ -253,6 +257,8 @@ class VolumeTransfers:
         )
         try:
             await stage(location, staging)
+            key = dict(volume.labels).get(LABEL_VOLUME_KEY, "") if volume else ""
+            await keep_project_files(key, location.directory, staging)
             await check_unused()
             is_staged = True
             async with self._while_swapping(name), _run_worker("swap", location, staging):
@@ -347,6 +353,23 @@ class VolumeTransfers:
 
 def _name_replaced_data(staging: str) -> str:
     return staging.replace(".dray-staging-", ".before-restore-")
+
+
+async def keep_project_files(key: str, directory: str, staging: str) -> None:
+    """Put a project's own files into the data that replaces its directory.
+
+    Otherwise the next deployment from there would undo the releases since the backup.
+    """
+    try:
+        for relative in await asyncio.to_thread(project_files.find_own_paths, Path(directory), key):
+            source = Path(directory, relative)
+            target = await asyncio.to_thread(project_files.clear_place, Path(staging), relative)
+            if stat.S_ISDIR((await asyncio.to_thread(os.lstat, source)).st_mode):
+                await copy_directory(str(source), str(target))
+            else:
+                await asyncio.to_thread(project_files.copy_file, source, target)
+    except OSError as error:
+        raise FailedPrecondition(f"cannot keep {error.filename}: {error.strerror}") from error
 
 
 async def copy_directory(source: str, target: str) -> None:
