@@ -23,13 +23,18 @@ from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
 from dray.scheduler.planning.reconcile.data.database_servers import list_server_conflicts
-from dray.scheduler.planning.reconcile.data.protection import with_default_copies
-from dray.scheduler.planning.reconcile.data.users import list_tasks
+from dray.scheduler.planning.reconcile.data.places import explain_foreign_pool, is_pooled
+from dray.scheduler.planning.reconcile.data.protection import (
+    has_own_copies,
+    resolve_defaults,
+    with_default_copies,
+)
+from dray.scheduler.planning.reconcile.data.users import list_services, list_tasks
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.scheduler.state.core.symptoms import Symptom, suggest
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import Problem
 
 BACKUP_GRACE_S: Final = 120.0  # the first retry comes after a minute
@@ -135,6 +140,25 @@ def list_replication_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
             nodes += tuple(copy.node_name for copy in pin.stale_copies)  # it has failed over
             yield Symptom("replication", 0.0, problem, needed_nodes=nodes)
     yield from _list_third_node_warnings(snapshot)
+    yield from _list_inherited_pool_symptoms(snapshot)
+
+
+def _list_inherited_pool_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
+    """Yield the volumes that lost the replicas of the defaults when their project was renamed."""
+    for project, record in snapshot.projects.items() if snapshot.protection else ():
+        if (resolve_defaults(snapshot, project).copies or 1) == 1:
+            continue
+        for spec in record.spec.volumes:
+            key = VolumeKey(project, spec.name)
+            if spec.external or has_own_copies(spec) or not list_services(snapshot, key):
+                continue
+            pin = snapshot.volume_pins.get(key)
+            if not (pin and is_pooled(pin)) and (cause := explain_foreign_pool(snapshot, key)):
+                name, step = f"{project}/{spec.key}", f"dray volume ls -p {project}"
+                cause += ", or accept one copy with `x-dray: {copies: 1}`"
+                yield Symptom(
+                    "replication", 0.0, Problem("replication", name, project, "", "", cause, step)
+                )
 
 
 def _list_third_node_warnings(snapshot: Snapshot) -> Iterator[Symptom]:

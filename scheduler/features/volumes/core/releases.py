@@ -71,12 +71,15 @@ def list_obsolete(stored: PoolVolume, needed_id: str) -> tuple[str, ...]:
         for item in stored.snapshots
         if item.snapshot_id.startswith(f"{RELEASE_PREFIX}-") and item not in forks
     ]
+    ids = [item.snapshot_id for item in releases]
     old = (
+        *releases[: ids.index(needed_id) if needed_id in ids else 0],  # a later apply has followed
         *releases[:-RELEASES_KEPT],
         *(item for item in releases[-RELEASES_KEPT:] if item.age_s > UNAPPLIED_RELEASE_AGE_S),
         *(item for item in forks if item.age_s > ABANDONED_FORK_AGE_S),
     )
-    return tuple(item.snapshot_id for item in old if item.snapshot_id != needed_id)
+    obsolete = (item.snapshot_id for item in old if item.snapshot_id != needed_id)
+    return tuple(dict.fromkeys(obsolete))
 
 
 def find_release_snapshot(

@@ -115,6 +115,8 @@ def test_pruning_keeps_three_releases_and_the_one_that_a_revert_needs():
     snapshots = (old_fork, *map(PoolSnapshot, ids), PoolSnapshot("release-fork-b"))
     obsolete = releases.list_obsolete(PoolVolume(snapshots=snapshots), "release-1")
     assert set(obsolete) == {"release-2", "release-fork-a"}
+    obsolete = releases.list_obsolete(PoolVolume(snapshots=snapshots), "release-4")
+    assert set(obsolete) == {"release-1", "release-2", "release-3", "release-fork-a"}
     old = PoolVolume(snapshots=tuple(PoolSnapshot(item, age_s=3_600.0) for item in ids[:3]))
     assert releases.list_obsolete(old, "release-1") == ("release-2",), "no revert can use it"
 
