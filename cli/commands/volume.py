@@ -30,7 +30,8 @@ EXAMPLES = {
     "dray volume restore shop/pgdata --at latest --into staging": "give staging the data",
     "dray volume restore media.tar shop/media": "restore it from a file",
     "dray volume verify shop/pgdata": "check that the newest backup restores and starts",
-    "dray volume move shop/pgdata n2": "move it, with its services, to n2",
+    "dray volume move shop n2": "move all its data, with its services, to n2",
+    "dray volume move shop/pgdata n2": "move one volume and its services",
     "dray volume fork shop/pgdata staging": "give staging a copy of the data",
     "dray volume failover shop": "use the replicas of all its lost volumes",
     "dray volume failover shop/pgdata": "use a replica, or start empty if there is none",
@@ -64,8 +65,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     copy.add_argument("source", metavar="SOURCE", help=f"PATH, or {_VOLUME_METAVAR}:PATH")
     copy.add_argument("target", metavar="TARGET", help=f"PATH, or {_VOLUME_METAVAR}:PATH")
     save, restore = _add_backup_actions(actions)
-    move = actions.add_parser("move", help="move a volume to another node, with its services")
-    move.add_argument("volume", metavar=_VOLUME_METAVAR)
+    move = actions.add_parser("move", help="move data to another node, with its services")
+    move.add_argument("volume", metavar="PROJECT[/VOLUME]")
     move.add_argument("target", metavar="NODE", help="node to move it to")
     fork = actions.add_parser("fork", help="copy a replicated volume at once, while it is in use")
     fork.add_argument("volume", metavar=_VOLUME_METAVAR)
@@ -453,27 +454,31 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
 
 async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.base.connection import open_client, print_warnings
-    from dray.cli.core.storage_pruning import find_companion_volumes, volume_display_name
+    from dray.cli.core.storage_pruning import volume_display_name
     from dray.cli.terminal.transfer_progress import TransferDisplay
     from dray.cli.workflows.diagnostics.changed_files import list_volume_warnings
     from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
     from dray.cli.workflows.storage.external_volumes import find_unowned
-    from dray.cli.workflows.storage.inventory import fetch_inventory
+    from dray.cli.workflows.storage.project_moves import is_project, move_project, warn_of_split
     from dray.cli.workflows.storage.replicas import find_replicated_volume, move_replicated_volume
     from dray.client import Write
 
     async with open_client(context) as client:
+        if await is_project(client, args.volume):
+            if args.nodes:
+                raise UsageError("--node needs PROJECT/VOLUME: it chooses a copy of one volume")
+            return await move_project(client, context, args.volume, args.target)
         replicated = await find_replicated_volume(client, args.volume)
         if replicated and not replicated.is_plain:
-            return await move_replicated_volume(client, context, replicated, args.target)
+            status = await move_replicated_volume(client, context, replicated, args.target)
+            await warn_of_split(client, context, replicated.project, args.target)
+            return status
         if unowned := await find_unowned(client, args.volume):  # the leader explains its refusal
             project, write = args.volume.partition("/")[0], Write(dry_run=True)
             await client.move_volume(project, unowned, args.target, write)
         source, volume = await _find_one_volume(client, context, args, args.volume, is_sure=True)
         if not volume.project:
             raise UsageError(f"{args.volume} belongs to no project: copy it by `dray volume cp`")
-        on_source = (await fetch_inventory(client, [source.node])).storage_by_node.values()
-        left = [other for storage in on_source for other in find_companion_volumes(volume, storage)]
         if source.node != args.target:
             for warning in await list_volume_warnings(client, [(volume.project, volume.name)]):
                 context.warn(f"warning: {warning}")
@@ -484,13 +489,9 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
         with note_if_interrupted(context, name), TransferDisplay(context, name) as display:
             async for reply in replies:
                 display.show(reply.progress)
-    print(f"{args.volume} is on {args.target} now", file=context.out, flush=True)
-    print_warnings(context, reply.header)
-    for name in map(volume_display_name, left):
-        context.warn(
-            f"warning: its service also needs {name}, which is still on {source.node}: "
-            f"`dray volume move {name} {args.target}`"
-        )
+        print(f"{args.volume} is on {args.target} now", file=context.out, flush=True)
+        print_warnings(context, reply.header)
+        await warn_of_split(client, context, volume.project, args.target)
     return ExitCode.CONVERGED
 
 

@@ -162,18 +162,6 @@ def find_volumes_by_name(
     ]
 
 
-def find_companion_volumes(volume: StoredVolume, storage: StorageAnswer) -> list[StoredVolume]:
-    """Return a node's other volumes that a service needs together with one."""
-    return [
-        other
-        for other in storage.volumes
-        if other.name != volume.name
-        and not other.is_stale
-        and not set(other.mounted_by).isdisjoint(volume.mounted_by)
-        and (other.generation or parse_anonymous_key(other.key) is None)  # it has a pin
-    ]
-
-
 @dataclass(frozen=True, slots=True)
 class NodePrunePlan:
     """The items to prune from one node.

@@ -87,14 +87,6 @@ def wait_until_running(made, shop, node):
     wait_for(is_running, f"db runs on {node}", deadline_s=90.0, poll_s=2.0)
 
 
-def move_volumes(made, shop, line):
-    """Repeat the guide's command for each volume that is not on the node that it names."""
-    node = line.split()[-1]
-    for _ in range(4):  # replicated volumes move together
-        if keys := [v["key"] for v in list_volumes(made, shop.host) if v["node"] != node]:
-            type_in(shop, line.replace("pgdata", keys[0]))
-
-
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("is_imported", [False, True], ids=["deployed", "imported-replicated"])
 def test_compose_finds_the_data_that_was_written_on_another_node(lab_factory, is_imported):
@@ -125,10 +117,7 @@ def test_compose_finds_the_data_that_was_written_on_another_node(lab_factory, is
         assert (expected.count("host2"), "second" in expected) == (4, True)
         type_in(shop, export, status=1)
         for line in with_cluster:
-            if "volume move" in line:
-                move_volumes(made, shop, line)
-            else:
-                output = type_in(shop, line)
+            output = type_in(shop, line)
     assert "./uploads of project shop, mounted at db:/uploads" in output
     type_in(shop, "(nft list ruleset; iptables-save; ip6tables-save) | grep dray", status=1)
     assert type_in(shop, export).endswith(f"{start}\n")

@@ -61,10 +61,18 @@ async def move_replicated_volume(
     if volume.node != node:
         for warning in await list_volume_warnings(client, [(volume.project, volume.volume)]):
             context.warn(f"warning: {warning}")
+    result = await move_group(client, context, volume, node)
+    return await wait_for_services(client, context, volume.project, result.services)
+
+
+async def move_group(
+    client: Client, context: Context, volume: ReplicatedVolume, node: str
+) -> PromoteReplicaResponse:
+    """Move a replicated volume and those that share a service with it, and print their names."""
     result = await _promote(client, context, volume, node, Write(), is_recovery=False)
     for name in result.volumes:
-        print(f"{name} is on {result.node} now", file=context.out)
-    return await _wait_for_services(client, context, volume.project, result.services)
+        print(f"{name} is on {result.node} now", file=context.out, flush=True)
+    return result
 
 
 async def recover_from_replica(
@@ -200,10 +208,10 @@ async def _recover(
     print("no copy was deleted", file=context.out)
     if has_failed:
         return ExitCode.REFUSED
-    return await _wait_for_services(client, context, plans[0][0].project, services)
+    return await wait_for_services(client, context, plans[0][0].project, services)
 
 
-async def _wait_for_services(
+async def wait_for_services(
     client: Client, context: Context, project: str, services: Sequence[str]
 ) -> ExitCode:
     """Wait until the services are healthy on the volume's new node."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import posixpath
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cluster.directories import (
     RECOVERY_DAYS,
     RETIRED_NOTE,
+    EntryFlag,
     ModeTable,
     identify_checkout,
     make_directory_key,
@@ -273,10 +275,28 @@ class CheckoutDirectories:
                 return None if is_here and not path.is_file else self._scan(path, baseline)
             except FailedPrecondition:  # a later `up` reports it
                 return None
-        if (location.is_in_place and is_here) or self._is_retired(path):
+        if location.is_in_place and is_here:
             return None
+        if self._is_retired(path):
+            return self._read_edits(path, location.left_unix_s)
         deployed_modes = self._deployed_modes.get(path.path)
         return self._scan(path, replace(options, deployed_modes=deployed_modes))
+
+    def _read_edits(self, path: ShippedPath, left_unix_s: float) -> LocalVersion | None:
+        """Return what has changed in a retired directory; its other files may be outdated."""
+        since_unix_s = left_unix_s
+        with contextlib.suppress(OSError):  # the note is written after the node's own last change
+            note = self._source.read_status(posixpath.join(path.path, RETIRED_NOTE))
+            since_unix_s = note.changed_unix_s
+        # As a checkout of its own, it never removes the files that an earlier one has sent.
+        origin = identify_checkout(f"{path.path}\0{since_unix_s}")
+        options = replace(self._scan_options, origin=origin, changed_since_unix_s=since_unix_s)
+        version = self._scan(path, replace(options, sends_data=False))
+        has_edits = any(
+            entry.path and not entry.flags & EntryFlag.PLACEHOLDER
+            for entry in version.manifest.entries
+        )
+        return version if has_edits else None
 
     def _refuse_foreign_retired(self) -> None:
         """Refuse a directory whose data has left it under another project's name."""
@@ -326,9 +346,9 @@ class CheckoutDirectories:
     def _describe_retired(self) -> None:
         for path in filter(self._is_retired, self._selected or ()):
             text = (
-                f"nothing is sent from {path.key}, which is retired: its data is now in volume "
-                f"{self._project}/{path.key} on {self._locations[path.key].node}. To change a "
-                "file, use `dray volume cp`, or deploy from another checkout"
+                f"{path.key} is retired: its data is now in volume {self._project}/{path.key} on "
+                f"{self._locations[path.key].node}. Files that you add or edit here are sent "
+                "there, but deleting one of its old files has no effect"
             )
             self.notices.append(Notice(NoticeKind.RETIRED_PATH, path.key, text))
 

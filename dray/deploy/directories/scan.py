@@ -39,6 +39,7 @@ class Status(NamedTuple):
     mode: int
     size_bytes: int = 0
     owner: tuple[int, int] | None = None
+    changed_unix_s: float = 0.0
 
 
 class SourceFiles(Protocol):
@@ -67,7 +68,7 @@ class DiskSource:
     def read_status(self, path: str, *, follows_links: bool = False) -> Status:
         """Return a file's type, mode, size and owner."""
         found = os.stat(path, follow_symlinks=follows_links)
-        return Status(found.st_mode, found.st_size, (found.st_uid, found.st_gid))
+        return Status(found.st_mode, found.st_size, (found.st_uid, found.st_gid), found.st_ctime)
 
     def list_names(self, path: str) -> list[str]:
         """Return the names in a directory."""
@@ -94,6 +95,7 @@ class ScanOptions:
         is_verbatim: It has litter and the modes of any umask, as earlier releases expect.
         uniform_mode: What a file system without modes shows for all files; 0: it has modes.
         deployed_modes: Those of the deployed tree, which files of that mode keep.
+        changed_since_unix_s: Not 0: it has only what was created or changed after this time.
     """
 
     project_directory: str
@@ -103,6 +105,7 @@ class ScanOptions:
     is_verbatim: bool = False
     uniform_mode: int = 0
     deployed_modes: ModeTable | None = None
+    changed_since_unix_s: float = 0.0
 
 
 @dataclass(slots=True)
@@ -142,6 +145,7 @@ class _Scan:
         self._files: list[tuple[str, str]] = []  # as in the manifest, and as in the source
         self._data_paths: list[str] = []
         self._left_out: list[str] = []
+        self._unchanged_directories: set[str] = set()
         self._checkout_owner = source.read_status(
             options.project_directory, follows_links=True
         ).owner
@@ -153,6 +157,7 @@ class _Scan:
         path = shipped.path
         try:
             self._walk()
+            self._drop_unchanged_directories()
             if sum(entry.size_bytes for entry in self._entries.values()) > BYTES_MAX:
                 raise _build_limit_error(f"{BYTES_MAX // 10**9} GB")
             paths = {}
@@ -232,9 +237,14 @@ class _Scan:
             if len(self._entries) >= FILES_MAX:
                 raise _build_limit_error(f"{FILES_MAX:,} files")
             status = self._source.read_status(path)
+            since_unix_s = self._options.changed_since_unix_s
+            is_unchanged = bool(since_unix_s) and status.changed_unix_s <= since_unix_s
             if stat.S_ISDIR(status.mode):
                 self._entries[name] = self._make_entry(name, path, EntryKind.DIRECTORY, status)
+                self._unchanged_directories.update([name] if is_unchanged else ())
                 yield name, path, status, is_data
+            elif is_unchanged:
+                continue
             elif stat.S_ISLNK(status.mode):
                 entry = self._make_entry(name, path, EntryKind.LINK, status)
                 self._entries[name] = entry._replace(content=self._source.read_link(path), mode=0)
@@ -245,6 +255,15 @@ class _Scan:
                 if is_database := is_data or is_journal or self._is_data_file(path, status):
                     databases.add(child)
                 self._add_file(name, path, status, is_data=is_database)
+
+    def _drop_unchanged_directories(self) -> None:
+        """Keep only those that lead to a change, so that no deleted one returns."""
+        unneeded = self._unchanged_directories
+        for name in self._entries.keys() - unneeded if unneeded else ():
+            while name := posixpath.dirname(name):
+                unneeded.discard(name)
+        for name in unneeded:
+            del self._entries[name]
 
     def _is_ignored(self, name: str, base_name: str) -> bool:
         """Return whether a file belongs to git or to a file manager, and no service mounts it."""

@@ -6,6 +6,7 @@ Nothing here deletes a file, except for dray's own notes.
 from __future__ import annotations
 
 import contextlib
+import filecmp
 import glob
 import os
 import secrets
@@ -67,7 +68,7 @@ def mark_retired(record: HostPathRecord) -> None:
         f"{record.path} is no longer in use.\n"
         f"The current data of volume {record.project}/{record.key} is elsewhere: "
         "see `dray volume ls`.\n"
-        "Services do not see what you write here, and `dray up` does not send it.\n"
+        "Services see what you write here only after `dray up` has sent it.\n"
         "`dray status` says what to do.\n"
     )
     if os.path.lexists(record.real_path):
@@ -89,19 +90,34 @@ def has_own_files(record: HostPathRecord) -> bool:
     return False
 
 
-def find_later_write(record: HostPathRecord) -> str:
-    """Return a file at an unmounted path that was written after the data had left; empty: none."""
+def find_later_write(record: HostPathRecord, source: str = "") -> str:
+    """Return a file at an unmounted path that was written after the data had left; empty: none.
+
+    What the volume's directory `source` has too does not count: `dray up` has sent it.
+    """
     if record.is_file:  # its ctime changes when the volume's hard link is removed
         return record.real_path if os.lstat(record.real_path).st_mtime > record.left_unix_s else ""
     pending = [f"{record.real_path}/{name}" for name in _list_own_entries(record.real_path)]
     while pending:
         with contextlib.suppress(FileNotFoundError):
             status = os.lstat(path := pending.pop())
-            if status.st_ctime > record.left_unix_s:
+            twin = source and source + path.removeprefix(record.real_path)
+            if status.st_ctime > record.left_unix_s and not _is_equal(path, status, twin):
                 return path
             if stat.S_ISDIR(status.st_mode):
                 pending += (f"{path}/{name}" for name in os.listdir(path))
     return ""
+
+
+def _is_equal(path: str, status: os.stat_result, twin: str) -> bool:
+    """Return whether two paths are directories, or regular files with the same content."""
+    try:
+        if stat.S_IFMT(os.lstat(twin).st_mode) != stat.S_IFMT(status.st_mode):
+            return False
+        is_file = stat.S_ISREG(status.st_mode)
+        return filecmp.cmp(path, twin, shallow=False) if is_file else stat.S_ISDIR(status.st_mode)
+    except OSError:
+        return False
 
 
 def is_open_for_writing(record: HostPathRecord) -> bool:

@@ -256,12 +256,12 @@ class HostPaths:
             await _call(host_mounts.unmount_volume, name, path)
             if not await _call(os.path.exists, source):
                 raise FailedPrecondition("the volume's files are missing from the node")
-            await self._vacate(record)
+            await self._vacate(record, source if record.was_outdated else "")
             await _call(host_mounts.mount_volume, source, path)
             self._sources[name] = source
             self._log.info("volume mounted at its directory", volume=name, path=record.path)
 
-    async def _vacate(self, record: HostPathRecord) -> HostPathRecord:
+    async def _vacate(self, record: HostPathRecord, source: str = "") -> HostPathRecord:
         """Set the server's files aside, so that the path never shows old data."""
         if other := self._find_volume_inside(record):
             raise FailedPrecondition(f"{other.path} is volume {other.project}/{other.key}")
@@ -269,7 +269,7 @@ class HostPaths:
             await self._check_unused(record)
             written = self._later_writes.pop(record.volume, "")
             if not await _call(os.path.lexists, written):
-                written = await _call(host_files.find_later_write, record)
+                written = await _call(host_files.find_later_write, record, source)
             is_users_checkout = record.was_outdated and record.has_compose_files
             if written and (record.was_frozen or is_users_checkout):
                 self._later_writes[record.volume] = written
@@ -402,8 +402,7 @@ def _list_problems(record: HostPathRecord) -> Iterator[str]:
     if record.is_retired and os.path.lexists(note := host_files.locate_retired_note(record)):
         yield (
             "is retired, because its data is now on another node. "
-            "Bring it back with `dray volume move`, "
-            f"or change the jobs that use this path and remove {note}"
+            f"To leave it there, change the jobs that use this path and remove {note}"
         )
     is_mounted = record.should_be_live and record.left_unix_s
     if is_mounted and (disks := host_mounts.list_disks_below(record.real_path)):

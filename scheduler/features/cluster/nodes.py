@@ -26,6 +26,7 @@ from dray.scheduler.features.cluster.core.node_data import (
     list_drain_warnings,
     list_layer_warnings,
 )
+from dray.scheduler.features.volumes.core.host_paths import list_return_notes
 from dray.scheduler.planning.rebalance.shortages import predict_drain_shortages
 from dray.scheduler.planning.replication.drains import list_movable_volumes
 from dray.scheduler.planning.round.withdrawals import describe_withdrawal
@@ -106,6 +107,8 @@ class NodeHandlers(Handlers):
             warnings = list_drain_warnings(before.snapshot, observed.nodes, node_id)
             databases = list_layer_warnings(before.snapshot, observed.nodes, node_id)
             result = result.with_warnings([*databases, *warnings, *shortages])
+        if change.availability is Availability.ACTIVE:
+            result = result.with_warnings(list_return_notes(state.snapshot, node.record))
         result = result.with_warnings(list_new_address_warnings(before.snapshot, node.record))
         return dataclasses.replace(result, reply=dataclasses.replace(result.reply, node=node))
 

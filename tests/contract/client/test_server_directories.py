@@ -31,7 +31,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.node.features.directories import feature
-from dray.node.runtime.core.volumes import plan_volumes
+from dray.node.runtime.core.volumes import build_volume_request, plan_volumes
 from dray.node.runtime.docker.core.setups import parse_setup
 from dray.node.system.signals import cancel_and_discard
 from dray.node.volumes.inventory.inspector import DataInspector
@@ -224,11 +224,38 @@ async def test_no_project_joins_a_directory_that_is_replicated_or_retired(tmp_pa
         if has_moved:
             pin = pin_volume_to_node(snapshot, SHARED, node_id(2), 5.0, is_made=True)
         await rig.made.write(Put(volume_key("cms", SHARED.volume), encode(pin)))
+        await rig.write({"server/shared/DRAY-RETIRED.txt": "retired"} if has_moved else {})
         for mount in MOUNTS_OF_SHARED:
             assert "cannot be shared" in await up(rig, "server/thumbs", mount, status=1)
         assert "only while" in await up(rig, "server/backup", "ROOT/server:/s:ro")
         assert ("retired" in await up(rig, "server/cms", "../shared:/s")) == has_moved
         assert not (await client.get_project("cms")).spec.volumes[0].local.digest
+
+
+async def test_an_up_in_a_retired_directory_sends_only_what_has_changed_since(tmp_path, up):
+    """Its other files are outdated, and containers may have deleted them."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({"server/shared/img/a": "1", "server/shared/dags/old.py": "1"})
+        await up(rig, "server/cms", "../shared:/s")
+        snapshot, note = rig.made.first.mirror.snapshot, tmp_path / "server/shared/DRAY-RETIRED.txt"
+        pin = pin_volume_to_node(snapshot, SHARED, node_id(2), 5.0, is_made=True)
+        await rig.made.write(Put(volume_key("cms", SHARED.volume), encode(pin)))
+        node, new = rig.nodes[node_id(2)], tmp_path / "server/shared/dags/new.py"
+        [volume] = (await client.get_project("cms")).spec.volumes
+        await node.runtime.ensure_volume(build_volume_request(volume, "cms", "cluster"))
+        node.engine.volume_directories[SHARED.volume] = str(tmp_path / "volume")
+        await rig.write({"volume/dags/old.py": "2", str(note): "retired"})
+
+        def edit():
+            while not new.exists() or new.stat().st_ctime <= note.stat().st_ctime:  # a clock tick
+                new.write_text("3")
+
+        await asyncio.to_thread(edit)
+        assert "added ../shared/dags/new.py" in await up(rig, "server/cms", "../shared:/s")
+        assert await rig.read("volume/dags") == {"old.py": "2", "new.py": "3"}
+        assert not await asyncio.to_thread((tmp_path / "volume/img").exists)
+        await rig.write({"server/shared/dags/old.py": "4"})
+        assert "--overwrite" in await up(rig, "server/cms", "../shared:/s", status=1)
 
 
 async def test_a_renamed_project_does_not_start_on_a_retired_directory(tmp_path, up):

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from dray.client import Client
 from dray.errors import FailedPrecondition
 from dray.model import (
     ConstraintOp,
@@ -20,7 +21,7 @@ from dray.model import (
     TaintEffect,
     VolumeSpec,
 )
-from dray.views import StorageAnswer, StoredVolume
+from dray.views import ResponseHeader, StorageAnswer, StoredVolume, TransferVolumeResponse
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import Cluster, cluster, project_of, running
 from tests.contract.sync.rig import FENCE
@@ -68,6 +69,35 @@ async def test_a_bad_target_is_refused_before_the_hint_to_stop_the_service() -> 
         assert "dray stop" not in err
         status, _, err = await run_command(made, "volume", "move", "shop/data", "n3")
         assert (status, "dray stop shop/db" in err) == (1, True)
+
+
+async def test_a_projects_move_names_what_stays_and_moves_the_rest(monkeypatch) -> None:
+    """It stops no service for a volume without a replica, and ignores stale and unused copies."""
+    idle = StoredVolume("shop_idle", "", "shop", "idle", generation=1, mounted_by=("shop/job",))
+    volumes = (
+        replace(idle, name="shop_data", key="data", users=("shop/db.1",)),
+        idle,
+        replace(idle, name="shop_old", key="old", is_stale=True, mounted_by=()),
+    )
+    moved = []
+
+    async def list_storage(_client, node, **_):
+        return StorageAnswer(volumes=volumes if node == "n1" else ())
+
+    async def transfer_volume(_client, _project, volume, node, **_):
+        moved.append((volume, node))
+        yield TransferVolumeResponse(ResponseHeader())
+
+    monkeypatch.setattr(Client, "list_storage", list_storage)
+    monkeypatch.setattr(Client, "transfer_volume", transfer_volume)
+    async with database_cluster() as made:
+        status, out, err = await run_command(made, "volume", "move", "shop", "n3")
+        assert (status, moved) == (1, [("shop_idle", "n3")])
+        assert "shop/data stays on n1" in err
+        assert "all data" not in out
+        status, _, err = await run_command(made, "volume", "move", "shop/idle", "n3")
+        assert (status, "`dray volume move shop n3` moves the whole" in err) == (0, True)
+        assert "all data of shop" in (await run_command(made, "volume", "move", "shop", "n1"))[1]
 
 
 @pytest.mark.parametrize(

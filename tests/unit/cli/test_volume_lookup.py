@@ -8,7 +8,6 @@ import pytest
 
 from dray.cli.commands import volume
 from dray.cli.core.storage_pruning import (
-    find_companion_volumes,
     find_volumes_by_name,
     list_node_volumes,
 )
@@ -45,17 +44,3 @@ def test_per_replica_volumes_are_listed_and_found_by_their_slot_names():
     rows = VolumesView(list_node_volumes(nodes, protected=protected), 0.0).table().rows
     assert [row[0] for row in rows] == ["shop/data-1", "shop/data-2"]
     assert find_volumes_by_name("shop/data-2", nodes) == [("n1", two)]
-
-
-def test_companion_volumes_are_the_other_current_volumes_of_the_same_service():
-    """A service cannot start while its volumes are on different nodes."""
-    data, wal, old, media = (
-        StoredVolume(f"shop_{key}", project="shop", key=key, mounted_by=(user,), is_stale=is_stale)
-        for key, user, is_stale in (
-            ("data", "shop/db (stopped)", False),
-            ("wal", "shop/db (stopped)", False),
-            ("old", "shop/db (stopped)", True),
-            ("media", "shop/web", False),
-        )
-    )
-    assert find_companion_volumes(data, StorageAnswer(volumes=(data, wal, old, media))) == [wal]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from dray.model import LocalDirectory, NodeCondition, VolumeSpec
+from dray.model import Availability, LocalDirectory, NodeCondition, NodeRecord, VolumeSpec
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
-from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.state.core.symptoms import ProblemKey, Symptom, suggest
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.views import DirectoryAction, DirectoryCommand, HostPathReport, Problem
+from dray.views import DirectoryAction, DirectoryCommand, HostPathReport, NextAction, Problem
 from dray.wire_versions import WireMinor
 
 
@@ -41,7 +41,11 @@ def is_path_kept_live(nodes: NodeObservations, pin: VolumePin) -> bool:
 
 
 def list_host_path_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[Symptom]:
-    """Yield the paths that do not show their volume's current data, or have another problem."""
+    """Yield the paths that do not show their volume's current data, or have another problem.
+
+    A project's retired paths on one node count as one problem, which one command ends.
+    """
+    first_keys: dict[tuple[str, NodeId], ProblemKey] = {}
     for node_id, report, pin in _list_reports(snapshot, nodes):
         if pin is None or (node := snapshot.nodes.get(node_id)) is None:
             continue
@@ -51,14 +55,41 @@ def list_host_path_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iter
             text += f". It {report.problem}" if report.problem else ""
         elif text and report.is_retired and (kept := _list_diverged(nodes, node_id, report)):
             text += f". Writes that did not reach the other node are in volume {', '.join(kept)}"
-        if text:
-            subject, message = f"{pin.project}/{report.key}", f"{report.path} on {node.name} {text}"
-            step = f"dray volume ls -p {pin.project}"
-            problem = Problem("volume", subject, pin.project, "", "", message, step)
-            state = "is retired" if report.is_retired else "differs from the volume"
-            headline = f"volume {subject}: its path on {node.name} {state}"
-            problem = replace(problem, headline=headline, cause=message)
-            yield Symptom(f"host path on {node.name}", 0.0, problem)
+        if not text:
+            continue
+        subject, message = f"{pin.project}/{report.key}", f"{report.path} on {node.name} {text}"
+        state = "is retired" if report.is_retired else "differs from the volume"
+        headline, topic = (
+            f"volume {subject}: its path on {node.name} {state}",
+            f"host path on {node.name}",
+        )
+        step, first = f"dray volume ls -p {pin.project}", None
+        actions: tuple[NextAction, ...] = ()
+        if pin.node_id != node_id:
+            first = first_keys.setdefault((pin.project, node_id), (topic, subject))
+            actions = _list_return_actions(pin.project, node)
+            step = actions[0].command
+        problem = Problem("volume", subject, pin.project, "", "", message, step)
+        problem = replace(problem, headline=headline, cause=message, actions=actions)
+        yield Symptom(topic, 0.0, problem, shown_below=None if first == (topic, subject) else first)
+
+
+def _list_return_actions(project: str, node: NodeRecord) -> tuple[NextAction, ...]:
+    move = suggest(f"dray volume move {project} {node.name}", "bring the project back")
+    if node.availability is Availability.ACTIVE:
+        return (move,)
+    return (suggest(f"dray node activate {node.name}", f"when it is ready; then `{move.command}`"),)
+
+
+def list_return_notes(snapshot: Snapshot, node: NodeRecord) -> list[str]:
+    """Return the command for each project whose data has left a node's directories."""
+    pins = snapshot.volume_pins.values()
+    projects = {p.project for p in pins if p.left_node_id == node.node_id and not p.is_removed}
+    return [
+        f"{project} has its directories on {node.name}, but its data is elsewhere; to bring it "
+        f"back: dray volume move {project} {node.name}"
+        for project in sorted(projects & snapshot.projects.keys())
+    ]
 
 
 def list_frozen_mirror_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:

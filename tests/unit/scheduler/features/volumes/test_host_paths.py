@@ -13,6 +13,7 @@ from dray.scheduler.features.volumes.core.host_paths import (
     list_commands,
     list_frozen_mirror_symptoms,
     list_host_path_symptoms,
+    list_return_notes,
 )
 from dray.views import GetProtectionResponse, HostPathReport, ProtectionChange
 from tests.support.builders import a_container, a_service
@@ -65,6 +66,20 @@ def test_a_path_is_a_problem_from_the_failover_until_its_note_is_removed():
         [symptom] = list_host_path_symptoms(*observe(report, {"node_id": N2}))
         assert "/srv/data on n1" in symptom.problem.message
     assert not list(list_host_path_symptoms(*observe({"is_retired": True}, {"node_id": N2})))
+
+
+def test_a_projects_retired_paths_are_one_problem_with_the_command_that_ends_it():
+    """`dray node activate` names it too."""
+    moved = {"node_id": N2, "left_node_id": N1}
+    snapshot, nodes = observe({"is_retired": True, "problem": "is retired"}, moved)
+    [report] = nodes[N1].host_paths
+    node = replace(nodes[N1], host_paths=(report, replace(report, key="./logs")))
+    first, second = list_host_path_symptoms(snapshot, {N1: node})
+    assert (first.shown_below, second.shown_below) == (None, first.key)
+    assert first.problem.next_step == "dray volume move shop n1"
+    [note] = list_return_notes(snapshot, snapshot.nodes[N1])
+    assert note.endswith("dray volume move shop n1")
+    assert not list_return_notes(snapshot, snapshot.nodes[N2])
 
 
 @pytest.mark.parametrize("reports", [(REPORT,), ()])
