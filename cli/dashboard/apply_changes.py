@@ -70,8 +70,7 @@ async def preview_change(
             )
             return scale_confirmation(change, scaled.actions, services)
         case RestartServices():
-            for project, names in _group_services_by_project(change):
-                await client.restart_services(project, names, _DRY_RUN)
+            await _restart(change, client, _DRY_RUN)
             return restart_confirmation(change, services)
         case RevertService():
             return await _preview_revert(change, client)
@@ -79,15 +78,8 @@ async def preview_change(
             write = replace(_DRY_RUN, if_revision=revision)
             await client.promote_service(service.project, service.service, write)
             return promote_confirmation(change)
-        case SetAvailability(nodes, wanted):
-            actions: list[PlannedAction] = []
-            staying: list[str] = []
-            for node in nodes:
-                actions += (await client.update_node(node, _DRY_RUN, availability=wanted)).actions
-                if wanted is Availability.DRAIN:
-                    staying += await predict_drain_problems(client, node)
-                    staying += await list_drain_warnings(client, node)
-            return availability_confirmation(change, actions, [text for text in staying if text])
+        case SetAvailability():
+            return await _preview_availability(change, client)
         case StopService(service):
             return stop_confirmation(change, await _stop(service, client, _DRY_RUN), services)
         case StartServices():
@@ -121,6 +113,18 @@ async def _preview_revert(change: RevertService, client: Client) -> Confirmation
     return replace(prompt, detail_lines=(*warnings, *prompt.detail_lines))
 
 
+async def _preview_availability(change: SetAvailability, client: Client) -> Confirmation:
+    actions: list[PlannedAction] = []
+    staying: list[str] = []
+    for node in change.nodes:
+        reply = await client.update_node(node, _DRY_RUN, availability=change.availability)
+        actions += reply.actions
+        if change.availability is Availability.DRAIN:
+            staying += await predict_drain_problems(client, node)
+            staying += await list_drain_warnings(client, node)
+    return availability_confirmation(change, actions, [text for text in staying if text])
+
+
 async def _preview_start(
     change: StartServices, client: Client, services: Mapping[str, Service]
 ) -> Confirmation:
@@ -146,8 +150,7 @@ async def apply_change(change: ClusterChange, client: Client) -> None:
         case ScaleServices():
             await client.scale_services(change.project, _replicas_by_service(change))
         case RestartServices():
-            for project, names in _group_services_by_project(change):
-                await client.restart_services(project, names)
+            await _restart(change, client, Write())
         case RevertService(service, revision):
             await client.revert_service(service.project, service.service, revision)
         case PromoteService(service, revision):
@@ -180,6 +183,11 @@ def _replicas_by_service(change: ScaleServices) -> dict[str, int]:
 def _is_stopped(project: str, name: str, services: Mapping[str, Service]) -> bool:
     service = services.get(service_key(project, name))
     return service is None or service.record.spec.is_stopped
+
+
+async def _restart(change: RestartServices, client: Client, write: Write) -> None:
+    for project, names in _group_services_by_project(change):
+        await client.restart_services(project, names, write)
 
 
 async def _stop(key: ServiceKey, client: Client, write: Write) -> Sequence[PlannedAction]:

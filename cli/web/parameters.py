@@ -77,31 +77,27 @@ def parse_change(action: str, query: Mapping[str, str]) -> ClusterChange | Volum
     Raises:
         DrayError: There is no such action, or a parameter is missing or invalid.
     """
-
-    def get_service() -> ServiceKey:
-        return ServiceKey(_get_text(query, "project"), _get_text(query, "service"))
-
     match action:
         case "restart":
-            return RestartServices((get_service(),))
+            return RestartServices((_get_service(query),))
         case "scale":
-            key = get_service()
+            key = _get_service(query)
             return ScaleServices(key.project, (key.service,), _get_number(query, "replicas"))
         case "revert":
-            return RevertService(get_service(), _get_number(query, "revision"))
+            return RevertService(_get_service(query), _get_number(query, "revision"))
         case "promote":
-            return PromoteService(get_service(), _get_number(query, "revision"))
+            return PromoteService(_get_service(query), _get_number(query, "revision"))
         case "drain":
             return SetAvailability((_get_text(query, "node"),), Availability.DRAIN)
         case "activate":
             return SetAvailability((_get_text(query, "node"),), Availability.ACTIVE)
         case "stop":
-            return StopService(get_service())
+            return StopService(_get_service(query))
         case "start":
-            key = get_service()
+            key = _get_service(query)
             return StartServices(key.project, (key.service,))
         case "run":
-            return RunJob(get_service())
+            return RunJob(_get_service(query))
         case "silence":
             if not (duration_s := _get_number(query, "seconds")):
                 raise InvalidRequest("seconds must not be 0")
@@ -116,6 +112,10 @@ def parse_change(action: str, query: Mapping[str, str]) -> ClusterChange | Volum
             return RestoreVolume(project, volume, backup_id, node)
         case _:
             raise NotFound("there is no such action")
+
+
+def _get_service(query: Mapping[str, str]) -> ServiceKey:
+    return ServiceKey(_get_text(query, "project"), _get_text(query, "service"))
 
 
 def parse_shell(query: Mapping[str, str]) -> ExecStart:

@@ -48,6 +48,27 @@ READINESS_CHECK_INTERVAL_S: Final = 5.0  # the wait for a failed node ends at th
 # Half of the scheduler's and of a node's; backups and replication need relays too.
 TENANT_RELAYS_MAX: Final = 256
 TENANT_RELAYS_PER_NODE_MAX: Final = 32
+# The keys are fields of `RelayRequest.message`.
+_OUTPUT_CLASS_BY_KIND: Final[dict[str, type[RelayOutput]]] = {
+    "log_lines": LogLines,
+    "log_notice": LogNotice,
+    "exec_output": ExecOutput,
+    "members": MembersAnswer,
+    "dns": DnsAnswer,
+    "pull": PullProgress,
+    "image": ImageInfo,
+    "storage": StorageAnswer,
+    "inventory": DataInventory,
+    "layer": TaskLayer,
+    "directory": DirectoryReport,
+    "compose": ComposeReport,
+    "removed": StorageRemoved,
+    "usage": UsageHistory,
+    "backup": BackupReport,
+    "tunnel": TunnelData,
+    "replica": ReplicaReport,
+    "transfer": TransferReport,
+}
 RELAY_TENANT: Final[ContextVar[str]] = ContextVar("relay tenant", default="")
 """The tenant whose streaming call is being served; empty: none."""
 
@@ -247,44 +268,8 @@ class NodeRelayBroker:
 
 def _decode_output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOutput | None:
     """Return a node's message on a relay; None: this version does not know its kind."""
-    match kind:
-        case "log_lines":
-            return from_proto(request.log_lines, LogLines, name="log_lines")
-        case "log_notice":
-            return from_proto(request.log_notice, LogNotice, name="log_notice")
-        case "exec_output":
-            return from_proto(request.exec_output, ExecOutput, name="exec_output")
-        case "archive":
-            return request.archive
-        case "members":
-            return from_proto(request.members, MembersAnswer, name="members")
-        case "dns":
-            return from_proto(request.dns, DnsAnswer, name="dns")
-        case "pull":
-            return from_proto(request.pull, PullProgress, name="pull")
-        case "image":
-            return from_proto(request.image, ImageInfo, name="image")
-        case "storage":
-            return from_proto(request.storage, StorageAnswer, name="storage")
-        case "inventory":
-            return from_proto(request.inventory, DataInventory, name="inventory")
-        case "layer":
-            return from_proto(request.layer, TaskLayer, name="layer")
-        case "directory":
-            return from_proto(request.directory, DirectoryReport, name="directory")
-        case "compose":
-            return from_proto(request.compose, ComposeReport, name="compose")
-        case "removed":
-            return from_proto(request.removed, StorageRemoved, name="removed")
-        case "usage":
-            return from_proto(request.usage, UsageHistory, name="usage")
-        case "backup":
-            return from_proto(request.backup, BackupReport, name="backup")
-        case "tunnel":
-            return from_proto(request.tunnel, TunnelData, name="tunnel")
-        case "replica":
-            return from_proto(request.replica, ReplicaReport, name="replica")
-        case "transfer":
-            return from_proto(request.transfer, TransferReport, name="transfer")
-        case _:
-            return None
+    if kind == "archive":
+        return request.archive
+    if kind is None or kind not in _OUTPUT_CLASS_BY_KIND:
+        return None
+    return from_proto(getattr(request, kind), _OUTPUT_CLASS_BY_KIND[kind], name=kind)

@@ -191,6 +191,40 @@ def _describe_data_reason(reason: reasons.DataReason) -> str:
                 f"the data of replica {slot} is on {node}, and the data that all replicas share "
                 f"is on {shared_node}: it cannot run until both are on one node"
             )
+        case (
+            reasons.AnonymousDatabaseStays()
+            | reasons.AnonymousDatabaseLost()
+            | reasons.LayerDatabaseStays()
+            | reasons.LayerUnknown()
+        ):
+            return _describe_unmovable_database(reason)
+        case reasons.NetworkMountMissing():
+            return (
+                "its data is on a network file system that no other node has mounted: "
+                "its tasks stay"
+            )
+        case reasons.PredecessorWrites(writer, node, data):
+            return (
+                f"waits until {_format_slot(writer)} has stopped on {node}: "
+                f"it still writes to {_format_data(data)}"
+            )
+        case reasons.SecondServerRefused(writer, data):
+            return (
+                "autoscaling adds no second database server: "
+                f"{_format_slot(writer)} writes to {_format_data(data)}"
+            )
+        case _:
+            assert_never(reason)
+
+
+def _describe_unmovable_database(
+    reason: reasons.AnonymousDatabaseStays
+    | reasons.AnonymousDatabaseLost
+    | reasons.LayerDatabaseStays
+    | reasons.LayerUnknown,
+) -> str:
+    """Describe a wait for a database that is, or may be, outside a named volume."""
+    match reason:
         case reasons.AnonymousDatabaseStays(path):
             return (
                 f"its database is in an anonymous volume at {path}, which cannot move; "
@@ -212,21 +246,6 @@ def _describe_data_reason(reason: reasons.DataReason) -> str:
             text = f"waiting for {node} to confirm that the container to stop holds no database"
             way_out = "to move it anyway, set x-dray.volume_loss: accept on its service"
             return f"{text}: {problem}; {way_out}" if problem else text
-        case reasons.NetworkMountMissing():
-            return (
-                "its data is on a network file system that no other node has mounted: "
-                "its tasks stay"
-            )
-        case reasons.PredecessorWrites(writer, node, data):
-            return (
-                f"waits until {_format_slot(writer)} has stopped on {node}: "
-                f"it still writes to {_format_data(data)}"
-            )
-        case reasons.SecondServerRefused(writer, data):
-            return (
-                "autoscaling adds no second database server: "
-                f"{_format_slot(writer)} writes to {_format_data(data)}"
-            )
         case _:
             assert_never(reason)
 

@@ -156,33 +156,17 @@ class _SchemaBuilder:
             case XDrayValueKind.BOOLEAN:
                 return {"anyOf": [{"type": "boolean"}, dict(_INTERPOLATED_STRING_SCHEMA)]}
             case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER:
-                name = "integer" if key_spec.kind is XDrayValueKind.INTEGER else "number"
-                number: Schema = {
-                    "type": name,
-                    "minimum": key_spec.minimum,
-                    "maximum": key_spec.maximum,
-                }
-                return {"anyOf": [number, dict(_INTERPOLATED_STRING_SCHEMA)]}
+                return {"anyOf": [_number_schema(key_spec), dict(_INTERPOLATED_STRING_SCHEMA)]}
             case XDrayValueKind.STRING:
                 return {"type": "string", "minLength": 1}
-            case XDrayValueKind.CHOICE:
-                return {
-                    "anyOf": [{"enum": list(key_spec.choices)}, dict(_INTERPOLATED_STRING_SCHEMA)]
-                }
-            case XDrayValueKind.CHOICE_OR_DURATION:
-                duration: Schema = {"type": "string", "pattern": "^[0-9.]"}
-                choice: Schema = {"enum": list(key_spec.choices)}
-                return {"anyOf": [choice, duration, dict(_INTERPOLATED_STRING_SCHEMA)]}
+            case XDrayValueKind.CHOICE | XDrayValueKind.CHOICE_OR_DURATION:
+                return _choice_schema(key_spec)
             case XDrayValueKind.SIZE:
                 return {"type": ["string", "integer"], "minimum": 0}
             case XDrayValueKind.STRING_LIST:
                 return {"type": "array", "items": {"type": "string"}, "maxItems": LIST_LENGTH_MAX}
             case XDrayValueKind.INTEGER_LIST:
-                item: Schema = {
-                    "type": "integer",
-                    "minimum": key_spec.minimum,
-                    "maximum": key_spec.maximum,
-                }
+                item = _number_schema(key_spec)
                 return {"type": "array", "items": item, "maxItems": LIST_LENGTH_MAX}
             case XDrayValueKind.LABELS:
                 return {
@@ -192,10 +176,7 @@ class _SchemaBuilder:
             case XDrayValueKind.VARIABLES:
                 return {"type": ["object", "array"], "items": {"type": "string"}}
             case XDrayValueKind.COMMAND:
-                forms: list[Json] = [{"type": ["string", "array"], "items": {"type": "string"}}]
-                if key_spec.nested_keys:
-                    forms.append(self.x_dray_mapping_schema(key_spec.nested_keys, path))
-                return {"anyOf": forms}
+                return self._x_dray_command_schema(key_spec, path)
             case XDrayValueKind.MAPPING:
                 return self.x_dray_mapping_schema(key_spec.nested_keys, path)
             case XDrayValueKind.FALSE_OR_MAPPING:
@@ -217,6 +198,24 @@ class _SchemaBuilder:
                     ]
                 }
                 return {"type": "array", "items": item_schema, "maxItems": LIST_LENGTH_MAX}
+
+    def _x_dray_command_schema(self, key_spec: KeySpec, path: KeyPath) -> Schema:
+        forms: list[Json] = [{"type": ["string", "array"], "items": {"type": "string"}}]
+        if key_spec.nested_keys:
+            forms.append(self.x_dray_mapping_schema(key_spec.nested_keys, path))
+        return {"anyOf": forms}
+
+
+def _number_schema(key_spec: KeySpec) -> Schema:
+    name = "number" if key_spec.kind is XDrayValueKind.NUMBER else "integer"
+    return {"type": name, "minimum": key_spec.minimum, "maximum": key_spec.maximum}
+
+
+def _choice_schema(key_spec: KeySpec) -> Schema:
+    forms: list[Json] = [{"enum": list(key_spec.choices)}]
+    if key_spec.kind is XDrayValueKind.CHOICE_OR_DURATION:
+        forms.append({"type": "string", "pattern": "^[0-9.]"})
+    return {"anyOf": [*forms, dict(_INTERPOLATED_STRING_SCHEMA)]}
 
 
 def _add_value_constraints(schema: Schema, value_type: ValueType) -> None:

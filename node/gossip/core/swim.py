@@ -187,10 +187,7 @@ class SwimCore:
 
     def handle(self, event: Event, now_s: float) -> list[Effect]:
         """Handle one event and return the resulting effects, in order."""
-        due_s = self._prober.next_period_at_s
-        if now_s > due_s > self._last_overdue_probe_s and not isinstance(event, TimerFired):
-            self._last_overdue_probe_s = due_s
-            self._record_loop_lag(now_s - due_s, now_s)
+        self._detect_overdue_probe(event, now_s)
         match event:
             case DatagramReceived():
                 self._on_raw_message(event.data, event.source, 0, now_s)
@@ -201,8 +198,7 @@ class SwimCore:
             case _ if self._is_leaving:
                 pass
             case StreamReceived():
-                if event.stream_id < 0 or self._anti_entropy.is_awaiting_stream(event.stream_id):
-                    self._on_raw_message(event.data, event.source, event.stream_id, now_s)
+                self._on_stream(event, now_s)
             case TcpProbeConnected():
                 self._prober.on_tcp_probe_connected(event.target)
             case TcpProbeFinished():
@@ -214,14 +210,28 @@ class SwimCore:
             case LoopLagged():
                 self._record_loop_lag(event.lateness_s, now_s)
             case JoinCluster():
-                own_address = self._identity.address
-                self._seeds = tuple(seed for seed in event.seeds if seed != own_address)[:SEEDS_MAX]
-                self._ping_seeds(now_s)
+                self._on_join(event, now_s)
             case PublishFact():
                 self._on_publish(event, now_s)
             case RemoveMembers():
                 self._on_remove(event, now_s)
         return self._take_effects(now_s)
+
+    def _detect_overdue_probe(self, event: Event, now_s: float) -> None:
+        """Record loop lag, once per period, if an event arrives before an overdue probe timer."""
+        due_s = self._prober.next_period_at_s
+        if now_s > due_s > self._last_overdue_probe_s and not isinstance(event, TimerFired):
+            self._last_overdue_probe_s = due_s
+            self._record_loop_lag(now_s - due_s, now_s)
+
+    def _on_stream(self, event: StreamReceived, now_s: float) -> None:
+        if event.stream_id < 0 or self._anti_entropy.is_awaiting_stream(event.stream_id):
+            self._on_raw_message(event.data, event.source, event.stream_id, now_s)
+
+    def _on_join(self, event: JoinCluster, now_s: float) -> None:
+        own_address = self._identity.address
+        self._seeds = tuple(seed for seed in event.seeds if seed != own_address)[:SEEDS_MAX]
+        self._ping_seeds(now_s)
 
     def copy_state_from(self, known: FactStore) -> None:
         """Start from what another store has, this node included; before any other member is known.

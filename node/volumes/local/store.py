@@ -119,11 +119,27 @@ class VersionStore:
 
     def sweep(self, now_unix_s: float, mounted: Collection[str]) -> None:
         """Remove what has not been used for long; `mounted` are the paths that containers have."""
+        self._sweep_trees(now_unix_s, mounted)
+        needed = self._sweep_manifests(now_unix_s)
+        for path, _ in self._list("contents"):
+            if path.name not in needed:
+                path.unlink()
+        self._sweep_leftovers(now_unix_s)
+        parents = (*self.directory.glob("replaced/*"), *self.directory.glob("*"), self.directory)
+        for path in parents:  # the project may be gone
+            with contextlib.suppress(OSError):  # it is not empty
+                path.rmdir()
+
+    def _sweep_trees(self, now_unix_s: float, mounted: Collection[str]) -> None:
+        """Mark the mounted trees as used, and remove the expired ones."""
         for path, used_unix_s in self._list("trees"):
             if any(f"{source}/".startswith(f"{path}/") for source in mounted):
                 os.utime(path)
             elif now_unix_s - used_unix_s > TREE_TTL_S:
                 remove_tree(str(path.rename(self.create("incoming") / path.name)))
+
+    def _sweep_manifests(self, now_unix_s: float) -> set[str]:
+        """Remove old manifests, and return the digests of the contents that recent ones need."""
         needed: set[str] = set()
         old_bytes = 0
         for path, used_unix_s in self._list("manifests"):
@@ -133,9 +149,10 @@ class VersionStore:
             old_bytes += path.stat().st_size
             if now_unix_s - used_unix_s > MANIFEST_TTL_S or old_bytes > OLD_MANIFEST_BYTES_MAX:
                 path.unlink()
-        for path, _ in self._list("contents"):
-            if path.name not in needed:
-                path.unlink()
+        return needed
+
+    def _sweep_leftovers(self, now_unix_s: float) -> None:
+        """Remove the expired entries of `incoming`, `removed` and `replaced`."""
         for path, used_unix_s in self._list("incoming"):
             if now_unix_s - used_unix_s > CONTENT_TTL_S:
                 remove_tree(str(path))
@@ -145,10 +162,6 @@ class VersionStore:
         for path in list(self.directory.glob("replaced/*/*")):
             if now_unix_s - path.lstat().st_mtime > RECOVERY_DAYS * 86_400:
                 remove_tree(str(path))
-        parents = (*self.directory.glob("replaced/*"), *self.directory.glob("*"), self.directory)
-        for path in parents:  # the project may be gone
-            with contextlib.suppress(OSError):  # it is not empty
-                path.rmdir()
 
     def _list(self, kind: str) -> list[tuple[Path, float]]:
         """Return the paths of a kind with the time of their last use, the latest first."""

@@ -381,27 +381,18 @@ class ElectionStateMachine:
             case Tick():
                 pass
             case StoreObserved():
-                self._last_observed_store = event
-                self._record_store_position(Epoch(event.generation, event.revision), effects)
-                if event.leader is not None:
-                    self._record_highest_epoch(_epoch_of(event.leader), effects)
+                self._observe_store(event, effects)
             case LeaseGranted() | LeaseRenewed():
                 self._extend_lease(event)
             case LeaseGrantFailed():
                 self._operations_in_flight.discard(GrantLease)
                 self._retry_at_s = now_s + RETRY_INTERVAL_S
             case LeaseRenewalFailed():
-                self._operations_in_flight.discard(RenewLease)
-                if self._lease is not None:
-                    lease = self._lease
-                    self._lease = _Lease(lease.lease, lease.valid_until_s, now_s + RETRY_INTERVAL_S)
+                self._schedule_renewal_retry(now_s)
             case LeaseEnded():
-                self._operations_in_flight.discard(RenewLease)
-                if self._lease is not None and self._lease.lease == event.lease:
-                    self._lease = None
+                self._forget_ended_lease(event)
             case SoleLeaseChanged():
-                if self._role is Role.LEADING and event.epoch == self._epoch:
-                    self._sole_lease_until_s = event.valid_until_s
+                self._update_sole_lease(event)
             case CampaignWon():
                 self._operations_in_flight.discard(Campaign)
                 self._begin_term(
@@ -419,12 +410,36 @@ class ElectionStateMachine:
             case EpochSeen():
                 self._record_highest_epoch(event.epoch, effects)
             case TermEnded():
-                if self._role is Role.ENDING:
-                    self._role = Role.FOLLOWING
+                self._resume_following()
             case SchedulerStopping():
                 self._is_stopping = True
             case _:
                 assert_never(event)
+
+    def _observe_store(self, event: StoreObserved, effects: list[Effect]) -> None:
+        self._last_observed_store = event
+        self._record_store_position(Epoch(event.generation, event.revision), effects)
+        if event.leader is not None:
+            self._record_highest_epoch(_epoch_of(event.leader), effects)
+
+    def _schedule_renewal_retry(self, now_s: float) -> None:
+        self._operations_in_flight.discard(RenewLease)
+        if self._lease is not None:
+            lease = self._lease
+            self._lease = _Lease(lease.lease, lease.valid_until_s, now_s + RETRY_INTERVAL_S)
+
+    def _forget_ended_lease(self, event: LeaseEnded) -> None:
+        self._operations_in_flight.discard(RenewLease)
+        if self._lease is not None and self._lease.lease == event.lease:
+            self._lease = None
+
+    def _update_sole_lease(self, event: SoleLeaseChanged) -> None:
+        if self._role is Role.LEADING and event.epoch == self._epoch:
+            self._sole_lease_until_s = event.valid_until_s
+
+    def _resume_following(self) -> None:
+        if self._role is Role.ENDING:
+            self._role = Role.FOLLOWING
 
     def _record_store_position(self, position: Epoch, effects: list[Effect]) -> None:
         """Record the store's position, and mark it permanently if it went back."""

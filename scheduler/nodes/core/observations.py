@@ -433,23 +433,34 @@ class Observations:
             case EvidenceReport():
                 self._apply_evidence(node_id, message, now_s)
                 return False
-            case Goodbye():
-                node.goodbye = message
-                return True
             case AssignmentResult():
                 return self._apply_assignment_result(node, message)
             case EncryptionReport():
                 self.key_change_count += not node.encryption or node.encryption.keys != message.keys
                 node.encryption = message
                 return False
+            case VolumeReport():
+                return self._apply_volumes(node, message)
+            case GrantRequest():
+                self._lease_requested_at_s.pop(node_id, None)
+                if message.claims:
+                    self._lease_requested_at_s[node_id] = now_s
+                return False
+            case _:
+                return self._store_report(node, message)
+
+    def _store_report(self, node: _NodeState, message: Up) -> bool:
+        """Store a report that only replaces the last one; return whether it calls for a round."""
+        match message:
+            case Goodbye():
+                node.goodbye = message
+                return True
             case OrphanReport():
                 node.orphans = message.orphans
                 return False
-            case VolumeReport():
-                return self._apply_volumes(node, message)
             case IngressReport():
                 node.routes = {item.service: item for item in message.services}
-                node.ingress_error, node.cached_observation = message.error, None
+                node.ingress_error = message.error
                 return True
             case PortReport():
                 node.service_ports = {item.service: item for item in message.services}
@@ -462,16 +473,11 @@ class Observations:
                 node.floating = message
                 return True
             case KeptVolumeReport():
-                node.kept_volumes, node.cached_observation = message, None
+                node.kept_volumes = message
                 return True
             case LayerReport():
-                node.layers, node.cached_observation = message.tasks, None
+                node.layers = message.tasks
                 return True
-            case GrantRequest():
-                self._lease_requested_at_s.pop(node_id, None)
-                if message.claims:
-                    self._lease_requested_at_s[node_id] = now_s
-                return False
             case _:
                 return False
 

@@ -286,26 +286,14 @@ def _describe_failed_condition(
             platform = f"{node.platform.os}/{node.platform.architecture}"
             return f"it is {platform}; use an image for it, and set platform: {platform}"
         case RefusalReason.OUTDATED_NODE_VERSION:
-            lacks = "run singletons" if group.spec.dray.singleton else "expand {{…}} placeholders"
-            if group.spec.dray.run is not None and group.spec.dray.run.is_attached:
-                lacks = "attach to a run"
-            if any(port.target_end for port in group.spec.ports):
-                lacks = "publish so many ports"
-            if any(mount.is_shipped for mount in group.spec.task.container.mounts):
-                lacks = "mount local directories"
+            lacks = _describe_missing_feature(group)
             return f"it runs an older release, which cannot {lacks}; upgrade dray there"
-        case RefusalReason.PINNED_ELSEWHERE if group.spec.mode.kind in GLOBAL_KINDS:
-            return "this task of a global service belongs to another node"
-        case RefusalReason.PINNED_ELSEWHERE if _is_excluded_by_data(group, node):
-            return _describe_data_exclusion(group)
-        case RefusalReason.PINNED_ELSEWHERE if group.colocation_group is not None:
-            return "services that share volumes with it are, or will be, on another node"
         case RefusalReason.COLOCATION_GROUP_TOO_LARGE:
             assert group.colocation_group is not None
             names = ", ".join(service.service for service, _, _ in group.colocation_group.tasks)
             return f"it lacks the capacity for all services that share volumes: {names}"
         case RefusalReason.PINNED_ELSEWHERE:
-            return "it does not have the volume's data; see `dray volume ls`"
+            return _describe_pinning(group, node)
         case RefusalReason.AFFINITY:
             return "x-dray.affinity, x-dray.anti_affinity or network_mode excludes it"
         case RefusalReason.PORT:
@@ -333,6 +321,29 @@ def _describe_failed_condition(
             )
         case _:
             return f"{reason.value} excludes it"
+
+
+def _describe_missing_feature(group: TaskGroup) -> str:
+    """Return what the tasks need that an older release cannot do."""
+    spec = group.spec
+    if any(mount.is_shipped for mount in spec.task.container.mounts):
+        return "mount local directories"
+    if any(port.target_end for port in spec.ports):
+        return "publish so many ports"
+    if spec.dray.run is not None and spec.dray.run.is_attached:
+        return "attach to a run"
+    return "run singletons" if spec.dray.singleton else "expand {{…}} placeholders"
+
+
+def _describe_pinning(group: TaskGroup, node: PlacementNode) -> str:
+    """Return what ties the tasks to another node."""
+    if group.spec.mode.kind in GLOBAL_KINDS:
+        return "this task of a global service belongs to another node"
+    if _is_excluded_by_data(group, node):
+        return _describe_data_exclusion(group)
+    if group.colocation_group is not None:
+        return "services that share volumes with it are, or will be, on another node"
+    return "it does not have the volume's data; see `dray volume ls`"
 
 
 def _is_excluded_by_data(group: TaskGroup, node: PlacementNode) -> bool:

@@ -70,17 +70,53 @@ def diagnose(
         for item in tracked
         if not item.problem.ended_unix_s and is_wanted(item.problem)
     }
+    by_key = _select_most_serious(item for item in symptoms if is_wanted(item.problem))
+    failures, activities, errors = _classify(state, by_key, lasting, since_by_key or {})
+
+    down = {item.problem.subject for item in failures if item.problem.kind in _DOWN_KINDS}
+    activities = _complete_activities(state, activities, down, is_wanted)
+    failures = _drop_effects(state, failures)
+    if failures:  # a site that is down must not stand below problems that harm nobody
+        failures += (_promote(item) for item in activities if _is_outage(item))
+        activities = [item for item in activities if not _is_outage(item)]
+
+    # An error that a failure explains is listed as its consequence, not as a warning.
+    errors = [item for item in errors if item.problem.subject not in down]
+    explained = {item.key: item for item in select_consequences(state, failures, errors)}
+    warnings = [item for item in by_key.values() if item.is_warning and item.key not in explained]
+
+    diagnosis = _summarize(state, [*failures, *explained.values()], activities)
+    return replace(
+        diagnosis,
+        warnings=_complete_warnings(state, warnings, down),
+        unchecked_sites=_find_unchecked_sites(state, is_wanted),
+    )
+
+
+def _select_most_serious(symptoms: Iterable[Symptom]) -> dict[ProblemKey, Symptom]:
+    """Return the most serious symptom of each problem, which describes that problem."""
     by_key: dict[ProblemKey, Symptom] = {}
-    # The most serious symptom of a problem describes it.
     for symptom in sorted(symptoms, key=lambda item: (bool(item.activity), item.grace_s)):
-        if is_wanted(symptom.problem):
-            by_key.setdefault(symptom.key, symptom)
+        by_key.setdefault(symptom.key, symptom)
+    return by_key
+
+
+def _classify(
+    state: ClusterState,
+    by_key: Mapping[ProblemKey, Symptom],
+    lasting: Mapping[ProblemKey, Problem],
+    since_by_key: Mapping[ProblemKey, float],
+) -> tuple[list[Symptom], list[Symptom], list[Symptom]]:
+    """Give each symptom its start time, and return the failures, activities and errors.
+
+    An error is a warning that another failure may explain.
+    """
     failures: list[Symptom] = []
     activities: list[Symptom] = []
-    errors: list[Symptom] = []  # warnings that another failure may explain
+    errors: list[Symptom] = []
     for key, symptom in by_key.items():
         known = lasting.get(key)
-        starts = (known.since_unix_s if known else 0.0, (since_by_key or {}).get(key, 0.0))
+        starts = (known.since_unix_s if known else 0.0, since_by_key.get(key, 0.0))
         since_unix_s = min(filter(None, starts), default=0.0)
         problem = replace(symptom.problem, since_unix_s=since_unix_s, is_new=known is None)
         if symptom.activity:
@@ -93,24 +129,20 @@ def diagnose(
             activities.append(replace(symptom, problem=problem))
         elif symptom.is_warning and symptom.may_follow_dependency:
             errors.append(replace(symptom, problem=problem))
-    down = {item.problem.subject for item in failures if item.problem.kind in _DOWN_KINDS}
-    activities = [item for item in activities if item.problem.subject not in down]
-    listed = down | {item.problem.subject for item in activities if item.problem.message}
-    activities += _list_progress(state, lambda item: item.subject not in listed and is_wanted(item))
-    failures = _drop_effects(state, failures)
-    activities = [_add_interrupted_sites(state, item) for item in activities]
-    if failures:  # a site that is down must not stand below problems that harm nobody
-        failures += (_promote(item) for item in activities if _is_outage(item))
-        activities = [item for item in activities if not _is_outage(item)]
-    errors = [item for item in errors if item.problem.subject not in down]
-    explained = {item.key: item for item in select_consequences(state, failures, errors)}
-    warnings = [item for item in by_key.values() if item.is_warning and item.key not in explained]
-    diagnosis = _summarize(state, [*failures, *explained.values()], activities)
-    return replace(
-        diagnosis,
-        warnings=_complete_warnings(state, warnings, down),
-        unchecked_sites=_find_unchecked_sites(state, is_wanted),
-    )
+    return failures, activities, errors
+
+
+def _complete_activities(
+    state: ClusterState,
+    activities: Iterable[Symptom],
+    down: set[str],
+    is_wanted: Callable[[Problem], bool],
+) -> list[Symptom]:
+    """Drop the activities of subjects that are down; add other progress and interrupted sites."""
+    shown = [item for item in activities if item.problem.subject not in down]
+    listed = down | {item.problem.subject for item in shown if item.problem.message}
+    shown += _list_progress(state, lambda item: item.subject not in listed and is_wanted(item))
+    return [_add_interrupted_sites(state, item) for item in shown]
 
 
 def _add_interrupted_sites(state: ClusterState, activity: Symptom) -> Symptom:

@@ -22,7 +22,7 @@ from dray.model import (
     SessionAffinity,
 )
 from tests.support.compose_cases.files import FOLDER, MemoryFiles
-from tests.support.compose_edits.in_memory_cluster import Cluster
+from tests.support.compose_edits.in_memory_cluster import Cluster, Container
 from tests.support.compose_edits.outcome import Outcome
 from tests.support.compose_edits.random_edits import (
     ADDED_LABELS,
@@ -103,6 +103,18 @@ def _of_service(
 ) -> Iterator[str]:
     key = ServiceKey(project.name, service.name)
     containers = cluster.containers(key)
+    yield from _check_placement(cluster, service, containers)
+    for each in containers:
+        yield from _check_container_spec(each, service)
+        yield from _check_mounts(each, project, service, contents)
+        yield from _check_network(each, project, service)
+    if containers:
+        yield from _published(cluster, key, service)
+
+
+def _check_placement(
+    cluster: Cluster, service: ServiceSpec, containers: list[Container]
+) -> Iterator[str]:
     zones = [each.value for each in service.placement.constraints]
     if service.mode.kind is ServiceModeKind.GLOBAL:
         wanted = 2 if zones else 3
@@ -115,41 +127,54 @@ def _of_service(
         yield f"more than {most} on one node"
     if zones and any(each in nodes for each in cluster.nodes_without(zones[0])):
         yield f"some are not in zone {zones[0]}"
-    volumes = {each.key: each for each in project.volumes}
-    networks = {each.key: each for each in project.networks}
-    task = service.task
-    for each in containers:
-        told, spec = each.spec, task.container
-        for name in type(spec).__dataclass_fields__:
-            if name not in ("labels", "security") and getattr(told, name) != getattr(spec, name):
-                yield f"{name} is {getattr(told, name)!r}"
-        own = tuple(pair for pair in told.labels if not pair[0].startswith(ADDED_LABELS))
-        if own != spec.labels:
-            yield f"labels are {own}"
-        for mount in spec.mounts:
-            if mount.kind is not MountKind.VOLUME or not mount.source:
-                continue
-            made, asked = each.volumes[mount.target], volumes[mount.source]
-            labels = {k: v for k, v in made.labels if not k.startswith(ADDED_LABELS)}
-            if (made.driver_opts, labels) != (asked.driver_opts, dict(asked.labels)):
-                yield f"{mount.target} is of a volume made with {made}"
-            if not made.name.startswith(asked.name):
-                yield f"{mount.target} is of volume {made.name}"
-        files = {m.target: contents[ContentKind.CONFIG, m.source] for m in spec.configs}
-        files |= {m.target: contents[ContentKind.SECRET, m.source] for m in spec.secrets}
-        if each.files != files:
-            yield f"its files are {each.files}"
-        if each.network is not None:
-            on = [networks[attachment.network] for attachment in task.networks]
-            if set(each.network.networks) != {network.name for network in on}:
-                yield f"it is on {each.network.networks}"
-            if each.network.allows_egress != (not on or any(not one.internal for one in on)):
-                yield f"may leave the cluster: {each.network.allows_egress}"
-        held = {(p.target, p.published) for p in each.ports if p.mode is PublishMode.HOST}
-        if held != {(p.target, p.published) for p in service.ports if p.mode is PublishMode.HOST}:
-            yield f"it holds the ports {held}"
-    if containers:
-        yield from _published(cluster, key, service)
+
+
+def _check_container_spec(container: Container, service: ServiceSpec) -> Iterator[str]:
+    told, spec = container.spec, service.task.container
+    for name in type(spec).__dataclass_fields__:
+        if name not in ("labels", "security") and getattr(told, name) != getattr(spec, name):
+            yield f"{name} is {getattr(told, name)!r}"
+    own = tuple(pair for pair in told.labels if not pair[0].startswith(ADDED_LABELS))
+    if own != spec.labels:
+        yield f"labels are {own}"
+
+
+def _check_mounts(
+    container: Container,
+    project: ProjectSpec,
+    service: ServiceSpec,
+    contents: dict[tuple[ContentKind, str], bytes],
+) -> Iterator[str]:
+    spec = service.task.container
+    volumes = {volume.key: volume for volume in project.volumes}
+    for mount in spec.mounts:
+        if mount.kind is not MountKind.VOLUME or not mount.source:
+            continue
+        made, asked = container.volumes[mount.target], volumes[mount.source]
+        labels = {k: v for k, v in made.labels if not k.startswith(ADDED_LABELS)}
+        if (made.driver_opts, labels) != (asked.driver_opts, dict(asked.labels)):
+            yield f"{mount.target} is of a volume made with {made}"
+        if not made.name.startswith(asked.name):
+            yield f"{mount.target} is of volume {made.name}"
+    files = {m.target: contents[ContentKind.CONFIG, m.source] for m in spec.configs}
+    files |= {m.target: contents[ContentKind.SECRET, m.source] for m in spec.secrets}
+    if container.files != files:
+        yield f"its files are {container.files}"
+
+
+def _check_network(
+    container: Container, project: ProjectSpec, service: ServiceSpec
+) -> Iterator[str]:
+    networks = {network.key: network for network in project.networks}
+    if container.network is not None:
+        on = [networks[attachment.network] for attachment in service.task.networks]
+        if set(container.network.networks) != {network.name for network in on}:
+            yield f"it is on {container.network.networks}"
+        if container.network.allows_egress != (not on or any(not one.internal for one in on)):
+            yield f"may leave the cluster: {container.network.allows_egress}"
+    held = {(p.target, p.published) for p in container.ports if p.mode is PublishMode.HOST}
+    if held != {(p.target, p.published) for p in service.ports if p.mode is PublishMode.HOST}:
+        yield f"it holds the ports {held}"
 
 
 def _published(cluster: Cluster, key: ServiceKey, service: ServiceSpec) -> Iterator[str]:

@@ -20,6 +20,17 @@ from tests.tools.manual.markdown import table
 
 _HEAD: Final = ("key", "value", "meaning")
 _REPLACED: Final = "replaces the tasks"
+_VALUE_TEXT_BY_KIND: Final = {
+    XDrayValueKind.SIZE: "size, such as `10g`",
+    XDrayValueKind.STRING_LIST: "list of strings",
+    XDrayValueKind.LABELS: "mapping of strings",
+    XDrayValueKind.MAPPING: "mapping",
+    XDrayValueKind.FALSE_OR_MAPPING: "false or mapping",
+    XDrayValueKind.STRING_OR_MAPPING: "string or mapping",
+    XDrayValueKind.BOOLEAN_STRING_OR_MAPPING: "boolean, name or mapping",
+    XDrayValueKind.STRING_OR_MAPPING_LIST: "list of names or mappings",
+    XDrayValueKind.VARIABLES: "mapping or list",
+}
 
 
 def of_project() -> str:
@@ -96,26 +107,10 @@ def _takes(word: KeySpec) -> str:
             return ", ".join(f"`{choice}`" for choice in word.choices) + " or a duration"
         case XDrayValueKind.STRING:
             return "string" + needed
-        case XDrayValueKind.SIZE:
-            return "size, such as `10g`"
-        case XDrayValueKind.STRING_LIST:
-            return "list of strings"
         case XDrayValueKind.INTEGER_LIST:
             return f"list of integers, {_range(word)}"
-        case XDrayValueKind.LABELS:
-            return "mapping of strings"
-        case XDrayValueKind.MAPPING:
-            return "mapping"
-        case XDrayValueKind.FALSE_OR_MAPPING:
-            return "false or mapping"
-        case XDrayValueKind.STRING_OR_MAPPING:
-            return "string or mapping"
-        case XDrayValueKind.BOOLEAN_STRING_OR_MAPPING:
-            return "boolean, name or mapping"
-        case XDrayValueKind.STRING_OR_MAPPING_LIST:
-            return "list of names or mappings"
         case XDrayValueKind.COMMAND:
             forms = "string, list or mapping" if word.nested_keys else "string or list"
             return forms + needed
-        case XDrayValueKind.VARIABLES:
-            return "mapping or list"
+        case _:
+            return _VALUE_TEXT_BY_KIND[word.kind]

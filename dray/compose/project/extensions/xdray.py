@@ -223,25 +223,21 @@ def validate_keys(cursor: ConfigCursor, key_specs: tuple[KeySpec, ...]) -> bool:
 
 
 def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
-    value = cursor.value
     match key_spec.kind:
         case XDrayValueKind.BOOLEAN:
-            if not isinstance(value, bool) and value not in ("true", "false"):
-                cursor.report_load_error(f"must be true or false, not {value!r}")
+            _check_boolean(cursor)
         case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER:
             _check_number(cursor, key_spec)
         case XDrayValueKind.CHOICE | XDrayValueKind.CHOICE_OR_DURATION:
             _check_choice(cursor, key_spec)
         case XDrayValueKind.STRING:
-            if not isinstance(value, str) or not value:
-                cursor.report_load_error(f"must be a string, not {value!r}")
+            _check_string(cursor)
         case XDrayValueKind.SIZE:
             _parse_size(cursor)
         case XDrayValueKind.STRING_LIST:
             _check_string_list(cursor)
         case XDrayValueKind.INTEGER_LIST:
-            for item in _check_list(cursor, key_spec.name):
-                _check_number(item, key_spec)
+            _check_integer_list(cursor, key_spec)
         case XDrayValueKind.LABELS:
             _check_labels(cursor)
         case XDrayValueKind.VARIABLES:
@@ -251,16 +247,43 @@ def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
         case XDrayValueKind.MAPPING:
             validate_keys(cursor, key_spec.nested_keys)
         case XDrayValueKind.FALSE_OR_MAPPING:
-            if value is not False and value != "false":
-                validate_keys(cursor, key_spec.nested_keys)
+            _check_false_or_mapping(cursor, key_spec)
         case XDrayValueKind.STRING_OR_MAPPING | XDrayValueKind.BOOLEAN_STRING_OR_MAPPING:
-            takes_boolean = key_spec.kind is XDrayValueKind.BOOLEAN_STRING_OR_MAPPING
-            if isinstance(value, Mapping):
-                validate_keys(cursor, key_spec.nested_keys)
-            elif not isinstance(value, str | bool if takes_boolean else str):
-                cursor.report_load_error(f"must be a string or a mapping, not {value!r}")
+            _check_string_or_mapping(cursor, key_spec)
         case XDrayValueKind.STRING_OR_MAPPING_LIST:
             _check_rule_list(cursor, key_spec)
+
+
+def _check_boolean(cursor: ConfigCursor) -> None:
+    value = cursor.value
+    if not isinstance(value, bool) and value not in ("true", "false"):
+        cursor.report_load_error(f"must be true or false, not {value!r}")
+
+
+def _check_string(cursor: ConfigCursor) -> None:
+    value = cursor.value
+    if not isinstance(value, str) or not value:
+        cursor.report_load_error(f"must be a string, not {value!r}")
+
+
+def _check_integer_list(cursor: ConfigCursor, key_spec: KeySpec) -> None:
+    for item in _check_list(cursor, key_spec.name):
+        _check_number(item, key_spec)
+
+
+def _check_false_or_mapping(cursor: ConfigCursor, key_spec: KeySpec) -> None:
+    value = cursor.value
+    if value is not False and value != "false":
+        validate_keys(cursor, key_spec.nested_keys)
+
+
+def _check_string_or_mapping(cursor: ConfigCursor, key_spec: KeySpec) -> None:
+    value = cursor.value
+    takes_boolean = key_spec.kind is XDrayValueKind.BOOLEAN_STRING_OR_MAPPING
+    if isinstance(value, Mapping):
+        validate_keys(cursor, key_spec.nested_keys)
+    elif not isinstance(value, str | bool if takes_boolean else str):
+        cursor.report_load_error(f"must be a string or a mapping, not {value!r}")
 
 
 def _check_choice(cursor: ConfigCursor, key_spec: KeySpec) -> None:
