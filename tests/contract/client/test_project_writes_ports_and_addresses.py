@@ -390,7 +390,9 @@ async def test_a_changed_config_replaces_only_tasks_that_use_it(new_store: NewSt
         for number in range(4):
             await client.apply_project(spec(f"text {number}".encode()))
         kept = [key for key in made.first.mirror.snapshot.contents if "/config/" in key]
-        assert len(kept) == 2, "what is there, and what was there before"
+        revisions = (await client.list_revisions("shop", "web")).revisions
+        named = {ref.digest for one in revisions for ref in one.files if ref.key == "motd"}
+        assert len(kept) == len(named) == 6, "the contents that the kept revisions name"
         await client.apply_project(spec(b"two"))
         other = ProjectSpec(
             "two",
