@@ -302,7 +302,8 @@ class Deployment:
         others = self._list_other_services()
         try:
             await self._choose_replacements(client, others, rerun)
-            response = await self._send_project(client, before_write)
+            project, credentials = await self._send_images_and_directories(client)
+            response = await self._write_project(client, project, credentials, before_write)
         except DrayError as error:
             add_source_position(error, self.loaded)
             if not isinstance(error, Unavailable | DeadlineExceeded):  # else it may be stored
@@ -466,7 +467,9 @@ class Deployment:
         if self._moved_tags and not self._options.dry_run:
             await client.set_tag_pins(self.loaded.project.name, self._moved_tags)
 
-    async def _send_images(self, client: Client) -> tuple[ProjectSpec, Mapping[str, bytes]]:
+    async def _send_images_and_directories(
+        self, client: Client
+    ) -> tuple[ProjectSpec, Mapping[str, bytes]]:
         """Send images and directories; return the project with pinned images, and the logins."""
         options, output, project = self._options, self._output, self.loaded.project
         registries = {registry_of(spec.task.container.image.reference) for spec in project.services}
@@ -498,11 +501,14 @@ class Deployment:
             await self._directories.send(client)
         return project, credentials
 
-    async def _send_project(
-        self, client: Client, before_write: BeforeWrite | None
+    async def _write_project(
+        self,
+        client: Client,
+        project: ProjectSpec,
+        credentials: Mapping[str, bytes],
+        before_write: BeforeWrite | None,
     ) -> ApplyProjectResponse:
         options, output = self._options, self._output
-        project, credentials = await self._send_images(client)
         stopped: dict[str, int] = {}
         if options.no_start:
             project, stopped = hold_idle_services(project, self._deployed)

@@ -90,7 +90,7 @@ class RunDeployment(Deployment):
         """Deploy what the run needs, without waiting; return its spec and what has changed."""
         orphans = self.list_orphans()
         try:
-            project, credentials = await self._send_images(client)
+            project, credentials = await self._send_images_and_directories(client)
             held = await self._hold_dependencies(client, project, credentials) if may_update else ()
             plan = plan_run(
                 project, self._options.services[0], self._deployed, may_update=may_update, held=held

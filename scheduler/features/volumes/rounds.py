@@ -26,7 +26,7 @@ from dray.scheduler.features.volumes.core.snapshots import (
     find_replica,
     keep_remnant,
     name_snapshot,
-    plan_round,
+    plan_replication_round,
 )
 from dray.scheduler.features.volumes.term import Term
 from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
@@ -158,7 +158,7 @@ class _Round:
         on_source = await self._source.execute(compare)
         await self._require_pooled(volumes, on_source)
         others = [node for node in self._group.holders if node != self._holder_id]
-        plans = plan_round(
+        plans = plan_replication_round(
             volumes,
             on_source,
             on_holder,

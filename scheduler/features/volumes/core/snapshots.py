@@ -112,7 +112,7 @@ class RoundPlan:
     obsolete_on_holder: tuple[str, ...]
 
 
-def plan_round(
+def plan_replication_round(
     volumes: Sequence[GroupVolume],
     source: ReplicaReport,
     holder: ReplicaReport,

@@ -350,7 +350,7 @@ def test_a_sync_round_prunes_snapshots_except_its_parent_and_failover_candidates
     other = snapshots.name_snapshot(N3, "1")
     source = report(data=f"a c release-1 {other} unsent", wal="a")
     holder = report(data="a b c d e", wal="a b")
-    data, wal = snapshots.plan_round(
+    data, wal = snapshots.plan_replication_round(
         PAIR.volumes, source, holder, other_holders=[N3], are_others_synced=True
     )
     assert data == snapshots.RoundPlan(PAIR.volumes[0], "c", ("a", "unsent"), ("a", "d"))
@@ -362,7 +362,7 @@ def test_the_promoted_snapshot_stays_until_all_holders_have_caught_up(are_synced
     """It is their parent."""
     promotions = (ReplicaPromotion(snapshot_id="a"), ReplicaPromotion(snapshot_id="b"))
     volumes = group_of(with_state(protected(), promotions=promotions)).volumes
-    (plan,) = snapshots.plan_round(
+    (plan,) = snapshots.plan_replication_round(
         volumes, report(data="a b"), report(), other_holders=[N3], are_others_synced=are_synced
     )
     assert (plan.parent_id, plan.obsolete_on_source) == ("", obsolete)
