@@ -34,7 +34,7 @@ class DiskFiles:
         """Return a file's content, at most `bytes_max` + 1 bytes of it, or None if there is none.
 
         Raises:
-            DrayError: It is there and cannot be read (a directory, no permission, a device).
+            DrayError: The file exists and cannot be read (a directory, no permission, a device).
                 Pipes and /dev/null are read.
         """
         if "\0" in path:
@@ -74,7 +74,7 @@ def _read_stream(path: str, size_bytes: int) -> bytes:
     """Read a pipe or a terminal to its end; a writer may take as long as it needs.
 
     Raises:
-        DrayError: It is a named pipe that no program has opened for writing.
+        DrayError: The file is a named pipe that no program has opened for writing.
     """
     # A blocking open would wait for a writer forever.
     with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as stream:

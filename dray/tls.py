@@ -100,7 +100,7 @@ class TlsFiles:
 
     Attributes:
         cert: Certificate, and any chain above it. May be the same file as `key`.
-        key: Its private key.
+        key: The private key of `cert`.
         ca: Certificates that the other side's must come from.
     """
 
@@ -132,7 +132,7 @@ class Tls:
 
     Attributes:
         cert: Own certificate; empty: a client that shows none.
-        key: Its private key; empty with `cert`.
+        key: The private key of `cert`; empty with `cert`.
         ca: Certificates that the other side's must come from.
         server_name: Name that a server's certificate must have; empty: the one it is called by.
     """
@@ -166,7 +166,7 @@ class BoundServer:
 
     Attributes:
         server: Add services, then `await server.start()`.
-        address: Where it will listen; the port is the real one also when 0 was asked for.
+        address: Where the server will listen; the port is the real one also when 0 was asked for.
     """
 
     server: grpc.aio.Server
@@ -230,7 +230,7 @@ def client_channel(
         interceptors: Applied to every call.
         has_own_connection: Share no connection with other channels to the same address, so that
             what is not read here holds up nothing there.
-        pings: How it finds out that the other side is gone: `ETCD_PINGS` for etcd.
+        pings: How the channel finds out that the other side is gone: `ETCD_PINGS` for etcd.
 
     Raises:
         FailedPrecondition: Plain text to another host without `insecure`.

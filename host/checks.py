@@ -87,11 +87,11 @@ async def run_preflight_checks(
 
     Args:
         advertise: The address at which other nodes reach it; see `detect_advertise_address`.
-        is_manager: Whether it will run etcd and a scheduler.
+        is_manager: Whether the host will run etcd and a scheduler.
         ranges: The cluster's container and service ranges; empty if not known yet.
         is_resumed: An earlier attempt is being resumed, so its files and daemons may exist.
         is_new_cluster: Whether the cluster is created here, so that its ranges can still change.
-        encryption: Whether it must be able to encrypt.
+        encryption: Whether the host must be able to encrypt.
     """
     wireguard_ports = () if encryption is EncryptionNeed.NONE else ENCRYPTION_PORTS
     needs_etcd = is_manager and not await asyncio.to_thread(list_bundled_etcd)

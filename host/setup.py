@@ -95,8 +95,8 @@ class JoinedNode:
     """The result of joining a cluster.
 
     Attributes:
-        is_manager: It also runs a scheduler and etcd.
-        is_certificate_renewal: It was a member already, and only got a new certificate.
+        is_manager: The node also runs a scheduler and etcd.
+        is_certificate_renewal: The node was a member already, and only got a new certificate.
     """
 
     name: str

@@ -143,7 +143,7 @@ class CertificateAuthority:
         """Load a CA from its PEM certificate and key.
 
         Raises:
-            InvalidRequest: They are malformed or do not match.
+            InvalidRequest: The certificate and key are malformed or do not match.
         """
         try:
             parsed = x509.load_pem_x509_certificate(certificate)
@@ -266,10 +266,10 @@ class VerifiedCertificate:
 
     Attributes:
         issuer_index: Index of the issuer in the list of CAs that was passed.
-        identity: Its subject; None if this version does not recognize it.
-        common_name: Its common name, for display.
-        issued_unix_s: When it was issued.
-        expires_unix_s: When it expires.
+        identity: The certificate's subject; None if this version does not recognize it.
+        common_name: The certificate's common name, for display.
+        issued_unix_s: When the certificate was issued.
+        expires_unix_s: When the certificate expires.
     """
 
     issuer_index: int

@@ -96,7 +96,7 @@ class SecretSources:
 
         Args:
             content: The encrypted file.
-            path: Its name; it is not opened.
+            path: The file's name; it is not opened.
 
         Raises:
             FailedPrecondition: sops or the key is missing, or the file is damaged.
@@ -151,7 +151,7 @@ class SecretSources:
         """Return what the command of a secret prints.
 
         Raises:
-            DrayError: It failed, or exceeded a limit.
+            DrayError: The command failed, or exceeded a limit.
         """
         assert self.allows_commands
         result = self._run(argv, bytes_max, directory)

@@ -39,7 +39,7 @@ class LoopThread:
 
     @property
     def is_running(self) -> bool:
-        """Whether it was not closed yet."""
+        """Whether the thread was not closed yet."""
         return self._thread.is_alive()
 
     def close(self) -> None:

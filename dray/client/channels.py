@@ -130,14 +130,14 @@ class Channels:
         """Make a unary call, retrying on other schedulers as needed.
 
         Args:
-            method: Its name.
+            method: The RPC's name.
             request: The request; a write carries its `request_id`.
             reply_type: Class of the reply.
             is_write: Also retry an attempt of unknown outcome; the request id makes that safe.
             extra_s: Added to the timeout of each attempt, for a slow call.
 
         Raises:
-            DrayError: It was refused, or timed out.
+            DrayError: The call was refused, or timed out.
         """
         last_error: DrayError | None = None
         attempt_s, duration_s = self._limits.attempt_s, self._limits.call_s
@@ -270,7 +270,7 @@ class Channels:
         """Yield the replies of a server-streaming call to one scheduler, without retries.
 
         Raises:
-            DrayError: It was refused or ended.
+            DrayError: The call was refused or ended.
         """
         await self._race_connections(self._limits.call_s)
         index = self._current_index
@@ -301,7 +301,7 @@ class Channels:
             size_s: Extra timeout for the size of the messages.
 
         Raises:
-            DrayError: It was refused, or timed out.
+            DrayError: The call was refused, or timed out.
         """
         duration_s = self._limits.call_s + size_s
 

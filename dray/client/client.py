@@ -196,8 +196,8 @@ class Client(
             kind: Who may join with it.
             write: Write options.
             user: For a user token: the existing user that it logs in as.
-            ttl_s: Its TTL, 60 s to 30 d; None: 24 h.
-            uses_max: How often it can be used; None: unlimited for nodes, once for a user.
+            ttl_s: The token's TTL, 60 s to 30 d; None: 24 h.
+            uses_max: How often the token can be used; None: unlimited for nodes, once for a user.
             node: Admit only this existing node, without its key; by default once.
             is_for_migration: Also admit registered nodes without a recorded key (`dray secure`).
         """
@@ -238,7 +238,7 @@ class Client(
             certificate: Certificate (PEM) of the key's own CA, from `dray.access.token`.
             user: The existing user that it logs in as.
             write: Write options.
-            description: What it is for.
+            description: What the key is for.
             oidc: The CI jobs that may use it; None: anyone who has it.
         """
         request = cluster_pb2.CreateDeployKeyRequest(
@@ -381,7 +381,7 @@ class Client(
             removed: What is removed: "services.web", or with `is_partial` also "secrets.pw".
             relabeled_configs: With `is_partial`: stored configs that get these labels. A content is
                 optional, and refused if it is not the stored one. From `wire_minor` 9 on.
-            relabeled_secrets: The same for secrets.
+            relabeled_secrets: Like `relabeled_configs`, but for secrets.
             source: The files that `project` was loaded from; None: the stored source stays.
             orphans: Deployed services that the files no longer have. No other service may take over
                 their volumes while they run.
@@ -485,7 +485,7 @@ class Client(
         """Return one project with its spec; the contents of secrets are omitted.
 
         Args:
-            project: Its name.
+            project: The project's name.
             with_environment: With the environments of its services: most of a large project. An
                 older scheduler returns them in any case.
             with_secret_times: With the time when each secret last changed. They are missing from
@@ -659,7 +659,7 @@ class Client(
         Args:
             project: The project.
             spec: The repository, branch and files.
-            credentials: Its secrets; those of a replaced sync are never kept.
+            credentials: The repository's secrets; those of a replaced sync are never kept.
             write: Write options; `if_revision` is the sync's.
             user: Whose rights it has; empty: the caller's. Only an admin may name another.
             replace: Proceed although the project, or a sync of it, exists.
@@ -941,9 +941,9 @@ class Client(
 
         Args:
             project: Events of this project; empty: of all of them, as with those that follow.
-            service: Of this service.
-            node: Of this node.
-            kinds: Of these kinds.
+            service: Only events of this service.
+            node: Only events of this node.
+            kinds: Only events of these kinds.
             level_min: No less serious than this; None: any.
             since_unix_s: No older than this.
             items_max: At most so many.

@@ -53,7 +53,8 @@ class ExecSession:
         """Yield the command's output; the last item carries its exit code.
 
         Raises:
-            DrayError: It could not be run, or the connection was lost and its outcome is unknown.
+            DrayError: The command could not be run, or the connection was lost and its outcome is
+                unknown.
         """
         await self._wait_until_accepted()
         is_ended = False
@@ -109,7 +110,7 @@ class StreamCalls(ClientCore):
             grep: Only lines that match this regular expression (RE2), searched on the nodes.
 
         Raises:
-            DrayError: It was refused, or the stream broke: lines may be missing.
+            DrayError: The call was refused, or the stream broke: lines may be missing.
         """
         query = replace(
             query,
@@ -154,7 +155,7 @@ class StreamCalls(ClientCore):
             on_break: Called with the error before each reconnect.
 
         Raises:
-            DrayError: It was refused, or the cluster could not be reached for about a minute.
+            DrayError: The call was refused, or the cluster could not be reached for about a minute.
         """
         request = cluster_pb2.WatchRequest(
             kinds=[cluster_pb2.WatchKind.ValueType(kind.value) for kind in kinds],
@@ -252,7 +253,7 @@ class StreamCalls(ClientCore):
             archive: Pieces of it, of any size.
 
         Raises:
-            DrayError: It was refused or broke off; what was unpacked by then stays.
+            DrayError: The call was refused or broke off; what was unpacked by then stays.
         """
         opened = cluster_pb2.CopyOpen(options=to_proto(options, stream_pb2.CopyOptions))
         reply = await self._send_archive("CopyToTask", opened, archive)
@@ -272,7 +273,7 @@ class StreamCalls(ClientCore):
         """Upload an image to a node, without a registry.
 
         Args:
-            node: Its name or id.
+            node: The node's name or id.
             image: Which image.
             archive: The output of `docker save`, in chunks of any size. Empty: only check whether
                 the node has the image.
@@ -288,7 +289,7 @@ class StreamCalls(ClientCore):
             NotFound: There is no such node; or it has no such image, and the archive was empty.
                 With `image.layers`, `context["held_layers"]` then tells how many of them the node
                 has, unless it or the leader is of an older release.
-            DrayError: It was refused or interrupted; the node never keeps a partial image.
+            DrayError: The call was refused or interrupted; the node never keeps a partial image.
         """
         identity = to_proto(image, stream_pb2.ImageIdentity)
         opened = cluster_pb2.LoadImageOpen(
@@ -341,14 +342,14 @@ class StreamCalls(ClientCore):
         Nothing is yielded when the node has the image already; at the end it has it.
 
         Args:
-            node: Its name or id.
+            node: The node's name or id.
             image: Which image.
             project: The project whose credentials are used when `image` has none; empty: none.
 
         Raises:
             NotFound: There is no such node; or no such image, which `context["image"]` then names.
             PermissionDenied: The registry wants other credentials; `context` as above.
-            DrayError: It was refused or broke off; another try may succeed.
+            DrayError: The call was refused or broke off; another try may succeed.
         """
         request = cluster_pb2.FetchImageRequest(
             node=node, image=to_proto(image, stream_pb2.ImageFetch), project=project
@@ -362,13 +363,13 @@ class StreamCalls(ClientCore):
         """Look up images in a node's engine or in their registries; yield each result.
 
         Args:
-            node: Its name or id.
+            node: The node's name or id.
             query: Which images, and where to look.
             project: The project whose credentials are used for images without any; empty: none.
 
         Raises:
             NotFound: There is no such node.
-            DrayError: It was refused or broke off; another try may succeed.
+            DrayError: The call was refused or broke off; another try may succeed.
         """
         request = cluster_pb2.InspectImagesRequest(
             node=node, query=to_proto(query, stream_pb2.ImageQuery), project=project
@@ -382,7 +383,7 @@ class StreamCalls(ClientCore):
         """Return the images and volumes that a node's engine stores.
 
         Args:
-            node: Its name or id.
+            node: The node's name or id.
             with_sizes: Also measure volumes and the build cache, which takes longer.
             from_records: List only the volumes that the cluster has recorded, which also works
                 while the node is down.
@@ -409,7 +410,7 @@ class StreamCalls(ClientCore):
         """Remove images, volumes and build cache from a node; yield each outcome.
 
         Args:
-            node: Its name or id.
+            node: The node's name or id.
             removal: What to remove. Anything in use by a container is kept and reported.
         """
         request = cluster_pb2.RemoveStorageRequest(
@@ -424,7 +425,7 @@ class StreamCalls(ClientCore):
         """Yield a tar archive of a path in a container, in chunks of at most 64 KiB.
 
         Raises:
-            DrayError: It was refused or interrupted; the archive is incomplete.
+            DrayError: The call was refused or interrupted; the archive is incomplete.
         """
         request = cluster_pb2.CopyFromTaskRequest(
             header=self.header(), options=to_proto(options, stream_pb2.CopyOptions)

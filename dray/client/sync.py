@@ -50,7 +50,7 @@ class SyncClient(BlockingCalls):
 
     Attributes:
         client: The asyncio client behind it.
-        thread: Where that one runs.
+        thread: The thread whose event loop runs `client`.
     """
 
     _client_type: type[Client] = Client

@@ -57,12 +57,13 @@ class TakeoverCalls(UnaryCalls):
             project: As its files have it, at most 4 MiB with its configs and secrets.
             node: The node of the containers.
             write: Write options; with `dry_run` only the plan is returned.
-            timeout_s: How long its tasks may take to serve, before Compose's run again.
+            timeout_s: How long the project's tasks may take to serve, before Compose's containers
+                run again.
             built_services: The services whose images `dray up` builds.
             directories: The paths on the node that its local directories stand for.
             accepts_differences: Go on although it differs from the containers.
             registry_credentials: As in `apply_project`.
-            source: Likewise.
+            source: The files that the project was loaded from, as in `apply_project`.
             omits_plugin: Do not make `docker compose` on the node run `dray compose`.
         """
         request = cluster_pb2.StartTakeoverRequest(

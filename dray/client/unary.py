@@ -37,7 +37,8 @@ class Write:
         stop_grace_s: Replaces `stop_grace_period` for the containers of the services that this
             write stops, removes or replaces.
         with_risks: The dry run of an apply also warns of what a lost node would take down.
-        summarizes_risks: One of those warnings stands for all outages that lose no data.
+        summarizes_risks: One of the warnings of `with_risks` stands for all outages that lose no
+            data.
     """
 
     request_id: RequestId | None = None

@@ -117,7 +117,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
 
         Args:
             project: The project of the volume that is written.
-            volume: That volume. No task may use it, except on a lost node.
+            volume: The volume that is written. No task may use it, except on a lost node.
             selection: The backup.
             write: Write options; a dry run yields only the plan.
             node: The node that gets it; empty: its own, or another if that is lost.

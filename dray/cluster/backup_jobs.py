@@ -47,7 +47,7 @@ class SnapshotQuery:
     """Lists the snapshots of a repository.
 
     Attributes:
-        tags: Only those with all of these tags.
+        tags: Only the snapshots with all of these tags.
     """
 
     tags: tuple[str, ...] = ()
@@ -61,7 +61,7 @@ class StoredSnapshot:
         snapshot_id: restic's id of it.
         unix_s: The moment that it shows.
         host: The node that it was taken on.
-        tags: Its tags.
+        tags: The snapshot's tags.
     """
 
     snapshot_id: str
@@ -92,7 +92,7 @@ class BackupHook:
     Attributes:
         task_id: The container's task.
         hook: The command.
-        timeout_s: Its timeout.
+        timeout_s: The command's timeout.
     """
 
     task_id: TaskId
@@ -198,7 +198,7 @@ class BackupJob:
 
     Attributes:
         url: The repository.
-        credentials: Its secrets. The passphrase is that of nodes, except with `setup`.
+        credentials: The repository's secrets. The passphrase is that of nodes, except with `setup`.
         is_tunneled: The repository is on another node, and is reached by `TunnelData` on this
             relay.
         setup: Create or check the repository.
@@ -237,7 +237,7 @@ class SavedSnapshot:
         snapshot: The snapshot.
         added_bytes: Bytes that the repository did not have before.
         paused_s: How long containers were paused.
-        warning: Why it protects less than it seems to; empty: it does not.
+        warning: Why the snapshot protects less than it seems to; empty: it does not.
     """
 
     name: str

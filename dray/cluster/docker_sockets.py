@@ -39,7 +39,7 @@ class Access:
     """A container's access level to the cluster's Docker API.
 
     Attributes:
-        is_read_only: It may only make read requests.
+        is_read_only: The container may only make read requests.
     """
 
     is_read_only: bool
@@ -81,7 +81,7 @@ def with_cluster(
     """Return mounts with the cluster's socket where the engine's would be.
 
     Args:
-        mounts: Those of a container.
+        mounts: The container's mounts.
         sockets: What to mount.
         in_folders: The engine's socket is in its usual directory. Mounting over it needs an
             existing file, and would otherwise create one on the node.

@@ -91,11 +91,12 @@ class Acme:
     """The ACME CA that issues certificates for public host names.
 
     Attributes:
-        url: Its directory URL (RFC 8555).
+        url: The CA's directory URL (RFC 8555).
         authority: CA bundle (PEM) that verifies the ACME server; empty: the host's trust store.
         email: Contact address of the account; empty: none.
         eab_key_id: Key id of the external account binding (EAB); empty: none.
-        eab_key: Its HMAC key, base64url. Stored as a secret, so `acme_of` leaves it empty.
+        eab_key: The HMAC key of the binding, base64url. Stored as a secret, so `acme_of` leaves it
+            empty.
     """
 
     url: str = ACME_URL

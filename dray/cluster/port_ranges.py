@@ -32,7 +32,7 @@ SINGLE_PORTS_MAX: Final = 4_096
 """Ports of a node outside long ranges; each takes a socket."""
 SHORT_RANGE_PORTS_MAX: Final = 256
 LONG_RANGES_MAX: Final = 64
-"""Of a node; new connections pass their rules one by one."""
+"""Long ranges of a node; new connections pass their rules one by one."""
 
 _RANGE_PORTS_MIN: Final = 10  # so that older nodes still publish neighbours such as 5060 and 5061
 _UNMERGED_PORTS_MAX: Final = {

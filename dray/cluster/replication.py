@@ -124,7 +124,7 @@ class WitnessAddress:
 
     Attributes:
         node_id: The witness.
-        address: Its IP address.
+        address: The witness's IP address.
     """
 
     node_id: NodeId
@@ -139,9 +139,9 @@ class LeaseAssignment:
         epoch: Term of the leader.
         revision: Store revision that it was built from. A node refuses a lower (epoch, revision)
             than it has seen.
-        held: Those of the volumes that the node writes to.
-        witnessed: Those that it renews for other nodes.
-        addresses: Of the witnesses of `held`.
+        held: The leases of the volumes that the node writes to.
+        witnessed: The leases that the node renews for other nodes.
+        addresses: The addresses of the witnesses of `held`.
         to_revoke: Ids of witnessed leases to revoke for good, unless a renewal may still be in
             force.
     """
@@ -176,8 +176,8 @@ class ReplicaVolume:
     """A volume that a command applies to.
 
     Attributes:
-        project: Its project.
-        spec: Its name, key and labels.
+        project: The volume's project.
+        spec: The volume's name, key and labels.
         lineage: Identifies its current copy; it changes whenever another copy takes over.
     """
 
@@ -192,7 +192,7 @@ class StandingGrant:
 
     Attributes:
         transfer: Without an address: the source takes that from gossip.
-        volumes: They are snapshotted at one instant.
+        volumes: The volumes, which are snapshotted at one instant.
         interval_s: Between two snapshots.
         snapshot_prefix: Begins the ids of all snapshots for this holder.
         is_continuous: Changes are sent as they come. Otherwise the node sends only when the
@@ -264,9 +264,10 @@ class PoolSnapshot:
     """A complete, read-only snapshot in a node's pool.
 
     Attributes:
-        snapshot_id: Its id, which the snapshots of other volumes from the same instant share.
-        lineage: That of the copy that it was taken of.
-        age_s: It was taken at most this long ago.
+        snapshot_id: The snapshot's id, which the snapshots of other volumes from the same instant
+            share.
+        lineage: The lineage of the copy that the snapshot was taken of.
+        age_s: The snapshot was taken at most this many seconds ago.
     """
 
     snapshot_id: str = ""
@@ -280,8 +281,8 @@ class PoolVolume:
 
     Attributes:
         name: Docker's name of the volume.
-        project: Its project.
-        key: Its key in the Compose file.
+        project: The volume's project.
+        key: The volume's key in the Compose file.
         is_writable: The pool has a writable copy, which containers mount as a Docker volume.
         snapshots: Oldest first.
     """
@@ -298,7 +299,7 @@ class ReplicaReport:
     """A node's state after a command.
 
     Attributes:
-        volumes: Those of the command; all of them if it names none.
+        volumes: The volumes that the command names; all in the pool if it names none.
         leases: ASSIGN_LEASES: all that the node holds or witnesses.
         kept_volumes: Keys of the volumes in which the command has kept replaced data.
         paused_s: SNAPSHOT: how long containers were paused.

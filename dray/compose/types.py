@@ -37,7 +37,7 @@ class FileSystem(Protocol):
         Or None if there is no such file.
 
         Raises:
-            DrayError: It is there and cannot be read; the message names it and says why.
+            DrayError: The file exists and cannot be read; the message names it and says why.
         """
         ...
 

@@ -21,7 +21,8 @@ def is_etcd_disk_full(folder: str = "") -> bool:
     """Return whether the local etcd lacks disk space; False if its directory does not exist.
 
     Args:
-        folder: Its data directory; empty: the defaults of `dray init` and of distribution packages.
+        folder: etcd's data directory; empty: the defaults of `dray init` and of distribution
+            packages.
     """
     if not folder:
         return is_etcd_disk_full(OWN_FOLDER) or is_etcd_disk_full(ETCD_FOLDER)

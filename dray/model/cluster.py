@@ -64,11 +64,12 @@ class ClusterRecord:
         range6_cidr: IPv6 range; empty: IPv6 is off.
         min_version: Oldest version of dray that may connect.
         limits: Limits.
-        created_unix_s: When it was created.
+        created_unix_s: When the cluster was created.
         failover_delay_s: How long a node must be down before its tasks are replaced, unless their
             service has a delay of its own.
         protected_labels: Label keys that nodes cannot give themselves, with `*` for any text.
-        encryption: Of container traffic between nodes; None: it was never switched on.
+        encryption: The encryption of container traffic between nodes; None: it was never switched
+            on.
         zone_failover_delay_s: The failover delay of a zone that is cut off; None: the default.
         instance_ids: The instances that it was restored from, and last its own. Empty: each
             generation is one.
@@ -113,7 +114,7 @@ class GossipKey:
     Attributes:
         key_id: Number sent in clear with every datagram, 0 to 255.
         material: 32 bytes (AES-256-GCM).
-        primary: Whether it encrypts new datagrams; every key decrypts.
+        primary: Whether the key encrypts new datagrams; every key decrypts.
     """
 
     key_id: int
@@ -132,11 +133,11 @@ class RevisionOutcome(enum.Enum):
     UNKNOWN = 1
     """An older release of dray stored it, or its tasks were not reported."""
     SERVED = 2
-    """It was rolled out, and its tasks ran."""
+    """The revision was rolled out, and its tasks ran."""
     FAILED = 3
-    """Its tasks, its update or a job that it depends on failed."""
+    """The revision's tasks, its update or a job that it depends on failed."""
     NEVER_SERVED = 4
-    """It was replaced before it was rolled out."""
+    """The revision was replaced before it was rolled out."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,16 +162,16 @@ class ServiceRecord:
     Attributes:
         project: The project.
         spec: The desired state.
-        revision: Its number.
-        created_unix_s: When it was accepted.
+        revision: The revision's number.
+        created_unix_s: When the revision was accepted.
         request_id: The request that created it.
         vip: The service's virtual IP; empty with DNSRR.
         reverted_from: The revision that this content was restored from; 0: none.
         by: The user who made it; empty: unknown.
-        is_restart: It has the content of the one before, and replaces its tasks.
-        outcome: Whether it served, recorded when the next revision replaced it.
-        socket_users: Its tasks use Docker's socket with the rights that all of these have;
-            empty: those of `by`.
+        is_restart: The revision has the content of the one before, and replaces its tasks.
+        outcome: Whether the revision served, recorded when the next revision replaced it.
+        socket_users: The revision's tasks use Docker's socket with the rights that all of these
+            have; empty: those of `by`.
         git_commit: The commit that a sync deployed it from; empty: no sync created it.
         confinement: None: its project was not a tenant's when it was made.
         stopped_replicas: The replicas that it had before `dray stop`; 0: not stopped that way.
@@ -286,8 +287,8 @@ class Event:
     Attributes:
         sequence: Number within the cluster; only grows.
         unix_s: When.
-        kind: What it is about.
-        level: Its severity.
+        kind: What the event is about.
+        level: The event's severity.
         subject: The object's display name: "shop/web.2", "node n3".
         message: One sentence.
         reason: A constant phrase that programs can match: "node down", "image not found".

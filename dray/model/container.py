@@ -137,7 +137,7 @@ class Mount:
     """A file system inside the container (`volumes`, `tmpfs`).
 
     Attributes:
-        kind: What it is.
+        kind: The kind of mount.
         source: Path on the node (BIND), name of the project's volume (VOLUME, CLUSTER; empty:
             anonymous), image (IMAGE).
         target: Absolute path in the container.
@@ -166,7 +166,7 @@ class Mount:
 
     @property
     def is_shipped(self) -> bool:
-        """Whether it has a local directory's files; no key of a named volume has a slash."""
+        """Whether the mount has a local directory's files; no key of a named volume has a slash."""
         return bool(self.files_digest) or (self.kind is MountKind.VOLUME and "/" in self.source)
 
 
@@ -232,7 +232,7 @@ class Hook:
     Attributes:
         command: The command and its arguments.
         user: "uid[:gid]" or names; empty: the container's.
-        privileged: Whether it has all privileges.
+        privileged: Whether the command has all privileges.
         working_dir: Absolute path; empty: the container's.
         environment: Variables beside the container's, sorted by name.
     """
@@ -300,7 +300,7 @@ class Security:
 
     Attributes:
         privileged: All capabilities and all devices.
-        read_only: Its root file system cannot be written to.
+        read_only: The container's root file system cannot be written to.
         cap_add: Capabilities beside Docker's default ones.
         cap_drop: Capabilities taken away.
         security_opt: Docker's labels: "no-new-privileges", "seccomp=…".

@@ -39,7 +39,7 @@ class NetworkEncryption:
         waiting: What a slow step waits for; empty: nothing yet.
         failure: Why the last change was abandoned; empty: it was not.
         plain_zones: Zones inside which traffic is plain text while `key_number` is in force.
-        next_plain_zones: The same for `next_key_number`.
+        next_plain_zones: Like `plain_zones`, but for `next_key_number`.
     """
 
     step: int = 0

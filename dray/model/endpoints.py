@@ -27,14 +27,15 @@ class Endpoint:
     """The network address and health of a running task, published through gossip.
 
     Attributes:
-        slot: Its slot.
+        slot: The task's slot.
         task_id: The task.
-        epoch: Of a slot's endpoints, only the one with the highest (epoch, task id) is served.
+        epoch: The term of the leader that placed the task. Of a slot's endpoints, only the one with
+            the highest (epoch, task id) is served.
         address: IPv4 address; empty without one.
         address6: IPv6 address; empty without one.
-        health: Its health check status.
+        health: The task's health check status.
         draining: Still running, takes no new connections.
-        ports: Its ports.
+        ports: The task's ports.
         networks: Full names of the Compose networks that it is on, sorted.
         aliases: (network, alias) pairs, sorted. Those without a network are internal to DNS.
         share: Percent of the service's traffic for all endpoints with a share together; None: it is

@@ -61,7 +61,7 @@ class Affinity:
         target: What the rule matches.
         key: Service or label name.
         value: Value of the label.
-        anti: It is an anti-affinity.
+        anti: The rule is an anti-affinity.
         required: A hard rule; otherwise a preference.
         topology: Node label within which things count as near ("zone"); empty: the node itself.
         weight: Strength of a preference, 1 to 100.
@@ -112,11 +112,11 @@ class UnhealthyAction(enum.Enum):
     """What a node does with an unhealthy container that has a restart policy."""
 
     KEEP = 1
-    """It keeps running, as with Compose."""
+    """The container keeps running, as with Compose."""
     RESTART = 2
-    """It is restarted within the service's budget, by default one replica at a time."""
+    """The container is restarted within the service's budget, by default one replica at a time."""
     RESTART_AT_ONCE = 3
-    """It is restarted whatever the other replicas do, as with Swarm."""
+    """The container is restarted whatever the other replicas do, as with Swarm."""
 
 
 class RestartAction(enum.Enum):
@@ -144,7 +144,7 @@ class PrometheusTarget:
     """An autoscaling target based on a Prometheus query, which the leader runs.
 
     Attributes:
-        url: Its address, "http://prometheus:9090".
+        url: The server's address, "http://prometheus:9090".
         query: A query with one number as its result.
         target: The share of the result for each replica, > 0.
     """
@@ -176,7 +176,8 @@ class Autoscale:
         replicas_max: Most replicas, >= `replicas_min`.
         cpu_percent_target: Average use to aim at, percent of the CPU reservation; without one, of
             the limit, or of one CPU. 0: no target, here and below.
-        memory_percent_target: The same of memory, which must have a reservation or a limit.
+        memory_percent_target: Like `cpu_percent_target`, but for memory, which must have a
+            reservation or a limit.
         connections_target: New TCP connections a second that each replica should get.
         prometheus: The result of a query, or None.
         queue: The length of a queue, or None.
@@ -264,9 +265,9 @@ class JobRun:
         job: The service that it was made from.
         number: The number of the run, from 1; it grows with each run of the job.
         due_unix_s: The scheduled time that it runs for; 0: it was started manually.
-        stopped: Why it is being stopped early; empty: it is not.
-        is_attached: Its container starts once a client has attached.
-        is_standalone: Its service was not deployed when it was created.
+        stopped: Why the run is being stopped early; empty: it is not.
+        is_attached: The run's container starts once a client has attached.
+        is_standalone: The run's service was not deployed when it was created.
     """
 
     job: str
@@ -283,7 +284,7 @@ class SetOptions:
 
     Attributes:
         name: Services of a project with the same name form one set; empty: those with one program.
-        is_denied: They are not members, even if they look like it.
+        is_denied: The replicas are not members, even if they look like it.
         primary_command: Exits with 0 in the container of the primary, which is updated last.
     """
 
@@ -299,8 +300,8 @@ class ServiceExtensions:
     Attributes:
         singleton: At most one copy at any time, whatever fails.
         priority: Higher preempts lower when capacity is short, -1000 to 1000.
-        preempt: Whether it may preempt tasks of lower priority.
-        policy: How it is packed.
+        preempt: Whether the service may preempt tasks of lower priority.
+        policy: How the service is packed.
         affinities: Affinity and anti-affinity rules.
         tolerations: Taints that it tolerates.
         volume_loss: What the loss of a node with its volume means.
@@ -312,15 +313,16 @@ class ServiceExtensions:
             during an update, a drain, a rebalancing or a volume move; None: all.
         autoscale: Bounds of automatic scaling, or None.
         rebalance: Whether rebalancing moves its tasks; None: the cluster's setting.
-        ingress: Its ingress routes.
+        ingress: The service's ingress routes.
         overlap: What happens when a run is due while the previous one is active.
         missed: What happens to runs that were missed while there was no leader.
         run: Which run of a job the service is; None: it is none.
         canary: How canary updates move the traffic; None: task by task.
         failover_delay_s: How long a node must be down before its tasks are replaced; None: the
             cluster's delay.
-        volume_loss_max_s: It fails over to a replica of its volumes automatically if at most this
-            much is lost, up to 7 days; 0: never. With a duration, `volume_loss` is WAIT.
+        volume_loss_max_s: The service fails over to a replica of its volumes automatically if at
+            most this many seconds of writes are lost, up to 7 days; 0: never. With a duration,
+            `volume_loss` is WAIT.
         prefer_same_zone: Connections go to replicas in the caller's zone while one is ready.
         on_unhealthy: None: KEEP for a container with data, otherwise RESTART.
         has_swarm_defaults: The Docker API created it, so an absent `on_unhealthy` means

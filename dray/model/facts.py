@@ -75,22 +75,22 @@ class Member:
 
     Attributes:
         node_id: The peer.
-        name: Its name.
+        name: The peer's name.
         address: IP address by which it is reached.
         gossip_port: UDP and TCP port of gossip.
         life: Boot number of its daemon.
-        incarnation: Its SWIM incarnation (refutation counter) within that boot.
-        state: Its membership state.
+        incarnation: The peer's SWIM incarnation (refutation counter) within that boot.
+        state: The member's membership state.
         seen: Result of this node's latest probe; None: not probed since the daemon started.
-        seen_at_s: When that was, on this node's monotonic clock.
-        heard_state: Its state as last reported by others.
+        seen_at_s: When the probe of `seen` took place, on this node's monotonic clock.
+        heard_state: The peer's state as last reported by others.
         heard_from: The original reporter; None: the peer itself, or unknown.
         heard_reach: With SUSPECT, STALLED and DEAD: the reporter's probe result; None: unknown.
             REFUSED means that the daemon is gone; its containers may still run.
         last_contact_at_s: When anything last came directly from it, monotonic; None: never.
         rtt_s: Smoothed round-trip time; None: not measured.
-        flaps: How often it was declared dead and came back since this daemon started.
-        state_since_s: Since when its state is this one, on this node's monotonic clock.
+        flaps: How often the peer was declared dead and came back since this daemon started.
+        state_since_s: When the peer entered its current state, on this node's monotonic clock.
     """
 
     node_id: NodeId
@@ -121,11 +121,12 @@ class ServiceFacts:
         service_revision: Newest service revision that the node has received. When nodes disagree on
             the fields below, the higher revision wins.
         vip: The service's virtual IP, IPv4 or IPv6; empty without one.
-        published: Its ports that every node forwards to it (ingress), as the revision has them.
+        published: The service's ports that every node forwards to it (ingress), as the revision has
+            them.
         affinity: Whether connections of one client stay with one endpoint.
         static: Addresses that the file names for it (`ipv4_address`), as (full name of the Compose
             network, IPv4 address), sorted. They lead to its endpoints, as its virtual IP does.
-        endpoints: Its running tasks on that node, by (slot, task id).
+        endpoints: The service's running tasks on the reporting node, by (slot, task id).
     """
 
     service_revision: ServiceRevision
@@ -143,11 +144,11 @@ class EndpointView:
     Attributes:
         endpoint: The endpoint.
         node_id: Who published it.
-        member_state: What that member is considered to be.
-        is_daemon_down: Only its daemon is known to be dead: its kernel refuses connections (the
-            leader's *agent_down*). Its containers may still run.
-        is_preferred: Its service prefers the caller's zone, and it is in the zone of the node
-            whose view this is.
+        member_state: The membership state of the publishing node.
+        is_daemon_down: Only the publishing node's daemon is known to be dead: its kernel refuses
+            connections (the leader's *agent_down*). Its containers may still run.
+        is_preferred: The service prefers the caller's zone, and the endpoint is in the zone of the
+            node whose view this is.
     """
 
     endpoint: Endpoint

@@ -24,6 +24,6 @@ class ReachKind(enum.Enum):
     SILENT = 2
     """Nothing came back."""
     REFUSED = 3
-    """Its kernel refused the TCP connection: no process listens."""
+    """The peer's kernel refused the TCP connection: no process listens."""
     ACCEPTED = 4
-    """Its kernel accepted the TCP connection, no user space answered."""
+    """The peer's kernel accepted the TCP connection, no user space answered."""

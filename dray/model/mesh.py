@@ -33,10 +33,10 @@ class MeshPeer:
     """A node that the leader introduces, because gossip cannot.
 
     Attributes:
-        node_id: Its id.
-        subnet: Its share of the cluster's range, CIDR.
-        entry: Its address and keys.
-        is_relay: It is a manager, and forwards packets between other nodes.
+        node_id: The node's id.
+        subnet: The node's share of the cluster's range, CIDR.
+        entry: The node's address and keys.
+        is_relay: The node is a manager, and forwards packets between other nodes.
         hosts: Further IP addresses at which a relay may be reached.
     """
 

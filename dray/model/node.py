@@ -48,13 +48,13 @@ class NodeCondition(enum.Enum):
 
     READY = 1
     ISOLATED = 2
-    """Its stream is up, its peers cannot reach it."""
+    """The node's stream is up, its peers cannot reach it."""
     UNREACHABLE = 3
-    """Its stream is lost, some peer hears it."""
+    """The node's stream is lost, some peer hears it."""
     STALLED = 4
-    """Its kernel accepts connections, nothing in user space answers."""
+    """The node's kernel accepts connections, nothing in user space answers."""
     AGENT_DOWN = 5
-    """Its kernel refuses connections: the daemon is gone, containers may live."""
+    """The node's kernel refuses connections: the daemon is gone, containers may live."""
     DOWN = 6
     UNKNOWN = 7
     """There is not enough evidence, so no action is taken."""
@@ -95,7 +95,7 @@ class Fault:
         since_unix_s: Since when, by the node's clock.
         message: For display.
         unpublished: The services, as PROJECT/SERVICE, whose ports it keeps from being published.
-        is_only_unpublished: It is about nothing but those ports.
+        is_only_unpublished: The fault is about nothing but those ports.
         silent_peers: The addresses of the nodes that gossip reaches, but the tunnel does not.
     """
 
@@ -140,32 +140,32 @@ class NodeInfo:
 
     Attributes:
         node_id: Permanent id, made at the node's first start.
-        name: Its name: a DNS label, unique in the cluster.
+        name: The node's name: a DNS label, unique in the cluster.
         life: Boot number of the daemon: max(persisted + 1, unix seconds).
         boot_id: The kernel's boot id.
         version: dray's version on it.
         advertise_address: IP address by which peers reach it.
         gossip_port: UDP and TCP port of gossip.
-        platform: Its platform.
+        platform: The node's platform.
         engine_version: Version of its Docker Engine; empty while Docker is unreachable.
-        capacity: Its allocatable resources.
+        capacity: The node's allocatable resources.
         labels: Labels given on its command line; the registry's win over them.
         authority_id: Id of the cluster's CA that signed the certificate which it shows: filled in
             by the scheduler. Empty: the cluster issues none.
         engine_labels: Labels of its Docker Engine.
         wire_minor: Minor version of the wire that it speaks: filled in by the scheduler.
-        awaits_last_snapshots: Its host shuts down, its containers have stopped, and it waits for
-            its volumes to be replicated.
+        awaits_last_snapshots: The node's host shuts down, its containers have stopped, and it waits
+            for its volumes to be replicated.
         os_ids: `ID` and `ID_LIKE` of its os-release. Empty: an older release, whose capabilities
             are unknown.
         missing_capabilities: The optional programs and kernel features that it lacks.
-        sends_directly: It takes a `TransferGrant`; older releases do not.
-        inspects_layers: It responds to a `LayerQuery`; older releases do not.
-        is_shutting_down: Its host shuts down, and it asks for its replicated volumes to be handed
-            over.
-        lacks_return_path: Its kernel cannot keep the address of a client that another node
+        sends_directly: The node takes a `TransferGrant`; older releases do not.
+        inspects_layers: The node responds to a `LayerQuery`; older releases do not.
+        is_shutting_down: The node's host shuts down, and it asks for its replicated volumes to be
+            handed over.
+        lacks_return_path: The node's kernel cannot keep the address of a client that another node
             forwards.
-        has_public_ipv6: It has a public IPv6 address.
+        has_public_ipv6: The node has a public IPv6 address.
     """
 
     node_id: NodeId
@@ -193,37 +193,37 @@ class NodeInfo:
 
     @property
     def knows_placeholders(self) -> bool:
-        """Whether it expands placeholders; older releases pass them on unchanged."""
+        """Whether the node expands placeholders; older releases pass them on unchanged."""
         return self.wire_minor >= WireMinor.PLACEHOLDERS
 
     @property
     def guards_singletons(self) -> bool:
-        """Whether it enforces singleton leases; older releases run singletons without one."""
+        """Whether the node enforces singleton leases; older releases run singletons without one."""
         return self.wire_minor >= WireMinor.SINGLETON_LEASES
 
     @property
     def knows_shares(self) -> bool:
-        """Whether it splits traffic between revisions; older releases cannot."""
+        """Whether the node splits traffic between revisions; older releases cannot."""
         return self.wire_minor >= WireMinor.TRAFFIC_SHARES
 
     @property
     def knows_attach(self) -> bool:
-        """Whether it waits for the client of a run; older releases start it without its input."""
+        """Whether the node waits for a run's client; older releases start the run without input."""
         return self.wire_minor >= WireMinor.ATTACH
 
     @property
     def knows_port_ranges(self) -> bool:
-        """Whether it publishes all ports of a range; older releases publish only the first."""
+        """Whether the node publishes all ports of a range; older releases only the first."""
         return self.wire_minor >= WireMinor.PORT_RANGES
 
     @property
     def knows_directories(self) -> bool:
-        """Whether it fills local directories; older releases would mount empty ones."""
+        """Whether the node fills local directories; older releases would mount empty ones."""
         return self.wire_minor >= WireMinor.LOCAL_DIRECTORIES
 
     @property
     def knows_mirrors(self) -> bool:
-        """Whether it mounts a server's directory; with older releases, such a task waits."""
+        """Whether the node mounts a server's directory; with older releases, such a task waits."""
         return self.wire_minor >= WireMinor.MIRRORS
 
 
@@ -232,20 +232,20 @@ class NodeRecord:
     """A node's entry in the registry, as the store holds it.
 
     Attributes:
-        node_id: Its id.
+        node_id: The node's id.
         cluster_id: Whose node it is.
-        name: Its name.
-        subnet: Its share of the cluster's range, CIDR.
+        name: The node's name.
+        subnet: The node's share of the cluster's range, CIDR.
         subnet6: Always empty: its IPv6 share follows from `subnet`.
         labels: What the operator and the node's command line gave it.
-        taints: Its taints.
+        taints: The node's taints.
         availability: Active, paused or draining.
         certificate_sha256: Fingerprint of its certificate; empty without TLS.
-        created_unix_s: When it was registered.
+        created_unix_s: When the node was registered.
         by: The user who changed it last; empty: unknown.
-        is_manager: Its role is manager: its host runs a scheduler, or did lately.
+        is_manager: The node's role is manager: its host runs a scheduler, or did lately.
         key_sha256: SHA-256 of the public key that was last certified for it; empty: unknown.
-        mesh: Its address and keys; None: no node needs them from the leader.
+        mesh: The node's address and keys; None: no node needs them from the leader.
     """
 
     node_id: NodeId
@@ -265,7 +265,7 @@ class NodeRecord:
 
     @property
     def zone(self) -> str:
-        """Its label `zone`; empty: it has none."""
+        """The node's label `zone`; empty: it has none."""
         return dict(self.labels).get("zone", "")
 
 

@@ -62,7 +62,7 @@ class NetworkSpec:
 
     Attributes:
         key: The key under `networks:`.
-        name: Its full name in the cluster; an external one is looked up by it.
+        name: The network's full name in the cluster; an external one is looked up by it.
         external: Made by another project or by the operator, never made or removed by this one.
         internal: No outbound access beyond the cluster.
         attachable: Whether containers that dray does not run may join.
@@ -71,7 +71,7 @@ class NetworkSpec:
         ipam_driver: As the file says it; empty: dray's own.
         ipam_pools: Ranges that the file names.
         enable_ipv4: None: yes.
-        enable_ipv6: Its containers get IPv6 addresses, if the cluster has IPv6; None: no.
+        enable_ipv6: The network's containers get IPv6 addresses, if the cluster has IPv6; None: no.
         labels: Labels of the network.
         shared_with: Patterns of the other projects that may use it.
     """
@@ -144,7 +144,7 @@ class VolumeSpec:
     Attributes:
         key: The key under `volumes:`.
         name: Name of the Docker volume.
-        external: It must exist; never made or removed by this project.
+        external: The volume must exist; never made or removed by this project.
         driver: Volume driver; empty: "local".
         driver_opts: Options of the driver.
         labels: Labels of the volume.
@@ -154,7 +154,7 @@ class VolumeSpec:
         has_explicit_single_copy: The file says `copies: 1`, so no default applies.
         has_explicit_interval: The file says `every: 15s`. Without this, that interval means that
             changes are sent as they come.
-        local: It stands for a path beside the Compose file, which is its key: "./data".
+        local: The volume stands for a path beside the Compose file, which is its key: "./data".
     """
 
     key: str
@@ -177,8 +177,8 @@ class ConfigSpec:
 
     Attributes:
         key: The key under `configs:`.
-        name: Its full name in the cluster.
-        external: It must exist in the cluster already; `content` is empty.
+        name: The config's full name in the cluster.
+        external: The config must exist in the cluster already; `content` is empty.
         content: The bytes, at most 500 kB (Docker's limit of a config).
         labels: Labels of the config.
         template_driver: "golang" to fill in placeholders; empty: none.
@@ -202,8 +202,8 @@ class SecretSpec:
 
     Attributes:
         key: The key under `secrets:`.
-        name: Its full name in the cluster.
-        external: It must exist in the cluster already; `content` is empty.
+        name: The secret's full name in the cluster.
+        external: The secret must exist in the cluster already; `content` is empty.
         content: The bytes, at most 500 kB; not part of `repr`.
         labels: Labels of the secret.
         driver: External secret driver; empty: dray's own.
@@ -248,7 +248,7 @@ class ProjectSource:
             unknown.
         git_remotes: The remotes of the checkout as HOST/PATH, without credentials; `origin` comes
             first. Empty: unknown.
-        has_compose_names: Its containers get Compose's names. Once stored, it stays.
+        has_compose_names: The project's containers get Compose's names. Once stored, it stays.
     """
 
     files: tuple[str, ...] = ()
@@ -271,7 +271,8 @@ class ProjectSpec:
         volumes: Sorted by key.
         configs: Sorted by key.
         secrets: Sorted by key.
-        policy: How its services are packed when they do not say (`x-dray: {policy: …}` at the top).
+        policy: How the project's services are packed when they do not say (`x-dray: {policy: …}` at
+            the top).
         gang: Place all of it or nothing (`x-dray: {gang: true}`).
         labels: Labels of the project (`x-dray: {labels: …}`).
         backups: `x-dray.backup` of its volumes and bind mounts, sorted by volume.

@@ -37,7 +37,7 @@ class GenericResource:
     """A user-defined countable resource of a node: Compose's `generic_resources`.
 
     Attributes:
-        kind: Its name, "ssd-slot".
+        kind: The resource's name, "ssd-slot".
         quantity: How many: what a service asks of one replica, or what a node has. > 0.
     """
 
@@ -244,7 +244,7 @@ class Gpu:
     Attributes:
         id: The driver's id of the device.
         model: "NVIDIA A100-SXM4-80GB".
-        memory_bytes: Its memory; 0 when not known.
+        memory_bytes: The GPU's memory; 0 when not known.
     """
 
     id: str
@@ -257,7 +257,7 @@ class NetworkMount:
     """A network file system of a node, or a local one that is mounted below it.
 
     Attributes:
-        path: Where it is mounted.
+        path: Where the file system is mounted.
         export: Type and name of the data, "nfs4 files:/srv": the same on every node that has it.
             Empty: the data is the node's own.
     """
@@ -276,9 +276,9 @@ class NodeCapacity:
         disk_bytes: Size of the file system that holds Docker's data.
         pids: Processes.
         tasks_max: Tasks that the node's subnet has addresses for.
-        gpus: Its GPUs.
+        gpus: The node's GPUs.
         generic: Named resources.
-        mounts: Its network file systems, and what is mounted below them.
+        mounts: The node's network file systems, and what is mounted below them.
     """
 
     cpu_millis: int

@@ -65,7 +65,7 @@ class ServiceMode:
     """The mode and replica count of a service.
 
     Attributes:
-        kind: How they are counted.
+        kind: How the tasks are counted.
         replicas: Slots of REPLICATED, completions of REPLICATED_JOB, >= 0; 0 with the global kinds.
         parallel_max: Tasks of REPLICATED_JOB that run at once, >= 1; 0: all.
     """
@@ -208,12 +208,12 @@ class NetworkMode(enum.Enum):
     HOST = 2
     NONE = 3
     SERVICE = 4
-    """That of another service's container on the same node.
+    """The network stack of another service's container on the same node.
 
     `TaskTemplate.network_mode_target` names the service.
     """
     CONTAINER = 5
-    """That of a container that dray does not run; `network_mode_target` names it."""
+    """The network stack of a container that dray does not run; `network_mode_target` names it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,7 +269,7 @@ class Dependency:
         service: The other service of the project.
         condition: What must hold.
         restart: Restart this service after the other one was replaced.
-        required: Whether it is an error when the other one is missing.
+        required: Whether a missing dependency is an error.
     """
 
     service: str
@@ -348,7 +348,7 @@ class LocalPath:
 
     Attributes:
         target: Where the service mounts it.
-        place: Where its files are.
+        place: Where the path's files are.
         key: The path relative to the project's directory: "./certs".
     """
 
@@ -369,8 +369,8 @@ class ServiceSpec:
         mode: How many.
         placement: Where.
         update: How tasks are replaced by a newer revision.
-        rollback: How they are put back.
-        endpoint_mode: What its DNS name resolves to.
+        rollback: How tasks are replaced in a rollback.
+        endpoint_mode: What the service's DNS name resolves to.
         ports: Ports reachable from outside.
         depends_on: Which services come first, sorted by name.
         labels: Labels of the service itself (`deploy.labels`).
@@ -395,7 +395,7 @@ class ServiceSpec:
 
     @property
     def takes_pin(self) -> bool:
-        """Whether its image may be pinned.
+        """Whether the service's image may be pinned.
 
         Not if it is never pulled, nor if a scheduled job of one task pulls it anew for its runs.
         """
@@ -432,7 +432,7 @@ class ServiceSpec:
 
     @property
     def is_scalable(self) -> bool:
-        """Whether its replicas can be set by hand: it is replicated, or a job with a schedule."""
+        """Whether the service can be scaled by hand: it is replicated, or a scheduled job."""
         is_scheduled = self.dray.schedule not in ("", ONLY_BY_HAND)
         kind = self.mode.kind
         return kind is ServiceModeKind.REPLICATED or (
@@ -441,7 +441,7 @@ class ServiceSpec:
 
     @property
     def is_stopped(self) -> bool:
-        """Whether it is scaled to zero, as after `dray stop`; this suspends a schedule."""
+        """Whether the service is scaled to zero, as after `dray stop`; this suspends a schedule."""
         return not self.mode.replicas and self.is_scalable
 
     @property

@@ -47,7 +47,7 @@ class TaskAssignment:
 
     Attributes:
         task_id: The task.
-        slot: Its slot.
+        slot: The task's slot.
         service_revision: Which revision of the service.
         epoch: Term of the leader that placed it. Of two tasks in one slot, the one with the higher
             (epoch, task id) wins.
@@ -72,8 +72,8 @@ class Confinement:
 
     Attributes:
         is_by_tenant: A tenant chose its task spec.
-        has_project_image: Its image must be one that the project has uploaded, or pulled with its
-            own credentials.
+        has_project_image: The revision's image must be one that the project has uploaded, or pulled
+            with its own credentials.
         default_limits: For the limits that its task spec leaves open. They are no part of that
             spec, so a change of them replaces no task.
     """
@@ -95,12 +95,12 @@ class TaskSpecEntry:
         template: What each of its tasks runs.
         ports: Ports of the service that are reachable from outside.
         depends_on: Which services come first; the node waits for those that have a task on it.
-        is_job: Its tasks run to completion: never restored from disk, never restarted after a
-            success.
+        is_job: The service's tasks run to completion: never restored from disk, never restarted
+            after a success.
         singleton: At most one copy at any time: never started from disk.
         client_ip_affinity: Connections of one client address through the service's virtual IP go to
             one replica.
-        is_global: It has one task a node.
+        is_global: The service has one task on each node.
         labels: Labels of the service, if placeholders may name them.
         sleeps: Scale to zero: the node stops the first task's container while it has no
             connections, and starts it again on the next connection.
@@ -109,7 +109,7 @@ class TaskSpecEntry:
         on_unhealthy: None: KEEP for a container with data, otherwise RESTART.
         unavailable_max: Unhealthy replicas that restart at a time; None or 0: one.
         has_ingress: The cluster's proxies send it requests.
-        is_attached: Its container starts once a client has attached.
+        is_attached: The task's container starts once a client has attached.
         route_ports: The container ports of its routes, ascending.
         expected_ports: None: its ports are not checked.
         keeps_container: A task starts its container again, rather than a new one.
@@ -268,7 +268,7 @@ class ContentRef:
     """A reference to a config, secret or credential, which a node fetches when a task needs it.
 
     Attributes:
-        kind: What it is for.
+        kind: What the content is for.
         key: Key under the project's `configs:` or `secrets:`, or the registry's host.
         name: Full name in the cluster; empty for credentials.
         digest: SHA-256 of the content, 32 bytes. For secrets and credentials: of a random salt and

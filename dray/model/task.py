@@ -146,9 +146,11 @@ class TaskPorts:
     Attributes:
         listening: The ports that it opened while it started and still listens on, ascending.
         missing: The ports that its clients need and that accept no connections, ascending.
-        is_server: It listens on a port of its routes, its file or its image, and none is missing.
+        is_server: The container listens on a port of its routes, its file or its image, and none is
+            missing.
         startup_s: How long after its start it became a server.
-        used: Those of `listening` that had connections lately; measured only if there are several.
+        used: The ports among `listening` that had connections lately; measured only if there are
+            several.
         stalled_after_s: How long after its start it stopped answering; 0: it answers, or it is not
             watched.
         unanswered: Connections to its routed ports that have long waited for a first response;
@@ -176,7 +178,7 @@ class ExpectedPorts:
         startup_s: How long the fastest of them needed to start.
         allows_standby: Some replicas do not listen while another one does.
         published: The published ports that led to one of `listening`, ascending.
-        used: Those of `listening` that had connections lately, ascending.
+        used: The ports among `listening` that had connections lately, ascending.
         has_slow_successor: A new task is slow to start beside an old one, so nodes watch whether
             the old one still answers.
         counts_unanswered: A new release has yet to answer, so nodes report `TaskPorts.unanswered`.
@@ -203,32 +205,35 @@ class AttemptReport:
     Attributes:
         task_id: The task.
         attempt: Number of the container run, from 1.
-        state: Its state.
-        health: Its health check status. Without a check it is STARTING, and later UNHEALTHY, while
-            a port is missing.
+        state: The attempt's state.
+        health: The task's health check status. Without a check it is STARTING, and later UNHEALTHY,
+            while a port is missing.
         container_id: Docker's id; empty before CREATING is done.
         address: IPv4 address in the cluster's range; empty without one.
         address6: IPv6 address; empty without one.
         exit_code: Exit status once it ended by itself, else None.
-        reason: Why it is in this state, for display; empty when there is nothing to say.
-        since_unix_s: When it entered the state, seconds. This and the times below use the node's
-            clock in a node's report, and the leader's clock in what the leader stores and serves.
+        reason: Why the attempt is in this state, for display; empty when there is nothing to say.
+        since_unix_s: When the attempt entered the state, seconds. This and the times below use the
+            node's clock in a node's report, and the leader's clock in what the leader stores and
+            serves.
         started_unix_s: When the container started; 0 before that.
         restarts: Attempts that ended by themselves within the restart window.
         next_attempt_unix_s: When the backoff ends; 0 when no restart is due.
         image_digest: Digest that the image reference was resolved to; empty before PULLING is done.
-        restarts_total: How often its container was restarted after an exit or a lost lease. 0 from
-            older nodes.
+        restarts_total: How often the task's container was restarted after an exit or a lost lease.
+            0 from older nodes.
         short_runs_s: Durations of its last consecutive short runs, oldest first
             (`dray.cluster.crash_loops`). Empty: the last run was healthy, or the node is older.
         interruption: Why dray or a reboot ended its last container; empty: it ended by itself.
-        awaits_successor: Its node has not begun an ordered stop, because the successor may be lost.
+        awaits_successor: The task's node has not begun an ordered stop, because the successor may
+            be lost.
         ports: None: it does not run, or its ports are not measured.
-        is_rebooted: Its container ended in a reboot, which the engine has yet to confirm.
-        has_hook_failed: It was stopped although a `pre_stop` hook failed, as `reason` says.
+        is_rebooted: The task's container ended in a reboot, which the engine has yet to confirm.
+        has_hook_failed: The container was stopped although a `pre_stop` hook failed, as `reason`
+            says.
         container_number: The number in the name, the labels and the log lines of its container; 0:
             that of the attempt.
-        has_run_well: Its container has been started again after a run that went well.
+        has_run_well: The task's container has been started again after a run that went well.
     """
 
     task_id: TaskId
@@ -257,7 +262,7 @@ class AttemptReport:
 
     @property
     def awaits_ports(self) -> bool:
-        """Whether it does not serve because a port is missing, and is no standby."""
+        """Whether the task does not serve because a port is missing, and is no standby."""
         return (
             self.ports is not None and bool(self.ports.missing) and self.health is not Health.NONE
         )
@@ -287,8 +292,8 @@ class TaskUsage:
         requests_millis: Requests to it through the cluster's proxies, thousandths a second: average
             over the last minute. The leader knows it, not the node.
         listening_ports: TCP ports on which it accepts connections from others, the lowest 64.
-        has_listening_ports: Whether those were measured.
-        has_replied: It has sent data in an interval in which it accepted a TCP connection.
+        has_listening_ports: Whether `listening_ports` was measured.
+        has_replied: The task has sent data in an interval in which it accepted a TCP connection.
         cache_bytes: The part of `memory_bytes` that the kernel can reclaim.
         loopback_ports: TCP ports on which it listens on localhost only, the lowest 64.
     """

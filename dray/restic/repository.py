@@ -56,7 +56,7 @@ class Repository:
         """Create the repository unless it exists, and make sure that both passwords open it.
 
         Returns:
-            Whether it was created.
+            Whether the repository was created.
         """
         runner, is_new = self._runner, False
         try:

@@ -47,7 +47,7 @@ def render_template(
         functions: Functions in addition to the built-in ones.
 
     Raises:
-        TemplateError: It refers to something that does not exist, or exceeds a limit.
+        TemplateError: The template refers to something that does not exist, or exceeds a limit.
     """
     work_max = WORK_BUDGET + _EXTRA_WORK_PER_TEMPLATE_CHARACTER * template.source_length
     return _Renderer(root, {**BUILTIN_FUNCTIONS, **(functions or {})}, work_max).render(

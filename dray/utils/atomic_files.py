@@ -17,8 +17,8 @@ def write_file(path: Path, data: bytes, mode: int = 0o600, *, is_lasting: bool =
 
     Args:
         path: The file.
-        data: Its new content.
-        mode: Its new mode.
+        data: The file's new content.
+        mode: The file's new mode.
         is_lasting: Sync to the disk. False: after a power cut the content is undefined.
 
     Raises:

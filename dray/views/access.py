@@ -58,13 +58,13 @@ class JoinToken:
         token_id: Identifies it: the beginning of its certificate's digest, 16 hexadecimal digits.
         kind: Who may join with it.
         user: The user that it logs in as; empty for node tokens.
-        created_unix_s: When it was created.
-        expires_unix_s: When it expires.
-        uses_left: How often it can still be used; None: unlimited.
+        created_unix_s: When the token was created.
+        expires_unix_s: When the token expires.
+        uses_left: How often the token can still be used; None: unlimited.
         created_by: Name of the user who made it.
         node_id: The only node that it admits, even without that node's key; None: any new node, and
             known ones that have their key.
-        is_for_migration: It also admits registered nodes without a recorded key, after `dray
+        is_for_migration: The token also admits registered nodes without a recorded key, after `dray
             secure`.
     """
 
@@ -91,7 +91,7 @@ class ManagerKeys:
         secrets_key: Encryption keys of secrets, 32 bytes each; the first encrypts, all decrypt.
         store_authority: etcd's CA bundle, PEM. It includes older CAs that are still trusted, and
             the certificates in which they cross-sign the current one.
-        store_authority_key: Its private key, PEM.
+        store_authority_key: The private key of etcd's CA, PEM.
         store_urls: Client URLs of the store's members.
         store_endorsements: Certificates, PEM, in which retired CAs cross-sign the current one. A
             member presents them with its own, because a peer that has not restarted may trust only
@@ -171,7 +171,7 @@ class ListTokensResponse:
 
     Attributes:
         header: The response header.
-        tokens: Those that still admit somebody, the newest first. At most 100.
+        tokens: The tokens that still admit somebody, the newest first. At most 100.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -220,7 +220,7 @@ class LoginRenewal:
     Attributes:
         key_sha256: SHA-256 of its public key, hexadecimal.
         authority_id: The CA that signed it.
-        expires_unix_s: When it expires.
+        expires_unix_s: When the certificate expires.
     """
 
     key_sha256: str
@@ -249,7 +249,7 @@ class User:
 
     Attributes:
         name: Lower-case letters, digits, ".", "_", "-" and "@"; at most 63.
-        role: What they may do.
+        role: The role that determines what the user may do.
         projects: Names of the projects of a deployer or a tenant, with `*` for any text. At most
             100.
         created_unix_s: When the user was added.
@@ -311,7 +311,7 @@ class ProjectPermissions:
     """What the caller may do in one project.
 
     Attributes:
-        project: Its name, as in the request.
+        project: The project's name, as in the request.
         methods: The allowed ones of the requested RPCs. A call may still be refused for its
             content.
     """
@@ -350,8 +350,8 @@ class ClusterAuthority:
 
     Attributes:
         authority_id: The beginning of its key's digest, 16 hexadecimal digits.
-        since_unix_s: Since when it is trusted.
-        is_signing: It signs all certificates.
+        since_unix_s: Since when the CA is trusted.
+        is_signing: The CA signs all certificates.
     """
 
     authority_id: str
@@ -426,8 +426,8 @@ class SecretsKey:
 
     Attributes:
         number: Names it: the beginning of its digest.
-        created_unix_s: When it was created; 0: with the cluster.
-        is_sealing: It is the current key, which encrypts new data.
+        created_unix_s: When the key was created; 0: with the cluster.
+        is_sealing: The key is the current one, which encrypts new data.
     """
 
     number: int

@@ -55,7 +55,7 @@ class BackupCredentials:
     Attributes:
         passphrase: Opens the repository.
         s3_access_key: The id of an S3 access key.
-        s3_secret_key: Its secret.
+        s3_secret_key: The secret of the S3 access key.
         s3_region: The bucket's region; empty: it is detected.
         ca_certificates: CAs of the S3 server, PEM; empty: the system's.
         ssh_key: A private key without a passphrase, for SFTP.
@@ -108,8 +108,8 @@ class BackupTarget:
     """A place for backups, and its status.
 
     Attributes:
-        name: Its name.
-        spec: Where it is. None: the caller may not see that.
+        name: The backup target's name.
+        spec: The target's location. None: the caller may not see that.
         volume_count: Volumes that are backed up to it.
         cluster_backups: The backups of the cluster's state.
         problem: Why old backups could not be removed; empty: they could.
@@ -127,19 +127,21 @@ class ProtectedVolume:
     """A volume or bind mount that has a backup policy, and its status.
 
     Attributes:
-        project: Its project.
-        volume: Its key in the Compose file, the Docker name of one replica's volume, or a path.
+        project: The volume's project.
+        volume: The volume's key in the Compose file, the Docker name of one replica's volume, or a
+            path.
         name: Docker's name of it, or its path.
         node: The node that has its data; empty: it has no data yet.
         target: The backup target.
-        schedule: When it is backed up.
-        backups: Its backups.
+        schedule: The schedule of the volume's backups.
+        backups: The volume's backups.
         verifications: The verifications of its backups.
-        warning: Why its backups protect less than they seem to; empty: they do not.
+        warning: Why the volume's backups protect less than they seem to; empty: they do not.
         running: The operation that runs on it. None: none, or there is no leader.
-        is_suspect: Its newest backup is empty or much smaller than the earlier ones; `warning` has
-            the sizes.
-        has_database: Of unprotected data: its node has seen the files of a database in this volume.
+        is_suspect: The volume's newest backup is empty or much smaller than the earlier ones;
+            `warning` has the sizes.
+        has_database: For unprotected data: the node has seen the files of a database in this
+            volume.
     """
 
     project: str
@@ -167,9 +169,10 @@ class Backup:
         target: The backup target.
         node: The node that it was taken on.
         size_bytes: Size of its files. None: not known.
-        is_before_restore: It has the data that a restore replaced, and is selected only by its id.
+        is_before_restore: The backup has the data that a restore replaced, and is selected only by
+            its id.
         is_of_other_cluster: Another cluster made it, or a restored copy of this one.
-        is_suspect: It is empty or much smaller than the backups before it.
+        is_suspect: The backup is empty or much smaller than the backups before it.
         warning: If it was selected by time: which newer backups were skipped, and why.
     """
 

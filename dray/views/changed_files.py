@@ -38,7 +38,7 @@ class ReplicaFiles:
 
     Attributes:
         slot: The replica, which may be stopped.
-        files: Its files.
+        files: The files that the container has changed.
     """
 
     slot: SlotKey

@@ -20,11 +20,11 @@ class ProjectFile:
 
     Attributes:
         path: Relative, with "/" between directories and without ".."; at most 1,024 characters.
-        content: Its bytes.
+        content: The file's bytes.
         mode: Permission bits. A file that is not world-readable is stored as a secret. None: those
             of the deployed copy, or 0444.
-        uid: Its owner. None: that of the deployed copy, or 0.
-        gid: Its group. None: that of the deployed copy, or 0.
+        uid: The file's owner. None: that of the deployed copy, or 0.
+        gid: The file's group. None: that of the deployed copy, or 0.
     """
 
     path: str = ""

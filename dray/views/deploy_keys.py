@@ -36,7 +36,7 @@ class OidcRule:
 
     Attributes:
         provider: The CI system.
-        repository: Its full path, such as `acme/shop`; letter case is ignored.
+        repository: The repository's full path, such as `acme/shop`; letter case is ignored.
         refs: The allowed branches (`refs/heads/main`) and tags (`refs/tags/v*`); `*` is any text.
         allows_pull_requests: Also allow the jobs of any pull or merge request.
         events: The events that may have started a job for `refs`. Empty: those that only users with
@@ -64,12 +64,12 @@ class DeployKey:
     Attributes:
         key_id: Identifies it: 16 hexadecimal digits.
         user: The user that it logs in as.
-        description: What it is for.
+        description: What the key is for.
         oidc: If set, the key works only together with a matching OIDC token, and is no secret.
         authority_id: The CA by which its holder verifies the cluster.
-        created_unix_s: When it was created.
+        created_unix_s: When the key was created.
         created_by: The user who created it.
-        used_unix_s: Its last login, to within a minute; 0: never.
+        used_unix_s: The key's last login, to within a minute; 0: never.
     """
 
     key_id: str

@@ -156,14 +156,14 @@ class DirectoryReport:
         problem: Why the node could not be asked; the scheduler fills it in.
         mirror: The response to a command with a `mirror`.
         added: The files that are new in the volume. None: the node runs an earlier release.
-        replaced: Those that get another content.
-        removed: Those that are removed.
-        adjusted: Those that only get another owner or mode.
-        differing: Those that stay unlike the local ones, because something else has changed or
+        replaced: The files that get another content.
+        removed: The files that are removed.
+        adjusted: The files that only get another owner or mode.
+        differing: The files that stay unlike the local ones, because something else has changed or
             removed them.
         recovery_path: The node's directory that keeps the replaced and the removed files for 14
             days.
-        ownerless_digest: Of `LIST_MISSING`: a digest of the version that does not depend on its
+        ownerless_digest: For `LIST_MISSING`: a digest of the version that does not depend on its
             checkout's owner.
         host_path: The path on `node` that is the volume's data; empty: none. The scheduler fills it
             in.

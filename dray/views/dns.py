@@ -24,8 +24,8 @@ class DnsName:
     Attributes:
         name: A host name or a wildcard.
         ttl_s: The TTL of its address records; 0: it stays as it is.
-        is_certificate_only: Its addresses are left alone; only its wildcard certificate uses the
-            zone.
+        is_certificate_only: The name's addresses are left alone; only its wildcard certificate uses
+            the zone.
     """
 
     name: str
@@ -39,10 +39,10 @@ class DnsNamePlan:
 
     Attributes:
         name: The name.
-        old_addresses: Its addresses now.
-        old_ttl_s: Their TTL.
-        addresses: Its addresses afterwards.
-        ttl_s: Their TTL.
+        old_addresses: The name's addresses before the change.
+        old_ttl_s: The TTL of `old_addresses`.
+        addresses: The name's addresses after the change.
+        ttl_s: The TTL of `addresses`.
     """
 
     name: str
@@ -58,13 +58,13 @@ class DnsNameStatus:
 
     Attributes:
         name: The name.
-        zone: Its zone.
+        zone: The name's zone.
         provider: Who hosts the zone.
-        is_certificate_only: Its addresses are left alone.
-        addresses: Its last confirmed addresses.
-        ttl_s: Their TTL.
-        problem: Why its records may be wrong; empty: they are not.
-        revision: That of the zone's settings in the last attempt; 0: there was none yet.
+        is_certificate_only: The name's addresses are left alone.
+        addresses: The name's last confirmed addresses.
+        ttl_s: The TTL of `addresses`.
+        problem: Why the name's records may be wrong; empty: they are not.
+        revision: The revision of the zone's settings in the last attempt; 0: there was none yet.
     """
 
     name: str
@@ -84,7 +84,7 @@ class AddDnsNamesResponse:
     Attributes:
         header: The response header.
         plans: One for each name.
-        revision: That of the zone's settings.
+        revision: The revision of the zone's settings.
     """
 
     header: ResponseHeader = NO_HEADER

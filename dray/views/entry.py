@@ -68,7 +68,7 @@ class ProjectEntry:
 
     Attributes:
         project: The project.
-        node_ids: Those that run its routed or published services.
+        node_ids: The ids of the entry nodes that run the project's routed or published services.
     """
 
     project: str
@@ -86,11 +86,11 @@ class EntryDecision:
         is_last_resort: No node qualifies. The last ones stay in `nodes`, and nothing waits for
             their withdrawal.
         commanded_node_id: The holder for which `on_entry_change` has last succeeded. None: none.
-        command_error: Why its last call failed; empty: it did not.
+        command_error: Why the last call of `on_entry_change` failed; empty: it did not.
         checked_addresses: The addresses in `public-address` labels at which a leader has reached
             this cluster, so that it can tell when they stop leading there.
-        lost_addresses: Those of them that no longer lead to the cluster. DNS records leave them
-            out.
+        lost_addresses: The addresses among `checked_addresses` that no longer lead to the cluster.
+            DNS records leave them out.
     """
 
     nodes: tuple[EntryNode, ...] = ()
@@ -108,12 +108,12 @@ class EntryNodeStatus:
     """Whether a node receives visitors.
 
     Attributes:
-        node: Its name.
+        node: The node's name.
         state: "entry", "leaving" or "withdrawn".
         addresses: Where visitors reach it.
-        reason: Why it is in that state; empty: it serves.
+        reason: Why the node is in its state; empty: it serves.
         is_holder: `on_entry_change` has last succeeded for this node.
-        health_problem: Why it lacks the health URL although it is ready; empty: it does not.
+        health_problem: Why the node lacks the health URL although it is ready; empty: it does not.
     """
 
     node: str
@@ -130,10 +130,10 @@ class FloatingConfig:
 
     Attributes:
         addresses: The addresses.
-        is_withdrawn: It is no entry node, so it has an address only while no entry node can.
-        is_preferred: It is the first choice when an address has to move.
-        claimed_addresses: Those that it takes from a holder which the cluster has lost, but which
-            still sends VRRP.
+        is_withdrawn: The node is no entry node, so it has an address only while no entry node can.
+        is_preferred: The node is the first choice when an address has to move.
+        claimed_addresses: The floating addresses that the node takes from a holder which the
+            cluster has lost, but which still sends VRRP.
     """
 
     addresses: tuple[FloatingAddress, ...] = ()
@@ -150,7 +150,7 @@ class EntryConfig:
         is_entry: The node is an entry node.
         delays_shutdown: Clients may still be sent to it, so a shutdown of its host waits.
         health_port: The TCP port of its health URL; 0: there is none.
-        floating: Its part in the floating addresses. None: it has none.
+        floating: The node's part in the floating addresses. None: it has none.
     """
 
     is_entry: bool = False
@@ -164,10 +164,10 @@ class EntryReport:
     """A node's state as an entry node. Sent on each new stream, and when it changes.
 
     Attributes:
-        is_stopping: Its host is shutting down, so it asks to be withdrawn.
+        is_stopping: The node's host is shutting down, so it asks to be withdrawn.
         health_port: The port on which its health URL responds; 0: none.
-        is_passing: Its health URL reports success.
-        health_error: Why it has no health URL; empty: it has one, or needs none.
+        is_passing: The node's health URL reports success.
+        health_error: Why the node has no health URL; empty: it has one, or needs none.
     """
 
     is_stopping: bool = False
@@ -194,8 +194,8 @@ class FloatingReport:
     """The floating addresses on a node. Sent on each new stream, and when it changes.
 
     Attributes:
-        held_addresses: Those that it has now.
-        standby_addresses: Those that it could take over.
+        held_addresses: The floating addresses that the node has now.
+        standby_addresses: The floating addresses that the node could take over.
         problems: What fails, at most one for each address.
     """
 

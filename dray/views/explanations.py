@@ -43,14 +43,14 @@ class ExplainServiceResponse:
 
     Attributes:
         header: The response header.
-        service: Its status.
+        service: The service's status.
         pending: Slots without a task, grouped by the same reasons.
         restarting: Slots whose tasks do not stay up.
-        scaling: How it is scaled automatically. None: it is not, or the leader has just been
-            elected.
-        job: Its runs. None: it is not a job and has no manual runs.
+        scaling: How the service is scaled automatically. None: it is not, or the leader has just
+            been elected.
+        job: The job's runs. None: it is not a job and has no manual runs.
         replaced: The tasks that this leader has stopped last, with the reasons; newest first.
-        placements: Why its tasks are on their nodes, one sentence each; at most 10.
+        placements: Why the service's tasks are on their nodes, one sentence each; at most 10.
         resource_advice: The reservations and limits that are far from the measured need, one
             sentence each.
         diagnosis: None: the scheduler is older.

@@ -19,8 +19,8 @@ class ResponseHeader:
 
     Attributes:
         cluster_id: The cluster that answered.
-        generation: How often it was restored from a backup, from 1. Store revisions of different
-            generations do not compare.
+        generation: The cluster's generation: it starts at 1, and each restore from a backup raises
+            it. Store revisions of different generations do not compare.
         store_revision: Store revision as of which the reply holds. A client drops what it remembers
             when this is lower than one that it has seen.
         scheduler_id: The scheduler that answered.

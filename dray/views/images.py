@@ -59,7 +59,7 @@ class ImageLookup:
     """An image to look up, without pulling it.
 
     Attributes:
-        reference: Its reference.
+        reference: The image's reference.
         image_id: Id of a local image of that repository, which is meant instead; empty: none.
         platform: "linux/arm64": a local image of another platform counts as missing. Empty: any.
         auth: As `ImageFetch.auth`.
@@ -114,12 +114,14 @@ class ImageInfo:
     Attributes:
         index: Position of the image in the query.
         image_id: The engine's id of it; empty: the node lacks it, or the registry was asked.
-        digests: Its digests in its repository; none: it was built or loaded, or there is a problem.
+        digests: The image's digests in its repository; none: it was built or loaded, or there is a
+            problem.
         problem: Why the registry gave no digest, or why the platform check failed; empty: neither
             applies.
-        config: None: it was not asked for, the node lacks the image, or the node is older.
+        config: The image's configuration. None: it was not asked for, the node lacks the image, or
+            the node is older.
         layers: As `ImageLayers.digests`; none: they were not asked for, or the node is older.
-        size_bytes: Its size in the engine; 0: as for `layers`.
+        size_bytes: The image's size in the engine; 0: as for `layers`.
     """
 
     index: int = 0
@@ -136,7 +138,7 @@ class ImageFetch:
     """An image that a node should pull, unless it already has it.
 
     Attributes:
-        reference: Its reference, as tasks name it.
+        reference: The image's reference, as tasks name it.
         platform: "linux/arm64"; empty: the node's own.
         auth: How to log in to the registry: the JSON of one entry of Docker's `auths`, at most 64
             KiB. Never in a log. Empty: without.

@@ -25,7 +25,7 @@ class RouteTraffic:
 
     Attributes:
         requests_per_s: Requests a second.
-        errors_per_s: Those a second that were answered with a status of 5xx.
+        errors_per_s: Requests a second that were answered with a status of 5xx.
         p95_s: How long 95 % of them took at most, seconds; 0: there were none.
     """
 
@@ -43,7 +43,7 @@ class RouteStatus:
         route: The route.
         issuer: Who issued its certificate, or is asked to: "acme URL", "local", "secret PROJECT/KEY
             DIGEST". Empty: it needs none, or there are no proxies.
-        ends_unix_s: When its certificate expires; 0: there is none.
+        ends_unix_s: When the route's certificate expires; 0: there is none.
         problem: Why the last attempt to obtain a certificate failed; empty: it did not.
         traffic: What the proxies answered in the last minute. None: not known, as where a password
             is asked for.
@@ -65,8 +65,9 @@ class CertificateStatus:
         host: The host name.
         issuer: Who issued it, as in `RouteStatus`; empty: there is none.
         next_issuer: Who is asked for the next one.
-        ends_unix_s: When it expires; 0: there is none.
-        is_expiring: It has expired, or has less than 14 days and a sixth of its validity left.
+        ends_unix_s: When the certificate expires; 0: there is none.
+        is_expiring: The certificate has expired, or has less than 14 days and a sixth of its
+            validity left.
         problem: Why the last attempt to obtain one failed; empty: it did not.
         failures: Consecutive failed attempts.
         next_attempt_unix_s: When the next attempt starts; not in the future: it is due or running.

@@ -61,7 +61,7 @@ class RunServiceResponse:
     Attributes:
         header: The response header.
         run: The service that it is while it is under way: "backup-run-17".
-        number: Its number.
+        number: The run's number.
         is_repeated: The same `request_id` had been carried out before.
     """
 
@@ -89,14 +89,14 @@ class Run:
     """One run of a job.
 
     Attributes:
-        number: Its number; 0: it began when the job was applied.
+        number: The run's number; 0: it began when the job was applied.
         due_unix_s: The scheduled time that it ran for; 0: none.
-        created_unix_s: When it was created.
-        started_unix_s: When its first container started; 0: none has.
-        ended_unix_s: When its last container ended; 0: it is in progress.
+        created_unix_s: When the run was created.
+        started_unix_s: When the run's first container started; 0: none has.
+        ended_unix_s: When the run's last container ended; 0: it is in progress.
         exit_code: 0: all of it completed; else that of the first slot that failed. None: it is in
             progress.
-        reason: Why it failed, or what it waits for; may be empty.
+        reason: Why the run failed, or what it waits for; may be empty.
         nodes: Names of the nodes that it ran on; ids of those that are gone. At most 100.
         by: Who asked for it; empty: unknown.
     """
@@ -118,13 +118,13 @@ class Job:
 
     Attributes:
         project: The project.
-        service: Its name.
-        schedule: When it runs, as `ServiceExtensions` has it; empty: once when it is applied.
+        service: The job's name.
+        schedule: When the job runs, as `ServiceExtensions` has it; empty: once when it is applied.
         timezone: Where the schedule is read; empty: UTC.
-        next_unix_s: Its next scheduled time; 0: none.
+        next_unix_s: The job's next scheduled time; 0: none.
         waits_unix_s: The scheduled time of a run that waits for the previous one; 0: none.
         skipped_unix_s: The last scheduled time that was skipped; 0: none.
-        skipped_reason: Why it did not.
+        skipped_reason: Why the run at `skipped_unix_s` was skipped.
         runs: The last runs, newest first; at most 200.
     """
 

@@ -42,8 +42,9 @@ class LogPositions:
 
         Args:
             query: The original query.
-            began_unix_s: When it was made. For attempts with no lines read yet, a tail of 0 resumes
-                from this time; any other tail reads all lines. Those removed before are left out.
+            began_unix_s: When the original query was made. For attempts with no lines read yet, a
+                tail of 0 resumes from this time; any other tail reads all lines. Those removed
+                before are left out.
         """
         since_s = query.since_unix_s
         if query.tail == 0:

@@ -112,17 +112,17 @@ class Node:
     """A node's record and status.
 
     Attributes:
-        record: Its registry entry.
+        record: The node's registry entry.
         condition: The leader's assessment of it; UNKNOWN without a leader.
         condition_since_unix_s: Since when.
         condition_reason: Why, one sentence.
         faults: Further problems.
         info: The description that it sent when it connected; None: unknown.
-        usage: Its resource usage; None: unknown.
+        usage: The node's resource usage; None: unknown.
         reserved: Resources reserved by its tasks.
         tasks: Number of its tasks.
         revision: Revision of the registry entry, for `if_revision`.
-        paths: How it reaches the other nodes; None: it has no mesh address, or it is unknown.
+        paths: How the node reaches the other nodes; None: it has no mesh address, or it is unknown.
         floating_addresses: The floating addresses that it has last reported to hold.
     """
 
@@ -149,7 +149,8 @@ class GetNodeResponse:
         node: The node.
         orphans: Containers on it that no assignment explains.
         evidence: The results of other nodes' probes of it.
-        replicated_volumes: Those that a drain has yet to move off it, as PROJECT/KEY.
+        replicated_volumes: The replicated volumes that a drain has yet to move off the node, as
+            PROJECT/KEY.
         withdrawal_wait: Why visitors may still be sent to it; empty: a drain need not wait for
             them.
     """
@@ -263,11 +264,11 @@ class RebalanceSettings:
 
     Attributes:
         mode: The default for services that set none. Absent: SUGGEST.
-        goal: What it aims at. Absent: EVEN.
+        goal: The goal of the rebalancing. Absent: EVEN.
         from_minute: Start of the daily window, in minutes after midnight UTC; rebalancing also runs
             whenever the window opens. Equal to `until_minute`: at any time, but only for nodes that
             joined or returned.
-        until_minute: Its end, 0 to 1,439.
+        until_minute: End of the daily window, in minutes after midnight UTC, 0 to 1,439.
     """
 
     mode: RebalanceMode = RebalanceMode.SUGGEST
@@ -281,12 +282,12 @@ class RebalanceRun:
     """One rebalancing operation, requested by a user or started automatically.
 
     Attributes:
-        run_id: Its id.
-        goal: What it aims at.
-        reason: Why it began, for display.
+        run_id: The operation's id.
+        goal: The goal of the rebalancing.
+        reason: Why the operation began, for display.
         by: The user who asked for it; empty: the cluster itself, or unknown.
-        started_unix_s: When it began.
-        ended_unix_s: When it ended; 0: it goes on.
+        started_unix_s: When the operation began.
+        ended_unix_s: When the operation ended; 0: it goes on.
         moved: Tasks that have moved.
         failed: Tasks that stayed where they were, since their successor did not run.
         moves: Moves in progress.
@@ -309,7 +310,7 @@ class GetRebalancingResponse:
 
     Attributes:
         header: The response header.
-        settings: What it does by itself.
+        settings: The settings of automatic rebalancing.
         run: The last moves, which may go on. None: there were none.
     """
 
@@ -324,7 +325,7 @@ class UpdateRebalancingResponse:
 
     Attributes:
         header: The response header.
-        settings: What it does by itself.
+        settings: The settings of automatic rebalancing.
         run_id: Id of the moves that were begun. None: none were.
     """
 

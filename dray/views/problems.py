@@ -35,12 +35,12 @@ class NextAction:
         kind: One of revert, logs, explain, restart and scale. Empty, or one that a later release
             adds: only `command` tells what to do.
         command: The whole command line; empty: no command does it, and `purpose` says what to do.
-        purpose: What it is for, such as "go back to revision 3"; may be empty.
+        purpose: What the action is for, such as "go back to revision 3"; may be empty.
         project: The project that it acts on; empty: none.
         service: The service that it acts on; empty: none.
         node: Name of the node that it acts on; empty: none.
-        revision: Of a revert: the revision that it deploys.
-        replicas: Of a scale: the number of replicas.
+        revision: For a revert: the revision that it deploys.
+        replicas: For a scale action: the number of replicas.
     """
 
     kind: str = ""
@@ -59,7 +59,7 @@ class RecentChange:
 
     Attributes:
         revision: The service's revision that it made.
-        deployed_unix_s: When it was accepted.
+        deployed_unix_s: When the deployment was accepted.
         by: The user who made it; empty: unknown.
         differences: The first 3 differences from the revision before, such as "image: a → b",
             without secrets.
@@ -87,18 +87,19 @@ class Problem:
         node: Name of the node that it concerns; empty: none.
         message: What is wrong, and why.
         next_step: A command or an action that helps; may be empty.
-        since_unix_s: When it began.
-        ended_unix_s: When it ended; 0: it lasts.
+        since_unix_s: When the problem began.
+        ended_unix_s: When the problem ended; 0: it lasts.
         is_silenced: A silence keeps it out of alerts.
         headline: What is wrong, as a short sentence that names the subject: "shop/web keeps
             crashing".
         cause: Why, on one line; empty: the headline says all that is known.
-        count: How often it has happened, such as the number of crashes; 0: it is not counted.
+        count: How often the problem has happened, such as the number of crashes; 0: it is not
+            counted.
         change: None: nothing was deployed just before.
         log_lines: The last output of what has failed, as plain text without secrets. Only
             `ExplainService` and alerts read it.
         actions: What helps, the best first; at most 3. Empty: see `next_step`.
-        is_new: It has not lasted long enough for an alert.
+        is_new: The problem has not lasted long enough for an alert.
         caused_by: The kind and subject of the problem that it follows from, such as "node-down
             host2". That one is in the same list, and has the advice. Empty: it is a problem of its
             own.
@@ -170,13 +171,13 @@ class AlertTarget:
     """A URL that is notified of problems. The URL is a secret, and is never returned.
 
     Attributes:
-        name: Its name.
+        name: The target's name.
         service_name: The kind of its URL, such as "Slack".
-        projects: It gets only the problems of these; empty: all problems.
-        omits_logs: Its messages have no log lines.
-        is_heartbeat: It gets no problems, but a request every minute while the cluster has a
-            leader.
-        sent_unix_s: When it last accepted a message; 0: not known.
+        projects: The target gets only the problems of these projects; empty: all problems.
+        omits_logs: The target's messages have no log lines.
+        is_heartbeat: The target gets no problems, but a request every minute while the cluster has
+            a leader.
+        sent_unix_s: When the target last accepted a message; 0: not known.
         problem: Why the last attempt failed; empty: it did not.
     """
 
@@ -197,7 +198,7 @@ class Silence:
         project: The project.
         service: Only this service of the project.
         node: Name of the node.
-        until_unix_s: When it expires.
+        until_unix_s: When the silence expires.
         by: Who set it; empty: unknown.
     """
 
@@ -215,7 +216,8 @@ class ListProblemsResponse:
     Attributes:
         header: The response header.
         problems: The lasting ones, then the ended ones; the newest first.
-        diagnosis: None: it was not asked for, or the scheduler is older.
+        diagnosis: The diagnosis of the present state. None: it was not asked for, or the scheduler
+            is older.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -279,7 +281,7 @@ class SetSilenceResponse:
 
     Attributes:
         header: The response header.
-        silence: None: it was ended.
+        silence: The silence. None: it was ended.
     """
 
     header: ResponseHeader = NO_HEADER

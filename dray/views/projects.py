@@ -51,17 +51,17 @@ class ChangeKind(enum.Enum):
     """What happened to a service or part of a project."""
 
     UNCHANGED = 1
-    """It was as asked."""
+    """The service or part was already as requested."""
     CREATED = 2
-    """It is new."""
+    """The service or part is new."""
     UPDATED = 3
-    """It changed, its running tasks stay."""
+    """The service or part changed; the running tasks stay."""
     REPLACED = 4
-    """It changed, its running tasks are replaced."""
+    """The service or part changed; the running tasks are replaced."""
     REMOVED = 5
-    """It is removed."""
+    """The service or part is removed."""
     KEPT = 6
-    """It is not in the file any more and stays."""
+    """The service or part is not in the file any more and stays."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,13 +71,13 @@ class SpecChange:
     Attributes:
         path: Path of the field in the words of the Compose file: "deploy.replicas",
             "environment.TOKEN".
-        before: Its value before, as YAML, at most 1,024 characters; empty: it was not set. It may
-            be a password in `environment`, but never the content of a Compose secret.
-        after: Its value after.
-        replaces_tasks: It replaces running tasks.
+        before: The field's old value, as YAML, at most 1,024 characters; empty: it was not set. It
+            may be a password in `environment`, but never the content of a Compose secret.
+        after: The field's new value, in the same form as `before`.
+        replaces_tasks: The difference replaces running tasks.
         masked_before: `before` for people, with what looks like a secret hidden; empty: neither
             value has any.
-        masked_after: The same for `after`.
+        masked_after: Like `masked_before`, but for `after`.
     """
 
     path: str
@@ -93,10 +93,10 @@ class ServiceChange:
     """The change that a write made to one service.
 
     Attributes:
-        service: Its name.
+        service: The service's name.
         kind: What happened.
-        revision: Its revision afterwards.
-        old_revision: Its revision before; 0: none.
+        revision: The service's revision after the write.
+        old_revision: The service's revision before the write; 0: none.
         changes: What differs, at most 100.
     """
 
@@ -123,7 +123,7 @@ class PlannedAction:
     """One action of a plan: a slot, its old and new node names (empty: none), and the reason.
 
     Attributes:
-        kind: What it does.
+        kind: The kind of action.
         slot: The slot.
         from_node: Name of the node that it has; empty: none.
         to_node: Name of the node that it gets; empty: none.
@@ -213,8 +213,8 @@ class SecretTime:
     """When a project got the current content of the secret with this key.
 
     Attributes:
-        key: Its key under `secrets:`.
-        updated_unix_s: When that content was stored, by the scheduler's clock.
+        key: The secret's key under `secrets:`.
+        updated_unix_s: When the current content was stored, by the scheduler's clock.
     """
 
     key: str
@@ -226,14 +226,15 @@ class Project:
     """A project at a glance.
 
     Attributes:
-        name: Its name.
+        name: The project's name.
         revision: Store revision of its last change, for `if_revision`.
-        created_unix_s: When it was first applied.
-        updated_unix_s: When it was last applied.
+        created_unix_s: When the project was first applied.
+        updated_unix_s: When the project was last applied.
         services: Number of services.
         slots: Number of slots in each state that occurs.
-        is_removing: It is being removed; it goes when its last task has ended.
-        ports: What its services publish, at most 51: lists show 50, and that there are more.
+        is_removing: The project is being removed; it goes when its last task has ended.
+        ports: The ports that the project's services publish, at most 51: lists show 50, and that
+            there are more.
         source: The files that it was last deployed from; None: unknown.
     """
 
@@ -254,7 +255,7 @@ class GetProjectResponse:
 
     Attributes:
         header: The response header.
-        project: How it is.
+        project: The project's status.
         spec: What was asked for it. Contents of secrets are empty.
         secret_times: With `with_secret_times`: at most one entry per secret.
     """
@@ -351,7 +352,7 @@ class RolloutState(enum.Enum):
     RUNNING = 1
     """Tasks are being replaced."""
     PAUSED = 2
-    """It stopped after failures, as its policy says, and waits for an operator."""
+    """The update stopped after failures, as its policy says, and waits for an operator."""
     ROLLING_BACK = 3
     """The old revision is being put back."""
     COMPLETED = 4
@@ -369,11 +370,11 @@ class CanaryStatus:
         steps: Number of steps.
         percent: Percent of the traffic that the new revision gets now.
         until_unix_s: When the next step is due; 0: when all its tasks are ready, or on promotion.
-        is_held: It waits for a user to promote it.
+        is_held: The update waits for a user to promote it.
         old_requests: Requests that the cluster's proxies sent to the old revision, lately.
-        old_errors: Those of them that failed.
+        old_errors: How many of `old_requests` failed.
         new_requests: Requests to the new revision.
-        new_errors: Those of them that failed.
+        new_errors: How many of `new_requests` failed.
     """
 
     step: int
@@ -398,9 +399,9 @@ class Rollout:
         updated: Slots that run the new revision and are healthy.
         total: Slots in all.
         failed: New tasks that failed.
-        started_unix_s: When it began.
+        started_unix_s: When the rollout began.
         message: One sentence on how it stands, or why it stopped.
-        canary: How it moves the traffic; None: task by task, or it is over.
+        canary: How the rollout moves the traffic; None: task by task, or it is over.
         stop_first_reason: Why old tasks stop before their successors start; empty: they do not, or
             the file says so.
     """
@@ -450,8 +451,9 @@ class Service:
         watched_until_unix_s: If only the monitoring period keeps it from being converged: when that
             ends, by the scheduler's clock. Otherwise 0.
         failed: Slots that have failed and are not run again until the service is changed.
-        blocked_reason: Why it cannot converge until a user acts: another program holds its port,
-            its routes are rejected, or a dependency has ended for good. Empty: waiting may help.
+        blocked_reason: Why the service cannot converge until a user acts: another program holds its
+            port, its routes are rejected, or a dependency has ended for good. Empty: waiting may
+            help.
         unpublished_nodes: Ready nodes that refuse one of its ports in ingress mode, or have not
             confirmed them.
         estimate: What one task needs; None: the scheduler is older.
@@ -485,7 +487,7 @@ class GetServiceResponse:
 
     Attributes:
         header: The response header.
-        service: How it is.
+        service: The service's desired state and status.
     """
 
     header: ResponseHeader = NO_HEADER

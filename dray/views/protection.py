@@ -58,23 +58,23 @@ class DataProtection:
     """How a volume or a host directory is protected, by its file and the defaults together.
 
     Attributes:
-        project: Its project.
-        volume: Its name in commands.
+        project: The project of the volume or directory.
+        volume: The name of the volume or directory in commands.
         name: Docker's name of it, or its path.
         node: The node with its data; empty: it has none yet.
         copies: How many nodes should hold it.
-        volume_loss_max_s: It fails over if at most this much is lost; 0: never. Infinite if its
-            services accept any loss.
-        backup_target: Its backup target; empty: none.
-        backup_schedule: When its backups start.
-        backup_keep: How many of them are kept.
-        needs_conversion: It has yet to be copied into its node's storage pool, or out of it.
+        volume_loss_max_s: The data fails over if at most this many seconds of writes are lost; 0:
+            never. Infinite if its services accept any loss.
+        backup_target: The data's backup target; empty: none.
+        backup_schedule: The schedule of the data's backups.
+        backup_keep: How many of the backups are kept.
+        needs_conversion: The data has yet to be copied into its node's storage pool, or out of it.
         paused_services: The running services that stop meanwhile, as PROJECT/SERVICE.
         gaps: Why a default does not apply to it, or cannot work yet.
         is_changed: The requested change alters its protection.
         host_path: The directory or file on its node that became this volume; empty: none.
-        is_host_path_live: Its node keeps `host_path` current when the data is copied into the
-            storage pool.
+        is_host_path_live: The data's node keeps `host_path` current when the data is copied into
+            the storage pool.
     """
 
     project: str = ""
@@ -119,7 +119,7 @@ class UpdateProtectionResponse:
 
     Attributes:
         header: The response header.
-        revision: Their revision.
+        revision: The revision of the stored defaults.
     """
 
     header: ResponseHeader = NO_HEADER

@@ -23,7 +23,7 @@ class RebootPhase(enum.Enum):
     """The step that a rolling reboot has reached with its current node."""
 
     CHECKING = 1
-    """It waits until the cluster can do without the next node."""
+    """The reboot waits until the cluster can do without the next node."""
     DRAINING = 2
     """The node's tasks move away."""
     REBOOTING = 3
@@ -42,7 +42,7 @@ class Reboot:
 
     Attributes:
         reboot_id: The id of the request that started it.
-        phase: Its step; a reboot that has stopped keeps it.
+        phase: The current step; a reboot that has stopped keeps it.
         pending_node_ids: The nodes that are still to do; the first is the current one.
         done: The names of the nodes that are done.
         boot_id: The current host's boot id before its reboot.
@@ -51,11 +51,11 @@ class Reboot:
             drain.
         accepted_outages: The outages that were predicted at the start. Any other one stops the
             reboot.
-        waiting: What it waits for.
-        failure: Why it has stopped; empty: it has not.
+        waiting: What the reboot waits for.
+        failure: Why the reboot has stopped; empty: it has not.
         timeout_s: How long each step may take, in seconds.
         by: The user who started it.
-        started_unix_s: When it started.
+        started_unix_s: When the reboot started.
         generation: The cluster's generation then; a restored backup must not reboot hosts.
     """
 
@@ -86,7 +86,7 @@ class StartRebootResponse:
 
     Attributes:
         header: The response header.
-        reboot: Its record.
+        reboot: The reboot's record.
         nodes: The names of its nodes, in the expected order.
         outages: What may be down while a node reboots, at most 200.
         is_repeated: The same `request_id` had been carried out before.
@@ -108,7 +108,7 @@ class UpdateRebootResponse:
 
     Attributes:
         header: The response header.
-        reboot: Its record.
+        reboot: The reboot's record.
         is_repeated: The same `request_id` had been carried out before.
     """
 

@@ -28,7 +28,7 @@ class Replica:
     """A node that receives a volume's snapshots.
 
     Attributes:
-        node: Its name.
+        node: The node's name.
         age_s: Age of its newest snapshot. None: it has none, or the leader has not heard of one.
     """
 
@@ -41,20 +41,20 @@ class ReplicatedVolume:
     """A volume with `x-dray.copies`, or one that is being converted back.
 
     Attributes:
-        project: Its project.
-        volume: Its key in the Compose file.
+        project: The volume's project.
+        volume: The volume's key in the Compose file.
         name: Docker's name of it.
         node: The node with the copy that is in use.
         copies: How many copies it should have, including that one.
         replicas: The others.
-        is_failover_armed: It would fail over by itself if its node were lost now.
+        is_failover_armed: The volume would fail over by itself if its node were lost now.
         activity: What is being done with it, apart from the regular snapshots; empty: nothing.
-        problem: Why it is less protected than it should be; empty: it is not.
-        failover_obstacle: Why it would not fail over now, even if only for a moment; empty: it
-            would, or its services have no `volume_loss`.
-        is_plain: It is not in its node's storage pool yet, so it moves like a volume without
-            replicas.
-        needs_third_node: It has `volume_loss`, but the cluster is too small for a failover.
+        problem: Why the volume is less protected than it should be; empty: it is not.
+        failover_obstacle: Why the volume would not fail over now, even if only for a moment; empty:
+            it would, or its services have no `volume_loss`.
+        is_plain: The volume is not in its node's storage pool yet, so it moves like a volume
+            without replicas.
+        needs_third_node: The volume has `volume_loss`, but the cluster is too small for a failover.
     """
 
     project: str = ""
@@ -90,8 +90,8 @@ class CancelVolumeOperationResponse:
 
     Attributes:
         header: The response header; a warning says what state the volume is in.
-        kind: What it was, such as "restore".
-        has_succeeded: It had succeeded before it could be cancelled.
+        kind: The kind of operation, such as "restore".
+        has_succeeded: The operation had succeeded before it could be cancelled.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -133,8 +133,8 @@ class PromoteReplicaResponse:
         volumes: The volumes, as PROJECT/KEY.
         previous_node: Name of the node that had the copy in use.
         node: Name of the node that has it now.
-        age_s: Of a recovery: the age of the replica.
-        loss_max_s: Of a recovery: at most this many seconds of writes are lost. None: the previous
+        age_s: In a recovery: the age of the replica, in seconds.
+        loss_max_s: In a recovery: at most this many seconds of writes are lost. None: the previous
             node may still be writing.
         services: The project's services that start on that node.
     """
@@ -172,8 +172,8 @@ class SnapshotProjectResponse:
 
     Attributes:
         header: The response header.
-        snapshot_id: Its id; empty: none was taken.
-        problem: Why it failed; empty: it did not.
+        snapshot_id: The snapshot's id; empty: none was taken.
+        problem: Why the snapshot failed; empty: it did not.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -191,7 +191,7 @@ class RevertProjectDataResponse:
         services: The services that the apply had changed, by name.
         kept_secrets: Keys of the project's secrets, which keep their current values.
         snapshot_id: The snapshot.
-        age_s: Its age.
+        age_s: The snapshot's age.
         volumes: The volumes that return to it, as PROJECT/KEY.
         unchanged_volumes: The volumes and writable bind mounts that are not replicated, and stay as
             they are.

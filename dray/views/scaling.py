@@ -13,7 +13,7 @@ class ScalingWish:
     """The replica count that one autoscaling target recommends.
 
     Attributes:
-        target: Its key below `x-dray.autoscale`: "cpu_percent".
+        target: The target's key below `x-dray.autoscale`: "cpu_percent".
         goal: The target value per replica.
         measured: What each replica has on average; None: unknown.
         replicas: The recommendation; None: unknown, which blocks scaling down.

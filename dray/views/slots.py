@@ -13,21 +13,21 @@ class SlotState(enum.Enum):
     """The state of a slot relative to its desired state."""
 
     PENDING = 1
-    """It has no task yet; the reason says why."""
+    """The slot has no task yet; the reason says why."""
     STARTING = 2
-    """It has a task that does not run yet."""
+    """The slot has a task that does not run yet."""
     RUNNING = 3
-    """Its task runs; its check, if it has one, does not say unhealthy."""
+    """The slot's task runs; its check, if it has one, does not say unhealthy."""
     UNHEALTHY = 4
-    """Its task runs and its check says unhealthy."""
+    """The slot's task runs and its check says unhealthy."""
     FAILED = 5
-    """Its task failed and waits for its next attempt, or permanently."""
+    """The slot's task failed and waits for its next attempt, or permanently."""
     COMPLETED = 6
     """A job's task that succeeded."""
     STOPPING = 7
-    """Its task is being stopped and has no successor."""
+    """The slot's task is being stopped and has no successor."""
     UNKNOWN = 8
-    """It has a task whose state is unknown."""
+    """The slot has a task whose state is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class SlotStateCount:
     Attributes:
         state: The state.
         count: How many.
-        crash_looping: How many of them are in a crash loop.
+        crash_looping: How many of these slots are in a crash loop.
         restarts: Restarts of their tasks, in all.
     """
 

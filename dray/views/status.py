@@ -47,7 +47,7 @@ class GetClusterInfoResponse:
 
     Attributes:
         header: The response header.
-        cluster: Its id, generation, ranges, limits.
+        cluster: The cluster's id, generation, address ranges and limits.
         version: Version of dray of the scheduler that answered.
         wire_minor: Minor version of the wire that it speaks.
         engine_access: What a Docker API socket may pass to its engine for this caller.
@@ -67,11 +67,11 @@ class LeaderStatus:
     """The current leader.
 
     Attributes:
-        scheduler_id: Its id.
-        epoch: Its term.
+        scheduler_id: The leader's id.
+        epoch: The leader's term.
         address: Where nodes and users reach it; None: it did not say.
         node_id: Node id of its host; None: not a node.
-        since_unix_s: When it was elected.
+        since_unix_s: When the leader was elected.
     """
 
     scheduler_id: SchedulerId
@@ -86,10 +86,10 @@ class SchedulerStatus:
     """One scheduler: its id, where it is reached, its version, whether it leads.
 
     Attributes:
-        scheduler_id: Its id.
+        scheduler_id: The scheduler's id.
         address: Where nodes and users reach it.
-        version: Its version of dray.
-        is_leader: It leads.
+        version: The scheduler's version of dray.
+        is_leader: The scheduler is the leader.
     """
 
     scheduler_id: SchedulerId
@@ -103,13 +103,13 @@ class EtcdStatus:
     """One server of etcd.
 
     Attributes:
-        endpoint: Its address, as the scheduler was given it.
-        is_healthy: It answered in time, knows a leader and has no alarm.
-        is_leader: It is etcd's own leader.
-        version: Its version; empty: it did not answer.
+        endpoint: The server's address, as the scheduler was given it.
+        is_healthy: The server answered in time, knows a leader and has no alarm.
+        is_leader: The server is etcd's own leader.
+        version: The server's version; empty: it did not answer.
         db_size_bytes: Size of its database.
         db_size_in_use_bytes: The part of it in use.
-        db_quota_bytes: Its space quota; 0: not known.
+        db_quota_bytes: The server's space quota; 0: not known.
         problems: What is wrong, one sentence each, with the next step.
     """
 
@@ -141,8 +141,8 @@ class RoundStatus:
     """One scheduling round of the leader.
 
     Attributes:
-        unix_s: When it ended.
-        duration_s: How long it took, seconds.
+        unix_s: When the round ended.
+        duration_s: How long the round took, seconds.
         created: Tasks created.
         stopped: Tasks stopped.
         moved: Slots moved.
@@ -168,7 +168,7 @@ class GetStatusResponse:
     Attributes:
         header: The response header.
         leader: None: there is none.
-        schedulers: Those that the leader or the store knows, at most 16.
+        schedulers: The schedulers that the leader or the store knows, at most 16.
         etcd: The servers of etcd, at most 16.
         nodes: Number of nodes in each condition that occurs; all UNKNOWN without a leader.
         slots: Number of slots in each state that occurs.
@@ -181,8 +181,8 @@ class GetStatusResponse:
         upgrade: The latest upgrade, if it is running or something in it has failed.
         relayed_transfers: The pairs of nodes whose bulk data has lately passed through the leader,
             and why: one sentence each, at most 100.
-        diagnosis: Of the same moment as the rest. None: it was not asked for, or the scheduler is
-            older.
+        diagnosis: The diagnosis, from the same moment as the other fields. None: it was not asked
+            for, or the scheduler is older.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -234,7 +234,7 @@ class UpdateClusterResponse:
 
     Attributes:
         header: The response header.
-        cluster: Its record.
+        cluster: The cluster's record.
     """
 
     header: ResponseHeader = NO_HEADER

@@ -93,7 +93,7 @@ class LogQuery:
         revision: Only containers of this revision of the one service named; None: of all.
         grep: Only lines that match this regular expression (RE2, at most 1,000 characters); `tail`
             counts matching lines. Empty: all.
-        removed_since_unix_s: Of removed containers, only those that were removed at or after this
+        removed_since_unix_s: Include a removed container only if it was removed at or after this
             time. 0: all.
         kept_revisions: Set by schedulers for nodes: earlier revisions whose tasks `revision` kept.
         attempts: Set by schedulers for nodes: only these attempts, whose positions are ignored;
@@ -140,11 +140,11 @@ class LogLine:
 
     Attributes:
         task_id: The task that wrote it.
-        slot: Its slot.
+        slot: The task's slot.
         attempt: The attempt that wrote it.
         unix_ns: When, by the node's clock, nanoseconds since 1970. Lines of one attempt never go
             back.
-        stream: Where it was written; None: not known.
+        stream: The stream that the line was written to; None: not known.
         line: The line without its end, at most 64 KiB; longer ones come in parts. Any bytes, not
             always UTF-8.
         is_partial: More parts of this line follow.
@@ -408,7 +408,7 @@ class ExplainDnsResponse:
     Attributes:
         header: The response header.
         node: Name of the node that was asked.
-        answer: Its answer, and why.
+        answer: The node's DNS answer, with its reasons.
     """
 
     header: ResponseHeader = NO_HEADER

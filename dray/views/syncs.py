@@ -101,8 +101,8 @@ class Sync:
 
     Attributes:
         project: The project.
-        spec: What it follows.
-        state: Its state.
+        spec: The git branch that the sync follows, and its settings.
+        state: The sync's state.
         user: The user whose rights it has; empty in a cluster without users.
         commit: The last commit that was applied, or needed no change; empty: none.
         head_commit: The newest commit that was seen on the branch; empty: none.

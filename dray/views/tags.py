@@ -23,7 +23,7 @@ class TagPin:
 
     Attributes:
         tag: The tag as `dray.images.full_name` writes it, such as "nginx:latest".
-        pin: Its digest.
+        pin: The digest that the tag is pinned to.
         service: The service that gets this pin at its next deployment, in place of the one that it
             has; empty: the pin is for services that are new to the tag.
         earlier_digests: Without `service`: what the tag has meant before, the oldest first, at most

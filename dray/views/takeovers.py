@@ -42,7 +42,7 @@ class TakeoverPhase(enum.Enum):
     STOPPING = 1
     """Compose's containers are being stopped; the project's tasks wait."""
     STARTING = 2
-    """They have stopped, and the tasks are starting on their node."""
+    """Compose's containers have stopped, and the tasks are starting on their node."""
     DONE = 3
     """The tasks have served. Compose's containers are kept, so it can be undone."""
     RETURNING = 4
@@ -52,7 +52,7 @@ class TakeoverPhase(enum.Enum):
     CLOSING = 6
     """Compose's stopped containers are being removed."""
     CLOSED = 7
-    """They are gone."""
+    """Compose's containers have been removed."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -62,7 +62,7 @@ class ComposeProcess:
     Attributes:
         environment: The variables.
         entrypoint: The entrypoint.
-        command: Its arguments.
+        command: The command, which gives the entrypoint its arguments.
         user: The user; empty: root.
     """
 
@@ -83,21 +83,22 @@ class ComposeSetup:
             to have it.
         content_digest: The digest by which `dray up` would name that image after a build.
         image_volumes: The paths that the image declares with `VOLUME`.
-        process: Its effective variables, entrypoint, command and user.
-        image_process: Those of the image.
-        mounts: Its volumes by Docker's names, and its bind mounts.
+        process: The container's effective variables, entrypoint, command and user.
+        image_process: The image's variables, entrypoint, command and user.
+        mounts: The container's volumes by Docker's names, and its bind mounts.
         file_digests: The SHA-256 of each mounted file of up to 500 kB, in hexadecimal, by path in
             the container.
         neighbours: The running containers of others that are on one of its networks, at most 10.
-        hostname: Its host name; empty: it has that of its host or of another container. From
-            `wire_minor` 18 on, like the fields below.
+        hostname: The container's host name; empty: it has that of its host or of another container.
+            From `wire_minor` 18 on, like the fields below.
         is_image_lost: The engine no longer has its image. The fields above describe the image that
             has that name now; `image_id` is empty if there is none.
         unmounted_databases: The paths of the databases that it has written outside its mounts, at
             most 10.
-        inspection_error: Why it is unknown whether it has such databases; empty: it is known.
-        changed_files: What it has changed outside its mounts. None: the node is of an older
-            release.
+        inspection_error: Why it is unknown whether the container has `unmounted_databases`; empty:
+            it is known.
+        changed_files: What the container has changed outside its mounts. None: the node is of an
+            older release.
     """
 
     image: str = ""
@@ -122,17 +123,17 @@ class ComposeContainer:
     """A container that `docker compose` has created.
 
     Attributes:
-        container_id: Its id.
-        name: Its name.
-        service: Its service; empty: it is from `docker compose run`.
-        number: Its number within the service, from 1.
-        is_running: It runs, is paused, or is being restarted.
-        is_serving: It runs, and is neither paused, being restarted nor unhealthy.
-        has_completed: It has run, and its exit code was 0.
+        container_id: The container's id.
+        name: The container's name.
+        service: The container's service; empty: it is from `docker compose run`.
+        number: The container's number within the service, from 1.
+        is_running: The container runs, is paused, or is being restarted.
+        is_serving: The container runs, and is neither paused, being restarted nor unhealthy.
+        has_completed: The container has run, and its exit code was 0.
         restart_policy: As `docker update --restart` takes it: "always", "on-failure:3".
         listening_ports: The TCP ports on which others reach it, at most 64.
         ports: The ports that it publishes, at most 64 in a stored takeover.
-        setup: None: it was not asked for.
+        setup: What the container was created with. None: it was not asked for.
         stage: In a takeover: containers start in ascending order of this, and stop in descending
             order.
         stop_grace_s: In a takeover: seconds between its stop signal and the kill.
@@ -163,17 +164,17 @@ class Takeover:
     Attributes:
         project: The project's name, in Compose and in the cluster.
         node_id: The node of Compose's containers.
-        node: Its name.
+        node: The name of the node of Compose's containers.
         phase: The current step.
         containers: Compose's containers as they were before, without their `setup`; at most 500.
-        started_unix_s: When it began.
+        started_unix_s: When the takeover began.
         by: The user who began it; empty: unknown.
         timeout_s: How long the tasks may take to serve, while their node is ready.
         failure: Why the project returns to Compose; empty: it does not, or a user has asked for it.
         log_tail: The last log lines of the service that failed.
         problem: What keeps the current step from ending, or why the return is incomplete; empty:
             nothing.
-        closing_reason: Why it can no longer be undone; empty: it can.
+        closing_reason: Why the takeover can no longer be undone; empty: it can.
         completed_jobs: The jobs that have completed under Compose, and do not run again.
         directories: The paths that have become volumes in place.
         hostnames: The host names that slots keep from Compose's containers, by "SERVICE.SLOT".
@@ -222,10 +223,10 @@ class ComposeProject:
     """A project of `docker compose` on one node.
 
     Attributes:
-        name: Its name.
+        name: The project's name.
         node: The node; the scheduler fills it in.
         directory: The project directory on the host where Compose ran; empty: unknown.
-        files: Its Compose files there.
+        files: The project's Compose files on the host where Compose ran.
         env_files: The env files that were named instead of `.env`.
         services: The services that have containers, sorted.
         running_count: How many of its containers run.
@@ -245,12 +246,12 @@ class ServiceTakeover:
     """What an import does with one service.
 
     Attributes:
-        service: Its name.
+        service: The service's name.
         outcome: What becomes of it, for users: "1 replica", "stays stopped".
         containers: The containers that it replaces.
         image: The image that it gets; empty: it is not deployed.
         data: The volumes and host paths that it writes to.
-        ports: Its published ports.
+        ports: The service's published ports.
     """
 
     service: str
@@ -287,7 +288,7 @@ class ComposeCommand:
     Attributes:
         action: What to do.
         project: The project; with LIST, empty means all.
-        containers: Those of a `Takeover`.
+        containers: The containers of a `Takeover`.
         image_tags: Image ids, by the names that they get.
         path: An absolute path on the node.
         bytes_max: How much of a file is read, up to 3 MB.
@@ -311,11 +312,11 @@ class HostMountFile:
     """A file of a `HostMount`.
 
     Attributes:
-        path: Its relative path; empty: it is the source itself.
-        content: Its content.
+        path: The file's relative path; empty: it is the source itself.
+        content: The file's content.
         mode: The permissions of its copy.
-        uid: Its owner.
-        gid: Its group.
+        uid: The file's owner.
+        gid: The file's group.
     """
 
     path: str = ""
@@ -330,11 +331,13 @@ class HostMount:
     """A path of a node as the source of a bind mount.
 
     Attributes:
-        files: Its files, if it is small enough to be copied.
-        not_copyable_reason: Why it is not, as the end of a sentence that begins with its path.
-        is_empty: It is a directory with nothing but placeholders such as `.gitkeep`.
+        files: The path's files, if it is small enough to be copied.
+        not_copyable_reason: Why the path cannot be copied, as the end of a sentence that begins
+            with its path.
+        is_empty: The path is a directory with nothing but placeholders such as `.gitkeep`.
         can_be_linked: A volume can hold a hard link to it.
-        has_outside_links: It is a small directory, and only its links keep it from being copied.
+        has_outside_links: The path is a small directory, and only its links keep it from being
+            copied.
     """
 
     files: tuple[HostMountFile, ...] = ()
@@ -349,13 +352,13 @@ class HostFile:
     """What is at a path on a node; links are followed.
 
     Attributes:
-        mode: Its type and permissions, as `stat` has them.
-        uid: Its owner.
-        gid: Its group.
-        size_bytes: Its size.
+        mode: The file's type and permissions, as `stat` has them.
+        uid: The file's owner.
+        gid: The file's group.
+        size_bytes: The file's size.
         content: The first bytes of a regular file.
         is_link: The path itself is a symbolic link.
-        mount: None: it was not asked for.
+        mount: The path as the source of a bind mount. None: it was not asked for.
     """
 
     mode: int = 0
@@ -372,8 +375,8 @@ class PluginReport:
     """Whether a node can install the plugin through which `docker compose` reaches dray.
 
     Attributes:
-        path: Where it is installed.
-        obstacle: Why it cannot be; empty: it can.
+        path: Where the plugin is installed.
+        obstacle: Why the plugin cannot be installed; empty: it can.
         uncovered_programs: The programs that run Compose without it, at most 10.
     """
 
@@ -447,7 +450,7 @@ class GetTakeoverResponse:
 
     Attributes:
         header: The response header.
-        takeover: None: it has none.
+        takeover: The latest takeover. None: the project has none.
     """
 
     header: ResponseHeader = NO_HEADER

@@ -23,8 +23,8 @@ class JobResult:
         task_id: The task that ran it; None: unknown.
         attempt: The number of that task's last container; 0: unknown.
         node_id: The node that ran it; None: unknown.
-        started_unix_s: When its container started; 0: it never did, or unknown.
-        ended_unix_s: When it ended; 0: unknown.
+        started_unix_s: When the task's container started; 0: it never did, or unknown.
+        ended_unix_s: When the slot's run ended; 0: unknown.
     """
 
     exit_code: int = 0
@@ -42,32 +42,33 @@ class Task:
     Attributes:
         slot: The slot.
         state: The slot's state.
-        task_id: Its task; None: it has none yet, and the fields about a task are empty too.
+        task_id: The slot's task; None: it has none yet, and the fields about a task are empty too.
         node_id: The task's node.
         node_name: Name of that node.
         service_revision: The task's revision of the service.
         epoch: Term of the leader that placed it.
         image: The image, as the file names it.
-        observed: What its node reports; None: unknown.
-        reason: Why it is in this state, one sentence; empty: nothing to say.
-        is_stopping: It is told to stop.
-        usage: What it uses, when asked for; None: not asked for, or unknown.
+        observed: What the task's node reports; None: unknown.
+        reason: Why the slot is in this state, one sentence; empty: nothing to say.
+        is_stopping: The task has been told to stop.
+        usage: The task's resource usage; None: not asked for, or unknown.
         runs_revision: The newest revision that the task matches; one that changed only counts or
             policies keeps its tasks. 0: the scheduler is too old to report it.
-        ports: What its service publishes.
+        ports: The ports that the task's service publishes.
         traffic_percent: Percent of the service's traffic that its revision gets during a canary
             update; None: there is none.
-        is_unheard: Its node is not responding but has not been declared down yet: prefer other
-            tasks.
-        is_crash_looping: Its container keeps exiting and is restarted. `state` tells how the
+        is_unheard: The task's node is not responding but has not been declared down yet: prefer
+            other tasks.
+        is_crash_looping: The task's container keeps exiting and is restarted. `state` tells how the
             current container is.
-        is_replaced: It is history: a task that was replaced, or an earlier container of a task.
+        is_replaced: The entry is history: a task that was replaced, or an earlier container of a
+            task.
         job_result: How this slot of a job ended, once its task is gone; None: it has not ended, or
             the scheduler is older.
         urls: The URLs of its service's first 4 ingress routes. Empty: none, or the scheduler is
             older.
-        is_queued: Of a slot without a task: it waits for a dependency, a volume operation or its
-            turn, so no node has refused it. None: it has a task, or the scheduler is older.
+        is_queued: The slot has no task and waits for a dependency, a volume operation or its turn,
+            so no node has refused it. None: it has a task, or the scheduler is older.
     """
 
     slot: SlotKey
@@ -100,7 +101,8 @@ class GetTaskResponse:
     Attributes:
         header: The response header.
         task: The task.
-        image_config: None: it was not asked for, or the node has not sent it.
+        image_config: The configuration of the task's image. None: it was not asked for, or the node
+            has not sent it.
     """
 
     header: ResponseHeader = NO_HEADER

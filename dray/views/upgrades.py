@@ -27,7 +27,7 @@ class UpgradeBundle:
 
     Attributes:
         architecture: "amd64" or "arm64".
-        sha256: Of the archive, in lower-case hexadecimal.
+        sha256: The SHA-256 of the archive, in lower-case hexadecimal.
         size_bytes: Size of the archive, at most 1 GiB.
         etcd_versions: The versions of etcd in it, one for each minor version.
     """
@@ -52,7 +52,7 @@ class UpgradePhase(enum.Enum):
     DONE = 5
     """All connected nodes run the release; others catch up when they return."""
     STOPPED = 6
-    """It has failed, and changes nothing more."""
+    """The upgrade has failed, and changes nothing more."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,22 +62,22 @@ class Upgrade:
     Attributes:
         upgrade_id: Id of the request that started it.
         version: The release that all nodes get.
-        phase: What it is doing.
+        phase: What the upgrade is doing.
         generation: The cluster's generation when it started.
         bundles: The release's bundles; empty: nodes must have it installed.
         previous_version: The release that a rollback returns to; empty: none.
-        previous_bundles: Its bundles, if the managers have them.
-        is_rollback: It is a rollback, which leaves etcd alone.
+        previous_bundles: The bundles of `previous_version`, if the managers have them.
+        is_rollback: The upgrade is a rollback, which leaves etcd alone.
         timeout_s: How long a restarted node daemon may take to become ready, seconds.
         switching: Ids of the nodes that are restarting their daemons or etcd.
         etcd_version: The version that etcd is being upgraded to; empty: none.
         behind: Ids of the nodes that were absent when it ended, and have not caught up.
-        waiting: What it waits for, one phrase.
-        failure: Why it has stopped, or why a node could not catch up.
+        waiting: What the upgrade waits for, one phrase.
+        failure: Why the upgrade has stopped, or why a node could not catch up.
         log_tail: The last log lines of the release that failed, at most 4,000 characters.
-        backup: Where its backup is; empty: none was made.
+        backup: Where the cluster's backup from before the upgrade is; empty: none was made.
         by: The user who started it.
-        started_unix_s: When it started.
+        started_unix_s: When the upgrade started.
         extends_leases: The leader grants singletons extended leases.
         has_extended_leases: Extended leases may not have expired yet.
         is_announced: The event of its start is stored.
@@ -122,17 +122,17 @@ class NodeUpgradeState(enum.Enum):
     """How far a node is in an upgrade."""
 
     ABSENT = 1
-    """It is not connected."""
+    """The node is not connected."""
     TOO_OLD = 2
-    """Its daemon cannot upgrade itself."""
+    """The node's daemon cannot upgrade itself."""
     PENDING = 3
-    """It runs another release, and has not begun."""
+    """The node runs another release, and has not begun."""
     WORKING = 4
-    """It is carrying out a step."""
+    """The node is carrying out a step."""
     STAGED = 5
-    """It has installed and tested the release."""
+    """The node has installed and tested the release."""
     UPGRADED = 6
-    """It runs the release."""
+    """The node runs the release."""
     FAILED = 7
     """A step has failed; it runs the release that it had."""
 
@@ -142,14 +142,14 @@ class NodeUpgrade:
     """One node in an upgrade.
 
     Attributes:
-        name: Its name.
+        name: The node's name.
         state: How far it is.
         version: The version of its daemon; empty: unknown.
-        architecture: Its architecture; empty: unknown.
-        address: Its advertised address; empty: unknown.
-        is_manager: It is a manager.
+        architecture: The node's architecture; empty: unknown.
+        address: The node's advertised address; empty: unknown.
+        is_manager: The node is a manager.
         is_leader: The leader runs on its host.
-        problem: Why its last step failed.
+        problem: Why the node's last step failed.
     """
 
     name: str

@@ -50,7 +50,7 @@ class ObjectChange:
     """The current state of exactly one object; if it was deleted, only its name is set.
 
     Attributes:
-        is_deleted: It is gone; only what names the object is set.
+        is_deleted: The object was deleted; only the fields that name it are set.
         project: A project.
         service: A service.
         task: A task.

@@ -27,7 +27,7 @@ class WebProvider:
     """An OpenID Connect provider, and the dashboard's client there.
 
     Attributes:
-        issuer: Its HTTPS URL, exactly as in its tokens. Empty: there is no provider.
+        issuer: The provider's HTTPS URL, exactly as in its tokens. Empty: there is no provider.
         client_id: The client's id.
         issuer_ca: The CAs of its TLS certificate, PEM, at most 8 KiB. Empty: the managers' system
             CAs.
@@ -62,9 +62,9 @@ class WebSession:
     Attributes:
         session_id: Identifies it in the audit log.
         user: The user that it acts as.
-        login: How it logged in: "link from ann", or the account at the provider.
-        created_unix_s: When it began.
-        expires_unix_s: When it expires.
+        login: How the browser logged in: "link from ann", or the account at the provider.
+        created_unix_s: When the session began.
+        expires_unix_s: When the session expires.
     """
 
     session_id: str = ""
@@ -79,9 +79,9 @@ class WebNode:
     """A node with an ingress proxy.
 
     Attributes:
-        name: Its name.
-        problem: Why it does not serve the dashboard; empty: it has confirmed that it does.
-        is_lost: It is down or unreachable.
+        name: The node's name.
+        problem: Why the node does not serve the dashboard; empty: it has confirmed that it does.
+        is_lost: The node is down or unreachable.
     """
 
     name: str = ""
@@ -110,13 +110,13 @@ class GetWebResponse:
 
     Attributes:
         header: The response header.
-        host: Its host name; empty: it is disabled.
+        host: The dashboard's host name; empty: it is disabled.
         session_ttl_s: How long new sessions last.
         provider: None: there is none.
         mappings: In the order in which they were added.
         nodes: By name; empty without a leader.
         sessions: The newest 1,000 sessions.
-        certificate_problem: Why its host name has no certificate; empty: it has one.
+        certificate_problem: Why the dashboard's host name has no certificate; empty: it has one.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -137,7 +137,7 @@ class CreateWebLinkResponse:
         header: The response header.
         host: The dashboard's host name.
         user: The user that it logs in.
-        expires_unix_s: When it expires.
+        expires_unix_s: When the link expires.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -191,7 +191,7 @@ class RemoveWebSessionsResponse:
 
     Attributes:
         header: The response header.
-        count: Their number, with the links.
+        count: The number of sessions and login links that were removed.
     """
 
     header: ResponseHeader = NO_HEADER

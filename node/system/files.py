@@ -19,7 +19,7 @@ def make_directory(path: Path, mode: int = 0o700) -> None:
     """Create a directory and its parents, if they are missing.
 
     Raises:
-        FailedPrecondition: It cannot be made.
+        FailedPrecondition: The directory cannot be made.
     """
     try:
         path.mkdir(mode=mode, parents=True, exist_ok=True)
@@ -57,7 +57,7 @@ def read_file(path: Path) -> bytes | None:
     """Return a file's content, or None if it does not exist.
 
     Raises:
-        FailedPrecondition: It cannot be read, or is larger than `FILE_BYTES_MAX`.
+        FailedPrecondition: The file cannot be read, or is larger than `FILE_BYTES_MAX`.
     """
     try:
         with path.open("rb") as file:

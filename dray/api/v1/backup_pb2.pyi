@@ -85,7 +85,7 @@ class BackupCredentials(_message.Message):
     python: no_repr
     """
     s3_secret_key: _builtins.str
-    """Its secret.
+    """The secret of the S3 access key.
     python: no_repr
     """
     s3_region: _builtins.str
@@ -199,14 +199,14 @@ class BackupTarget(_message.Message):
     CLUSTER_BACKUPS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name."""
+    """The backup target's name."""
     volume_count: _builtins.int
     """Volumes that are backed up to it."""
     problem: _builtins.str
     """Why old backups could not be removed; empty: they could."""
     @_builtins.property
     def spec(self) -> Global___BackupTargetSpec:
-        """Where it is. Absent: the caller may not see that."""
+        """The target's location. Absent: the caller may not see that."""
 
     @_builtins.property
     def cluster_backups(self) -> Global___RunHistory:
@@ -252,9 +252,9 @@ class ProtectedVolume(_message.Message):
     IS_SUSPECT_FIELD_NUMBER: _builtins.int
     HAS_DATABASE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its project."""
+    """The volume's project."""
     volume: _builtins.str
-    """Its key in the Compose file, the Docker name of one replica's volume, or a path."""
+    """The volume's key in the Compose file, the Docker name of one replica's volume, or a path."""
     name: _builtins.str
     """Docker's name of it, or its path."""
     node: _builtins.str
@@ -262,16 +262,18 @@ class ProtectedVolume(_message.Message):
     target: _builtins.str
     """The backup target."""
     schedule: _builtins.str
-    """When it is backed up."""
+    """The schedule of the volume's backups."""
     warning: _builtins.str
-    """Why its backups protect less than they seem to; empty: they do not."""
+    """Why the volume's backups protect less than they seem to; empty: they do not."""
     is_suspect: _builtins.bool
-    """Its newest backup is empty or much smaller than the earlier ones; `warning` has the sizes."""
+    """The volume's newest backup is empty or much smaller than the earlier ones; `warning` has the
+    sizes.
+    """
     has_database: _builtins.bool
-    """Of unprotected data: its node has seen the files of a database in this volume."""
+    """For unprotected data: the node has seen the files of a database in this volume."""
     @_builtins.property
     def backups(self) -> Global___RunHistory:
-        """Its backups.
+        """The volume's backups.
         python: default=empty
         """
 
@@ -340,11 +342,11 @@ class Backup(_message.Message):
     size_bytes: _builtins.int
     """Size of its files. Absent: not known."""
     is_before_restore: _builtins.bool
-    """It has the data that a restore replaced, and is selected only by its id."""
+    """The backup has the data that a restore replaced, and is selected only by its id."""
     is_of_other_cluster: _builtins.bool
     """Another cluster made it, or a restored copy of this one."""
     is_suspect: _builtins.bool
-    """It is empty or much smaller than the backups before it."""
+    """The backup is empty or much smaller than the backups before it."""
     warning: _builtins.str
     """If it was selected by time: which newer backups were skipped, and why."""
     def __init__(
@@ -478,7 +480,7 @@ class SnapshotQuery(_message.Message):
     TAGS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Only those with all of these tags."""
+        """Only the snapshots with all of these tags."""
 
     def __init__(
         self,
@@ -513,7 +515,7 @@ class StoredSnapshot(_message.Message):
     """The node that it was taken on."""
     @_builtins.property
     def tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its tags."""
+        """The snapshot's tags."""
 
     def __init__(
         self,
@@ -579,7 +581,7 @@ class BackupHook(_message.Message):
     task_id: _builtins.bytes
     """The container's task."""
     timeout_s: _builtins.float
-    """Its timeout."""
+    """The command's timeout."""
     @_builtins.property
     def hook(self) -> _spec_pb2.Hook:
         """The command."""
@@ -837,7 +839,7 @@ class BackupJob(_message.Message):
     """
     @_builtins.property
     def credentials(self) -> Global___BackupCredentials:
-        """Its secrets. The passphrase is that of nodes, except with `setup`."""
+        """The repository's secrets. The passphrase is that of nodes, except with `setup`."""
 
     @_builtins.property
     def setup(self) -> Global___RepositorySetup:
@@ -911,7 +913,7 @@ class SavedSnapshot(_message.Message):
     paused_s: _builtins.float
     """How long containers were paused."""
     warning: _builtins.str
-    """Why it protects less than it seems to; empty: it does not."""
+    """Why the snapshot protects less than it seems to; empty: it does not."""
     @_builtins.property
     def snapshot(self) -> Global___StoredSnapshot:
         """The snapshot."""

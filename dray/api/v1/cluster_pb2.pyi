@@ -81,21 +81,21 @@ class _SlotStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SlotState.V
     SLOT_STATE_UNSPECIFIED: _SlotState.ValueType  # 0
     """Not known to this version."""
     SLOT_STATE_PENDING: _SlotState.ValueType  # 1
-    """It has no task yet; the reason says why."""
+    """The slot has no task yet; the reason says why."""
     SLOT_STATE_STARTING: _SlotState.ValueType  # 2
-    """It has a task that does not run yet."""
+    """The slot has a task that does not run yet."""
     SLOT_STATE_RUNNING: _SlotState.ValueType  # 3
-    """Its task runs; its check, if it has one, does not say unhealthy."""
+    """The slot's task runs; its check, if it has one, does not say unhealthy."""
     SLOT_STATE_UNHEALTHY: _SlotState.ValueType  # 4
-    """Its task runs and its check says unhealthy."""
+    """The slot's task runs and its check says unhealthy."""
     SLOT_STATE_FAILED: _SlotState.ValueType  # 5
-    """Its task failed and waits for its next attempt, or permanently."""
+    """The slot's task failed and waits for its next attempt, or permanently."""
     SLOT_STATE_COMPLETED: _SlotState.ValueType  # 6
     """A job's task that succeeded."""
     SLOT_STATE_STOPPING: _SlotState.ValueType  # 7
-    """Its task is being stopped and has no successor."""
+    """The slot's task is being stopped and has no successor."""
     SLOT_STATE_UNKNOWN: _SlotState.ValueType  # 8
-    """It has a task whose state is unknown."""
+    """The slot has a task whose state is unknown."""
 
 class SlotState(_SlotState, metaclass=_SlotStateEnumTypeWrapper):
     """python module: dray.views.slots
@@ -107,21 +107,21 @@ class SlotState(_SlotState, metaclass=_SlotStateEnumTypeWrapper):
 SLOT_STATE_UNSPECIFIED: SlotState.ValueType  # 0
 """Not known to this version."""
 SLOT_STATE_PENDING: SlotState.ValueType  # 1
-"""It has no task yet; the reason says why."""
+"""The slot has no task yet; the reason says why."""
 SLOT_STATE_STARTING: SlotState.ValueType  # 2
-"""It has a task that does not run yet."""
+"""The slot has a task that does not run yet."""
 SLOT_STATE_RUNNING: SlotState.ValueType  # 3
-"""Its task runs; its check, if it has one, does not say unhealthy."""
+"""The slot's task runs; its check, if it has one, does not say unhealthy."""
 SLOT_STATE_UNHEALTHY: SlotState.ValueType  # 4
-"""Its task runs and its check says unhealthy."""
+"""The slot's task runs and its check says unhealthy."""
 SLOT_STATE_FAILED: SlotState.ValueType  # 5
-"""Its task failed and waits for its next attempt, or permanently."""
+"""The slot's task failed and waits for its next attempt, or permanently."""
 SLOT_STATE_COMPLETED: SlotState.ValueType  # 6
 """A job's task that succeeded."""
 SLOT_STATE_STOPPING: SlotState.ValueType  # 7
-"""Its task is being stopped and has no successor."""
+"""The slot's task is being stopped and has no successor."""
 SLOT_STATE_UNKNOWN: SlotState.ValueType  # 8
-"""It has a task whose state is unknown."""
+"""The slot has a task whose state is unknown."""
 Global___SlotState: _TypeAlias = SlotState  # noqa: Y015
 
 class _ChangeKind:
@@ -133,17 +133,17 @@ class _ChangeKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ChangeKind
     CHANGE_KIND_UNSPECIFIED: _ChangeKind.ValueType  # 0
     """Not known to this version."""
     CHANGE_KIND_UNCHANGED: _ChangeKind.ValueType  # 1
-    """It was as asked."""
+    """The service or part was already as requested."""
     CHANGE_KIND_CREATED: _ChangeKind.ValueType  # 2
-    """It is new."""
+    """The service or part is new."""
     CHANGE_KIND_UPDATED: _ChangeKind.ValueType  # 3
-    """It changed, its running tasks stay."""
+    """The service or part changed; the running tasks stay."""
     CHANGE_KIND_REPLACED: _ChangeKind.ValueType  # 4
-    """It changed, its running tasks are replaced."""
+    """The service or part changed; the running tasks are replaced."""
     CHANGE_KIND_REMOVED: _ChangeKind.ValueType  # 5
-    """It is removed."""
+    """The service or part is removed."""
     CHANGE_KIND_KEPT: _ChangeKind.ValueType  # 6
-    """It is not in the file any more and stays."""
+    """The service or part is not in the file any more and stays."""
 
 class ChangeKind(_ChangeKind, metaclass=_ChangeKindEnumTypeWrapper):
     """python module: dray.views.projects
@@ -154,17 +154,17 @@ class ChangeKind(_ChangeKind, metaclass=_ChangeKindEnumTypeWrapper):
 CHANGE_KIND_UNSPECIFIED: ChangeKind.ValueType  # 0
 """Not known to this version."""
 CHANGE_KIND_UNCHANGED: ChangeKind.ValueType  # 1
-"""It was as asked."""
+"""The service or part was already as requested."""
 CHANGE_KIND_CREATED: ChangeKind.ValueType  # 2
-"""It is new."""
+"""The service or part is new."""
 CHANGE_KIND_UPDATED: ChangeKind.ValueType  # 3
-"""It changed, its running tasks stay."""
+"""The service or part changed; the running tasks stay."""
 CHANGE_KIND_REPLACED: ChangeKind.ValueType  # 4
-"""It changed, its running tasks are replaced."""
+"""The service or part changed; the running tasks are replaced."""
 CHANGE_KIND_REMOVED: ChangeKind.ValueType  # 5
-"""It is removed."""
+"""The service or part is removed."""
 CHANGE_KIND_KEPT: ChangeKind.ValueType  # 6
-"""It is not in the file any more and stays."""
+"""The service or part is not in the file any more and stays."""
 Global___ChangeKind: _TypeAlias = ChangeKind  # noqa: Y015
 
 class _PlannedActionKind:
@@ -206,7 +206,7 @@ class _RolloutStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RolloutS
     ROLLOUT_STATE_RUNNING: _RolloutState.ValueType  # 1
     """Tasks are being replaced."""
     ROLLOUT_STATE_PAUSED: _RolloutState.ValueType  # 2
-    """It stopped after failures, as its policy says, and waits for an operator."""
+    """The update stopped after failures, as its policy says, and waits for an operator."""
     ROLLOUT_STATE_ROLLING_BACK: _RolloutState.ValueType  # 3
     """The old revision is being put back."""
     ROLLOUT_STATE_COMPLETED: _RolloutState.ValueType  # 4
@@ -222,7 +222,7 @@ ROLLOUT_STATE_UNSPECIFIED: RolloutState.ValueType  # 0
 ROLLOUT_STATE_RUNNING: RolloutState.ValueType  # 1
 """Tasks are being replaced."""
 ROLLOUT_STATE_PAUSED: RolloutState.ValueType  # 2
-"""It stopped after failures, as its policy says, and waits for an operator."""
+"""The update stopped after failures, as its policy says, and waits for an operator."""
 ROLLOUT_STATE_ROLLING_BACK: RolloutState.ValueType  # 3
 """The old revision is being put back."""
 ROLLOUT_STATE_COMPLETED: RolloutState.ValueType  # 4
@@ -494,7 +494,7 @@ class _UpgradePhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_UpgradeP
     UPGRADE_PHASE_DONE: _UpgradePhase.ValueType  # 5
     """All connected nodes run the release; others catch up when they return."""
     UPGRADE_PHASE_STOPPED: _UpgradePhase.ValueType  # 6
-    """It has failed, and changes nothing more."""
+    """The upgrade has failed, and changes nothing more."""
 
 class UpgradePhase(_UpgradePhase, metaclass=_UpgradePhaseEnumTypeWrapper):
     """What an upgrade is doing."""
@@ -512,7 +512,7 @@ UPGRADE_PHASE_ETCD: UpgradePhase.ValueType  # 4
 UPGRADE_PHASE_DONE: UpgradePhase.ValueType  # 5
 """All connected nodes run the release; others catch up when they return."""
 UPGRADE_PHASE_STOPPED: UpgradePhase.ValueType  # 6
-"""It has failed, and changes nothing more."""
+"""The upgrade has failed, and changes nothing more."""
 Global___UpgradePhase: _TypeAlias = UpgradePhase  # noqa: Y015
 
 class _NodeUpgradeState:
@@ -524,17 +524,17 @@ class _NodeUpgradeStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Node
     NODE_UPGRADE_STATE_UNSPECIFIED: _NodeUpgradeState.ValueType  # 0
     """Never sent."""
     NODE_UPGRADE_STATE_ABSENT: _NodeUpgradeState.ValueType  # 1
-    """It is not connected."""
+    """The node is not connected."""
     NODE_UPGRADE_STATE_TOO_OLD: _NodeUpgradeState.ValueType  # 2
-    """Its daemon cannot upgrade itself."""
+    """The node's daemon cannot upgrade itself."""
     NODE_UPGRADE_STATE_PENDING: _NodeUpgradeState.ValueType  # 3
-    """It runs another release, and has not begun."""
+    """The node runs another release, and has not begun."""
     NODE_UPGRADE_STATE_WORKING: _NodeUpgradeState.ValueType  # 4
-    """It is carrying out a step."""
+    """The node is carrying out a step."""
     NODE_UPGRADE_STATE_STAGED: _NodeUpgradeState.ValueType  # 5
-    """It has installed and tested the release."""
+    """The node has installed and tested the release."""
     NODE_UPGRADE_STATE_UPGRADED: _NodeUpgradeState.ValueType  # 6
-    """It runs the release."""
+    """The node runs the release."""
     NODE_UPGRADE_STATE_FAILED: _NodeUpgradeState.ValueType  # 7
     """A step has failed; it runs the release that it had."""
 
@@ -544,17 +544,17 @@ class NodeUpgradeState(_NodeUpgradeState, metaclass=_NodeUpgradeStateEnumTypeWra
 NODE_UPGRADE_STATE_UNSPECIFIED: NodeUpgradeState.ValueType  # 0
 """Never sent."""
 NODE_UPGRADE_STATE_ABSENT: NodeUpgradeState.ValueType  # 1
-"""It is not connected."""
+"""The node is not connected."""
 NODE_UPGRADE_STATE_TOO_OLD: NodeUpgradeState.ValueType  # 2
-"""Its daemon cannot upgrade itself."""
+"""The node's daemon cannot upgrade itself."""
 NODE_UPGRADE_STATE_PENDING: NodeUpgradeState.ValueType  # 3
-"""It runs another release, and has not begun."""
+"""The node runs another release, and has not begun."""
 NODE_UPGRADE_STATE_WORKING: NodeUpgradeState.ValueType  # 4
-"""It is carrying out a step."""
+"""The node is carrying out a step."""
 NODE_UPGRADE_STATE_STAGED: NodeUpgradeState.ValueType  # 5
-"""It has installed and tested the release."""
+"""The node has installed and tested the release."""
 NODE_UPGRADE_STATE_UPGRADED: NodeUpgradeState.ValueType  # 6
-"""It runs the release."""
+"""The node runs the release."""
 NODE_UPGRADE_STATE_FAILED: NodeUpgradeState.ValueType  # 7
 """A step has failed; it runs the release that it had."""
 Global___NodeUpgradeState: _TypeAlias = NodeUpgradeState  # noqa: Y015
@@ -568,7 +568,7 @@ class _RebootPhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RebootPha
     REBOOT_PHASE_UNSPECIFIED: _RebootPhase.ValueType  # 0
     """Absent: invalid."""
     REBOOT_PHASE_CHECKING: _RebootPhase.ValueType  # 1
-    """It waits until the cluster can do without the next node."""
+    """The reboot waits until the cluster can do without the next node."""
     REBOOT_PHASE_DRAINING: _RebootPhase.ValueType  # 2
     """The node's tasks move away."""
     REBOOT_PHASE_REBOOTING: _RebootPhase.ValueType  # 3
@@ -590,7 +590,7 @@ class RebootPhase(_RebootPhase, metaclass=_RebootPhaseEnumTypeWrapper):
 REBOOT_PHASE_UNSPECIFIED: RebootPhase.ValueType  # 0
 """Absent: invalid."""
 REBOOT_PHASE_CHECKING: RebootPhase.ValueType  # 1
-"""It waits until the cluster can do without the next node."""
+"""The reboot waits until the cluster can do without the next node."""
 REBOOT_PHASE_DRAINING: RebootPhase.ValueType  # 2
 """The node's tasks move away."""
 REBOOT_PHASE_REBOOTING: RebootPhase.ValueType  # 3
@@ -657,7 +657,7 @@ class GetClusterInfoResponse(_message.Message):
 
     @_builtins.property
     def cluster(self) -> _state_pb2.ClusterRecord:
-        """Its id, generation, ranges, limits."""
+        """The cluster's id, generation, address ranges and limits."""
 
     def __init__(
         self,
@@ -736,7 +736,7 @@ class GetStatusResponse(_message.Message):
 
     @_builtins.property
     def schedulers(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchedulerStatus]:
-        """Those that the leader or the store knows, at most 16."""
+        """The schedulers that the leader or the store knows, at most 16."""
 
     @_builtins.property
     def etcd(self) -> _containers.RepeatedCompositeFieldContainer[Global___EtcdStatus]:
@@ -778,7 +778,9 @@ class GetStatusResponse(_message.Message):
 
     @_builtins.property
     def diagnosis(self) -> Global___Diagnosis:
-        """Of the same moment as the rest. Absent: it was not asked for, or the scheduler is older."""
+        """The diagnosis, from the same moment as the other fields. Absent: it was not asked for, or the
+        scheduler is older.
+        """
 
     def __init__(
         self,
@@ -819,14 +821,14 @@ class LeaderStatus(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     scheduler_id: _builtins.bytes
-    """Its id."""
+    """The leader's id."""
     node_id: _builtins.bytes
     """Node id of its host; empty: not a node."""
     since_unix_s: _builtins.float
-    """When it was elected."""
+    """When the leader was elected."""
     @_builtins.property
     def epoch(self) -> _state_pb2.Epoch:
-        """Its term."""
+        """The leader's term."""
 
     @_builtins.property
     def address(self) -> _types_pb2.Address:
@@ -862,11 +864,11 @@ class SchedulerStatus(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     IS_LEADER_FIELD_NUMBER: _builtins.int
     scheduler_id: _builtins.bytes
-    """Its id."""
+    """The scheduler's id."""
     version: _builtins.str
-    """Its version of dray."""
+    """The scheduler's version of dray."""
     is_leader: _builtins.bool
-    """It leads."""
+    """The scheduler is the leader."""
     @_builtins.property
     def address(self) -> _types_pb2.Address:
         """Where nodes and users reach it."""
@@ -904,19 +906,19 @@ class EtcdStatus(_message.Message):
     DB_QUOTA_BYTES_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     endpoint: _builtins.str
-    """Its address, as the scheduler was given it."""
+    """The server's address, as the scheduler was given it."""
     is_healthy: _builtins.bool
-    """It answered in time, knows a leader and has no alarm."""
+    """The server answered in time, knows a leader and has no alarm."""
     is_leader: _builtins.bool
-    """It is etcd's own leader."""
+    """The server is etcd's own leader."""
     version: _builtins.str
-    """Its version; empty: it did not answer."""
+    """The server's version; empty: it did not answer."""
     db_size_bytes: _builtins.int
     """Size of its database."""
     db_size_in_use_bytes: _builtins.int
     """The part of it in use."""
     db_quota_bytes: _builtins.int
-    """Its space quota; 0: not known."""
+    """The server's space quota; 0: not known."""
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """What is wrong, one sentence each, with the next step."""
@@ -986,7 +988,7 @@ class SlotStateCount(_message.Message):
     count: _builtins.int
     """How many."""
     crash_looping: _builtins.int
-    """How many of them are in a crash loop."""
+    """How many of these slots are in a crash loop."""
     restarts: _builtins.int
     """Restarts of their tasks, in all."""
     def __init__(
@@ -1023,9 +1025,9 @@ class RoundStatus(_message.Message):
     CONFLICTS_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     unix_s: _builtins.float
-    """When it ended."""
+    """When the round ended."""
     duration_s: _builtins.float
-    """How long it took, seconds."""
+    """How long the round took, seconds."""
     created: _builtins.int
     """Tasks created."""
     stopped: _builtins.int
@@ -1082,7 +1084,7 @@ class SetNetworkEncryptionRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def plain_zones(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1150,7 +1152,7 @@ class RotateGossipKeyRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -1254,7 +1256,7 @@ class ApplyProjectRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the project's."""
+        """The write options. `if_revision` is the project's."""
 
     @_builtins.property
     def project(self) -> _spec_pb2.ProjectSpec:
@@ -1283,7 +1285,7 @@ class ApplyProjectRequest(_message.Message):
 
     @_builtins.property
     def relabeled_secrets(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.SecretSpec]:
-        """The same for secrets, whose contents a client cannot read."""
+        """Like `relabeled_configs`, but for secrets, whose contents a client cannot read."""
 
     @_builtins.property
     def source(self) -> _spec_pb2.ProjectSource:
@@ -1529,7 +1531,7 @@ class ProjectFile(_message.Message):
     path: _builtins.str
     """Relative, with "/" between directories and without ".."; at most 1,024 characters."""
     content: _builtins.bytes
-    """Its bytes.
+    """The file's bytes.
     python: no_repr
     """
     mode: _builtins.int
@@ -1537,9 +1539,9 @@ class ProjectFile(_message.Message):
     deployed copy, or 0444.
     """
     uid: _builtins.int
-    """Its owner. Absent: that of the deployed copy, or 0."""
+    """The file's owner. Absent: that of the deployed copy, or 0."""
     gid: _builtins.int
-    """Its group. Absent: that of the deployed copy, or 0."""
+    """The file's group. Absent: that of the deployed copy, or 0."""
     def __init__(
         self,
         *,
@@ -1697,13 +1699,13 @@ class ServiceChange(_message.Message):
     OLD_REVISION_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
     service: _builtins.str
-    """Its name."""
+    """The service's name."""
     kind: Global___ChangeKind.ValueType
     """What happened."""
     revision: _builtins.int
-    """Its revision afterwards."""
+    """The service's revision after the write."""
     old_revision: _builtins.int
-    """Its revision before; 0: none."""
+    """The service's revision before the write; 0: none."""
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___SpecChange]:
         """What differs, at most 100."""
@@ -1742,17 +1744,17 @@ class SpecChange(_message.Message):
     path: _builtins.str
     """Path of the field in the words of the Compose file: "deploy.replicas", "environment.TOKEN"."""
     before: _builtins.str
-    """Its value before, as YAML, at most 1,024 characters; empty: it was not set. It may be a password
-    in `environment`, but never the content of a Compose secret.
+    """The field's old value, as YAML, at most 1,024 characters; empty: it was not set. It may be a
+    password in `environment`, but never the content of a Compose secret.
     """
     after: _builtins.str
-    """Its value after."""
+    """The field's new value, in the same form as `before`."""
     replaces_tasks: _builtins.bool
-    """It replaces running tasks."""
+    """The difference replaces running tasks."""
     masked_before: _builtins.str
     """`before` for people, with what looks like a secret hidden; empty: neither value has any."""
     masked_after: _builtins.str
-    """The same for `after`."""
+    """Like `masked_before`, but for `after`."""
     def __init__(
         self,
         *,
@@ -1785,7 +1787,7 @@ class PlannedAction(_message.Message):
     TO_NODE_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     kind: Global___PlannedActionKind.ValueType
-    """What it does."""
+    """The kind of action."""
     from_node: _builtins.str
     """Name of the node that it has; empty: none."""
     to_node: _builtins.str
@@ -1824,7 +1826,7 @@ class GetProjectRequest(_message.Message):
     WITHOUT_ENVIRONMENT_FIELD_NUMBER: _builtins.int
     WITH_SECRET_TIMES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its name."""
+    """The project's name."""
     without_environment: _builtins.bool
     """Leave out the environments of its services: most of a large project. It came with wire_minor
     2; older schedulers send them.
@@ -1864,9 +1866,9 @@ class SecretTime(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     UPDATED_UNIX_S_FIELD_NUMBER: _builtins.int
     key: _builtins.str
-    """Its key under `secrets:`."""
+    """The secret's key under `secrets:`."""
     updated_unix_s: _builtins.float
-    """When that content was stored, by the scheduler's clock."""
+    """When the current content was stored, by the scheduler's clock."""
     def __init__(
         self,
         *,
@@ -1897,7 +1899,7 @@ class GetProjectResponse(_message.Message):
 
     @_builtins.property
     def project(self) -> Global___Project:
-        """How it is."""
+        """The project's status."""
 
     @_builtins.property
     def spec(self) -> _spec_pb2.ProjectSpec:
@@ -1933,7 +1935,7 @@ class GetLargeProjectRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     WITHOUT_ENVIRONMENT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its name."""
+    """The project's name."""
     without_environment: _builtins.bool
     """Leave out the environments of its services: most of a large project."""
     @_builtins.property
@@ -1994,7 +1996,7 @@ class GetConfigRequest(_message.Message):
     project: _builtins.str
     """The project that has made it."""
     config: _builtins.str
-    """Its key under `configs:`."""
+    """The config's key under `configs:`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2060,24 +2062,26 @@ class Project(_message.Message):
     PORTS_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name."""
+    """The project's name."""
     revision: _builtins.int
     """Store revision of its last change, for `if_revision`."""
     created_unix_s: _builtins.float
-    """When it was first applied."""
+    """When the project was first applied."""
     updated_unix_s: _builtins.float
-    """When it was last applied."""
+    """When the project was last applied."""
     services: _builtins.int
     """Number of services."""
     is_removing: _builtins.bool
-    """It is being removed; it goes when its last task has ended."""
+    """The project is being removed; it goes when its last task has ended."""
     @_builtins.property
     def slots(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlotStateCount]:
         """Number of slots in each state that occurs."""
 
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.PublishedPort]:
-        """What its services publish, at most 51: lists show 50, and that there are more."""
+        """The ports that the project's services publish, at most 51: lists show 50, and that there are
+        more.
+        """
 
     @_builtins.property
     def source(self) -> _spec_pb2.ProjectSource:
@@ -2180,7 +2184,7 @@ class RemoveProjectRequest(_message.Message):
     REMOVE_VOLUMES_FIELD_NUMBER: _builtins.int
     REMOVE_VOLUMES_EXCEPT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its name."""
+    """The project's name."""
     remove_volumes: _builtins.bool
     """Remove its volumes with their data, on all nodes. External ones stay."""
     @_builtins.property
@@ -2189,7 +2193,7 @@ class RemoveProjectRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the project's."""
+        """The write options. `if_revision` is the project's."""
 
     @_builtins.property
     def remove_volumes_except(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2299,14 +2303,14 @@ class TearDownProjectRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     SELECTION_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its name."""
+    """The project's name."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the project's."""
+        """The write options. `if_revision` is the project's."""
 
     @_builtins.property
     def selection(self) -> Global___ServiceSelection:
@@ -2383,9 +2387,9 @@ class GetServiceRequest(_message.Message):
     SERVICE_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its project."""
+    """The service's project."""
     service: _builtins.str
-    """Its name."""
+    """The service's name."""
     revision: _builtins.int
     """A kept revision of it. Absent: the newest."""
     @_builtins.property
@@ -2424,7 +2428,7 @@ class GetServiceResponse(_message.Message):
 
     @_builtins.property
     def service(self) -> Global___Service:
-        """How it is."""
+        """The service's desired state and status."""
 
     def __init__(
         self,
@@ -2506,8 +2510,8 @@ class Service(_message.Message):
     failed: _builtins.int
     """Slots that have failed and are not run again until the service is changed."""
     blocked_reason: _builtins.str
-    """Why it cannot converge until a user acts: another program holds its port, its routes are
-    rejected, or a dependency has ended for good. Empty: waiting may help.
+    """Why the service cannot converge until a user acts: another program holds its port, its routes
+    are rejected, or a dependency has ended for good. Empty: waiting may help.
     """
     unpublished_nodes: _builtins.int
     """Ready nodes that refuse one of its ports in ingress mode, or have not confirmed them."""
@@ -2600,14 +2604,14 @@ class Rollout(_message.Message):
     failed: _builtins.int
     """New tasks that failed."""
     started_unix_s: _builtins.float
-    """When it began."""
+    """When the rollout began."""
     message: _builtins.str
     """One sentence on how it stands, or why it stopped."""
     stop_first_reason: _builtins.str
     """Why old tasks stop before their successors start; empty: they do not, or the file says so."""
     @_builtins.property
     def canary(self) -> Global___CanaryStatus:
-        """How it moves the traffic; absent: task by task, or it is over."""
+        """How the rollout moves the traffic; absent: task by task, or it is over."""
 
     def __init__(
         self,
@@ -2657,15 +2661,15 @@ class CanaryStatus(_message.Message):
     until_unix_s: _builtins.float
     """When the next step is due; 0: when all its tasks are ready, or on promotion."""
     is_held: _builtins.bool
-    """It waits for a user to promote it."""
+    """The update waits for a user to promote it."""
     old_requests: _builtins.int
     """Requests that the cluster's proxies sent to the old revision, lately."""
     old_errors: _builtins.int
-    """Those of them that failed."""
+    """How many of `old_requests` failed."""
     new_requests: _builtins.int
     """Requests to the new revision."""
     new_errors: _builtins.int
-    """Those of them that failed."""
+    """How many of `new_requests` failed."""
     def __init__(
         self,
         *,
@@ -2697,7 +2701,7 @@ class ListServicesRequest(_message.Message):
     PAGE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Of this project; empty: of all."""
+    """Only the services of this project; empty: all."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2779,7 +2783,7 @@ class ScaleServicesRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the project's."""
+        """The write options. `if_revision` is the project's."""
 
     @_builtins.property
     def scales(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceScale]:
@@ -2935,7 +2939,7 @@ class RestartServicesRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the project's."""
+        """The write options. `if_revision` is the project's."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2987,7 +2991,7 @@ class RunServiceRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the project's."""
+        """The write options. `if_revision` is the project's."""
 
     @_builtins.property
     def options(self) -> Global___RunOptions:
@@ -3112,7 +3116,7 @@ class RunServiceResponse(_message.Message):
     run: _builtins.str
     """The service that it is while it is under way: "backup-run-17"."""
     number: _builtins.int
-    """Its number."""
+    """The run's number."""
     is_repeated: _builtins.bool
     """The same `request_id` had been carried out before."""
     @_builtins.property
@@ -3155,7 +3159,7 @@ class StopRunRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -3295,19 +3299,19 @@ class Job(_message.Message):
     project: _builtins.str
     """The project."""
     service: _builtins.str
-    """Its name."""
+    """The job's name."""
     schedule: _builtins.str
-    """When it runs, as `ServiceExtensions` has it; empty: once when it is applied."""
+    """When the job runs, as `ServiceExtensions` has it; empty: once when it is applied."""
     timezone: _builtins.str
     """Where the schedule is read; empty: UTC."""
     next_unix_s: _builtins.float
-    """Its next scheduled time; 0: none."""
+    """The job's next scheduled time; 0: none."""
     waits_unix_s: _builtins.float
     """The scheduled time of a run that waits for the previous one; 0: none."""
     skipped_unix_s: _builtins.float
     """The last scheduled time that was skipped; 0: none."""
     skipped_reason: _builtins.str
-    """Why it did not."""
+    """Why the run at `skipped_unix_s` was skipped."""
     @_builtins.property
     def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Run]:
         """The last runs, newest first; at most 200."""
@@ -3349,19 +3353,19 @@ class Run(_message.Message):
     NODES_FIELD_NUMBER: _builtins.int
     BY_FIELD_NUMBER: _builtins.int
     number: _builtins.int
-    """Its number; 0: it began when the job was applied."""
+    """The run's number; 0: it began when the job was applied."""
     due_unix_s: _builtins.float
     """The scheduled time that it ran for; 0: none."""
     created_unix_s: _builtins.float
-    """When it was created."""
+    """When the run was created."""
     started_unix_s: _builtins.float
-    """When its first container started; 0: none has."""
+    """When the run's first container started; 0: none has."""
     ended_unix_s: _builtins.float
-    """When its last container ended; 0: it is in progress."""
+    """When the run's last container ended; 0: it is in progress."""
     exit_code: _builtins.int
     """0: all of it completed; else that of the first slot that failed. Absent: it is in progress."""
     reason: _builtins.str
-    """Why it failed, or what it waits for; may be empty."""
+    """Why the run failed, or what it waits for; may be empty."""
     by: _builtins.str
     """Who asked for it; empty: unknown."""
     @_builtins.property
@@ -3461,7 +3465,7 @@ class SetSecretRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the project's."""
+        """The write options. `if_revision` is the project's."""
 
     def __init__(
         self,
@@ -3663,7 +3667,7 @@ class Sync(_message.Message):
     project: _builtins.str
     """The project."""
     state: Global___SyncState.ValueType
-    """Its state."""
+    """The sync's state."""
     user: _builtins.str
     """The user whose rights it has; empty in a cluster without users."""
     commit: _builtins.str
@@ -3676,7 +3680,7 @@ class Sync(_message.Message):
     """Store revision of the sync."""
     @_builtins.property
     def spec(self) -> Global___SyncSpec:
-        """What it follows."""
+        """The git branch that the sync follows, and its settings."""
 
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -3738,15 +3742,15 @@ class SetSyncRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the sync's."""
+        """The write options. `if_revision` is the sync's."""
 
     @_builtins.property
     def spec(self) -> Global___SyncSpec:
-        """What it follows."""
+        """The git branch that the sync follows, and its settings."""
 
     @_builtins.property
     def credentials(self) -> Global___SyncCredentials:
-        """Its secrets."""
+        """The sync's secrets."""
 
     def __init__(
         self,
@@ -3864,7 +3868,7 @@ class PauseSyncRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     IS_PAUSED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its project."""
+    """The sync's project."""
     is_paused: _builtins.bool
     """False: resume it."""
     @_builtins.property
@@ -3873,7 +3877,7 @@ class PauseSyncRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the sync's."""
+        """The write options. `if_revision` is the sync's."""
 
     def __init__(
         self,
@@ -3926,7 +3930,7 @@ class RunSyncRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its project."""
+    """The sync's project."""
     force: _builtins.bool
     """Apply the commit even if it is unchanged or was rolled back; this overwrites drift."""
     @_builtins.property
@@ -3935,7 +3939,7 @@ class RunSyncRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the sync's."""
+        """The write options. `if_revision` is the sync's."""
 
     def __init__(
         self,
@@ -3991,14 +3995,14 @@ class RemoveSyncRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its project, which keeps running."""
+    """The sync's project, which keeps running."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the sync's."""
+        """The write options. `if_revision` is the sync's."""
 
     def __init__(
         self,
@@ -4054,9 +4058,9 @@ class ListRevisionsRequest(_message.Message):
     SERVICE_FIELD_NUMBER: _builtins.int
     WITH_IMAGE_CHECK_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its project."""
+    """The service's project."""
     service: _builtins.str
-    """Its name."""
+    """The service's name."""
     with_image_check: _builtins.bool
     """Ask the nodes for the built images, and set `without_image`."""
     @_builtins.property
@@ -4140,7 +4144,7 @@ class DiffRevisionsRequest(_message.Message):
     project: _builtins.str
     """Project of the service."""
     service: _builtins.str
-    """Its name."""
+    """The service's name."""
     from_revision: _builtins.int
     """The older revision. Absent: the one before `to_revision`."""
     to_revision: _builtins.int
@@ -4225,7 +4229,7 @@ class RevertServiceRequest(_message.Message):
     project: _builtins.str
     """Project of the service."""
     service: _builtins.str
-    """Its name."""
+    """The service's name."""
     to_revision: _builtins.int
     """The revision whose content it gets. Absent: the last different one that served."""
     @_builtins.property
@@ -4234,7 +4238,7 @@ class RevertServiceRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the service's revision number."""
+        """The write options. `if_revision` is the service's revision number."""
 
     def __init__(
         self,
@@ -4312,7 +4316,7 @@ class RevertProjectRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the project's revision."""
+        """The write options. `if_revision` is the project's revision."""
 
     def __init__(
         self,
@@ -4392,14 +4396,14 @@ class PromoteServiceRequest(_message.Message):
     project: _builtins.str
     """Project of the service."""
     service: _builtins.str
-    """Its name."""
+    """The service's name."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the service's revision number."""
+        """The write options. `if_revision` is the service's revision number."""
 
     def __init__(
         self,
@@ -4472,9 +4476,9 @@ class ExplainServiceRequest(_message.Message):
     SERVICE_FIELD_NUMBER: _builtins.int
     LOG_LINES_MAX_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its project."""
+    """The service's project."""
     service: _builtins.str
-    """Its name."""
+    """The service's name."""
     log_lines_max: _builtins.int
     """Last log lines of a failing task to include, 0 to 100. Absent: 10."""
     @_builtins.property
@@ -4521,7 +4525,7 @@ class ExplainServiceResponse(_message.Message):
 
     @_builtins.property
     def service(self) -> Global___Service:
-        """Its status."""
+        """The service's status."""
 
     @_builtins.property
     def pending(self) -> _containers.RepeatedCompositeFieldContainer[Global___PendingExplanation]:
@@ -4533,11 +4537,13 @@ class ExplainServiceResponse(_message.Message):
 
     @_builtins.property
     def scaling(self) -> Global___ServiceScaling:
-        """How it is scaled automatically. Absent: it is not, or the leader has just been elected."""
+        """How the service is scaled automatically. Absent: it is not, or the leader has just been
+        elected.
+        """
 
     @_builtins.property
     def job(self) -> Global___Job:
-        """Its runs. Absent: it is not a job and has no manual runs."""
+        """The job's runs. Absent: it is not a job and has no manual runs."""
 
     @_builtins.property
     def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___Task]:
@@ -4545,7 +4551,7 @@ class ExplainServiceResponse(_message.Message):
 
     @_builtins.property
     def placements(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Why its tasks are on their nodes, one sentence each; at most 10."""
+        """Why the service's tasks are on their nodes, one sentence each; at most 10."""
 
     @_builtins.property
     def resource_advice(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -4636,7 +4642,7 @@ class ScalingWish(_message.Message):
     REPLICAS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     target: _builtins.str
-    """Its key below `x-dray.autoscale`: "cpu_percent"."""
+    """The target's key below `x-dray.autoscale`: "cpu_percent"."""
     goal: _builtins.float
     """The target value per replica."""
     measured: _builtins.float
@@ -4844,7 +4850,7 @@ class GetTaskRequest(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     WITH_IMAGE_CONFIG_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
-    """Its id."""
+    """The task's id."""
     with_image_config: _builtins.bool
     """Ask its node for the configuration of its image."""
     @_builtins.property
@@ -4885,7 +4891,9 @@ class GetTaskResponse(_message.Message):
 
     @_builtins.property
     def image_config(self) -> _stream_pb2.ImageConfig:
-        """Absent: it was not asked for, or the node has not sent it."""
+        """The configuration of the task's image. Absent: it was not asked for, or the node has not sent
+        it.
+        """
 
     def __init__(
         self,
@@ -4934,7 +4942,7 @@ class Task(_message.Message):
     state: Global___SlotState.ValueType
     """The slot's state."""
     task_id: _builtins.bytes
-    """Its task; empty: it has none yet, and the fields about a task are empty too."""
+    """The slot's task; empty: it has none yet, and the fields about a task are empty too."""
     node_id: _builtins.bytes
     """The task's node."""
     node_name: _builtins.str
@@ -4944,9 +4952,9 @@ class Task(_message.Message):
     image: _builtins.str
     """The image, as the file names it."""
     reason: _builtins.str
-    """Why it is in this state, one sentence; empty: nothing to say."""
+    """Why the slot is in this state, one sentence; empty: nothing to say."""
     is_stopping: _builtins.bool
-    """It is told to stop."""
+    """The task has been told to stop."""
     runs_revision: _builtins.int
     """The newest revision that the task matches; one that changed only counts or policies keeps its
     tasks. 0: the scheduler is too old to report it.
@@ -4956,14 +4964,16 @@ class Task(_message.Message):
     is none.
     """
     is_unheard: _builtins.bool
-    """Its node is not responding but has not been declared down yet: prefer other tasks."""
+    """The task's node is not responding but has not been declared down yet: prefer other tasks."""
     is_crash_looping: _builtins.bool
-    """Its container keeps exiting and is restarted. `state` tells how the current container is."""
+    """The task's container keeps exiting and is restarted. `state` tells how the current container
+    is.
+    """
     is_replaced: _builtins.bool
-    """It is history: a task that was replaced, or an earlier container of a task."""
+    """The entry is history: a task that was replaced, or an earlier container of a task."""
     is_queued: _builtins.bool
-    """Of a slot without a task: it waits for a dependency, a volume operation or its turn, so no
-    node has refused it. Absent: it has a task, or the scheduler is older.
+    """The slot has no task and waits for a dependency, a volume operation or its turn, so no node has
+    refused it. Absent: it has a task, or the scheduler is older.
     """
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
@@ -4975,15 +4985,15 @@ class Task(_message.Message):
 
     @_builtins.property
     def observed(self) -> _state_pb2.AttemptReport:
-        """What its node reports; absent: unknown."""
+        """What the task's node reports; absent: unknown."""
 
     @_builtins.property
     def usage(self) -> _state_pb2.TaskUsage:
-        """What it uses, when asked for; absent: not asked for, or unknown."""
+        """The task's resource usage; absent: not asked for, or unknown."""
 
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.PublishedPort]:
-        """What its service publishes."""
+        """The ports that the task's service publishes."""
 
     @_builtins.property
     def job_result(self) -> Global___JobResult:
@@ -5056,9 +5066,9 @@ class JobResult(_message.Message):
     node_id: _builtins.bytes
     """The node that ran it; empty: unknown."""
     started_unix_s: _builtins.float
-    """When its container started; 0: it never did, or unknown."""
+    """When the task's container started; 0: it never did, or unknown."""
     ended_unix_s: _builtins.float
-    """When it ended; 0: unknown."""
+    """When the slot's run ended; 0: unknown."""
     def __init__(
         self,
         *,
@@ -5092,7 +5102,7 @@ class ListTasksRequest(_message.Message):
     WITH_USAGE_FIELD_NUMBER: _builtins.int
     WITH_HISTORY_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Of this project; empty: of all."""
+    """Only the tasks of this project; empty: of all projects."""
     node: _builtins.str
     """On this node, by name or id; empty: on all."""
     with_ended: _builtins.bool
@@ -5111,7 +5121,7 @@ class ListTasksRequest(_message.Message):
 
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Of these services; empty: of all."""
+        """Only the tasks of these services; empty: of all services."""
 
     def __init__(
         self,
@@ -5179,7 +5189,7 @@ class GetNodeRequest(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     node: _builtins.str
-    """Its name or id."""
+    """The node's name or id."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -5230,7 +5240,7 @@ class GetNodeResponse(_message.Message):
 
     @_builtins.property
     def replicated_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those that a drain has yet to move off it, as PROJECT/KEY."""
+        """The replicated volumes that a drain has yet to move off the node, as PROJECT/KEY."""
 
     def __init__(
         self,
@@ -5282,7 +5292,7 @@ class Node(_message.Message):
     """Revision of the registry entry, for `if_revision`."""
     @_builtins.property
     def record(self) -> _state_pb2.NodeRecord:
-        """Its registry entry."""
+        """The node's registry entry."""
 
     @_builtins.property
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.Fault]:
@@ -5294,7 +5304,7 @@ class Node(_message.Message):
 
     @_builtins.property
     def usage(self) -> _state_pb2.NodeUsage:
-        """Its resource usage; absent: unknown."""
+        """The node's resource usage; absent: unknown."""
 
     @_builtins.property
     def reserved(self) -> _spec_pb2.NodeCapacity:
@@ -5302,7 +5312,7 @@ class Node(_message.Message):
 
     @_builtins.property
     def paths(self) -> _state_pb2.NodePaths:
-        """How it reaches the other nodes; absent: it has no mesh address, or it is unknown."""
+        """How the node reaches the other nodes; absent: it has no mesh address, or it is unknown."""
 
     @_builtins.property
     def floating_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -5411,7 +5421,7 @@ class UpdateNodeRequest(_message.Message):
     TAINTS_REMOVED_FIELD_NUMBER: _builtins.int
     AVAILABILITY_FIELD_NUMBER: _builtins.int
     node: _builtins.str
-    """Its name or id."""
+    """The node's name or id."""
     availability: _state_pb2.Availability.ValueType
     """What the operator wants of it. Absent: as it is."""
     @_builtins.property
@@ -5420,7 +5430,7 @@ class UpdateNodeRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the node's."""
+        """The write options. `if_revision` is the node's."""
 
     @_builtins.property
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
@@ -5509,7 +5519,7 @@ class RemoveNodeRequest(_message.Message):
     KEEP_DATA_FIELD_NUMBER: _builtins.int
     ASSUME_DRAIN_FIELD_NUMBER: _builtins.int
     node: _builtins.str
-    """Its name or id."""
+    """The node's name or id."""
     force: _builtins.bool
     """Also when it is ready or still has tasks: its slots are planned elsewhere, data of its
     volumes is lost.
@@ -5524,7 +5534,7 @@ class RemoveNodeRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the node's."""
+        """The write options. `if_revision` is the node's."""
 
     def __init__(
         self,
@@ -5596,11 +5606,11 @@ class RemoveOrphansRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """These tasks; empty: all orphans."""
+        """The task ids of the orphans to remove; empty: all orphans."""
 
     def __init__(
         self,
@@ -5716,7 +5726,7 @@ class PlanRebalanceRequest(_message.Message):
     GOAL_FIELD_NUMBER: _builtins.int
     MOVES_MAX_FIELD_NUMBER: _builtins.int
     goal: Global___RebalanceGoal.ValueType
-    """What it aims at."""
+    """The goal of the rebalancing."""
     moves_max: _builtins.int
     """Most moves, 1 to 10,000. Absent: 100."""
     @_builtins.property
@@ -5791,7 +5801,7 @@ class RebalanceSettings(_message.Message):
     python: default=SUGGEST
     """
     goal: Global___RebalanceGoal.ValueType
-    """What it aims at. Absent: EVEN.
+    """The goal of the rebalancing. Absent: EVEN.
     python: default=EVEN
     """
     from_minute: _builtins.int
@@ -5799,7 +5809,7 @@ class RebalanceSettings(_message.Message):
     window opens. Equal to `until_minute`: at any time, but only for nodes that joined or returned.
     """
     until_minute: _builtins.int
-    """Its end, 0 to 1,439."""
+    """End of the daily window, in minutes after midnight UTC, 0 to 1,439."""
     def __init__(
         self,
         *,
@@ -5834,19 +5844,19 @@ class RebalanceRun(_message.Message):
     FAILED_FIELD_NUMBER: _builtins.int
     MOVES_FIELD_NUMBER: _builtins.int
     run_id: _builtins.bytes
-    """Its id.
+    """The operation's id.
     python: type=RequestId
     """
     goal: Global___RebalanceGoal.ValueType
-    """What it aims at."""
+    """The goal of the rebalancing."""
     reason: _builtins.str
-    """Why it began, for display."""
+    """Why the operation began, for display."""
     by: _builtins.str
     """The user who asked for it; empty: the cluster itself, or unknown."""
     started_unix_s: _builtins.float
-    """When it began."""
+    """When the operation began."""
     ended_unix_s: _builtins.float
-    """When it ended; 0: it goes on."""
+    """When the operation ended; 0: it goes on."""
     moved: _builtins.int
     """Tasks that have moved."""
     failed: _builtins.int
@@ -5904,7 +5914,7 @@ class UpdateClusterRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def protect_labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -5958,7 +5968,7 @@ class UpdateClusterResponse(_message.Message):
 
     @_builtins.property
     def cluster(self) -> _state_pb2.ClusterRecord:
-        """Its record."""
+        """The cluster's record."""
 
     def __init__(
         self,
@@ -6016,7 +6026,7 @@ class GetRebalancingResponse(_message.Message):
 
     @_builtins.property
     def settings(self) -> Global___RebalanceSettings:
-        """What it does by itself.
+        """The settings of automatic rebalancing.
         python: default=empty
         """
 
@@ -6063,11 +6073,11 @@ class UpdateRebalancingRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def settings(self) -> Global___RebalanceSettings:
-        """What it does by itself."""
+        """The settings of automatic rebalancing."""
 
     def __init__(
         self,
@@ -6108,7 +6118,7 @@ class UpdateRebalancingResponse(_message.Message):
 
     @_builtins.property
     def settings(self) -> Global___RebalanceSettings:
-        """What it does by itself.
+        """The settings of automatic rebalancing.
         python: default=empty
         """
 
@@ -6167,7 +6177,7 @@ class ListEventsRequest(_message.Message):
 
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_state_pb2.EventKind.ValueType]:
-        """Of these kinds; empty: of all."""
+        """Only events of these kinds; empty: all."""
 
     def __init__(
         self,
@@ -6239,7 +6249,7 @@ class WatchRequest(_message.Message):
     WITH_USAGE_FIELD_NUMBER: _builtins.int
     WITHOUT_ENVIRONMENT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Of this project only; empty: of all. Nodes are not filtered by it."""
+    """Only the objects of this project; empty: all. Nodes are not filtered by it."""
     after_revision: _builtins.int
     """Go on after this store revision: changes from the next one on. Absent: first all objects as
     they are. Observed state has no store revision: what is observed of every object is sent once
@@ -6334,7 +6344,7 @@ class ObjectChange(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     EVENT_FIELD_NUMBER: _builtins.int
     is_deleted: _builtins.bool
-    """It is gone; only what names the object is set."""
+    """The object was deleted; only the fields that name it are set."""
     @_builtins.property
     def project(self) -> Global___Project:
         """A project."""
@@ -6429,7 +6439,7 @@ class ExplainDnsResponse(_message.Message):
 
     @_builtins.property
     def answer(self) -> _node_pb2.DnsAnswer:
-        """Its answer, and why."""
+        """The node's DNS answer, with its reasons."""
 
     def __init__(
         self,
@@ -7161,7 +7171,7 @@ class TagPin(_message.Message):
     """
     @_builtins.property
     def pin(self) -> _spec_pb2.ImagePin:
-        """Its digest."""
+        """The digest that the tag is pinned to."""
 
     @_builtins.property
     def earlier_digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -7259,7 +7269,7 @@ class SetTagPinsRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the project's."""
+        """The write options. `if_revision` is the project's."""
 
     @_builtins.property
     def digests(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
@@ -7419,7 +7429,7 @@ class GetUsageHistoryRequest(_message.Message):
 
     @_builtins.property
     def query(self) -> _node_pb2.UsageQuery:
-        """Of which slots, too."""
+        """The slots whose usage is also requested."""
 
     def __init__(
         self,
@@ -7564,7 +7574,7 @@ class MoveVolumeRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -7632,7 +7642,7 @@ class RecoverVolumeRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -7849,7 +7859,7 @@ class ReplicaFiles(_message.Message):
 
     @_builtins.property
     def files(self) -> _types_pb2.ChangedFiles:
-        """Its files."""
+        """The files that the container has changed."""
 
     def __init__(
         self,
@@ -7882,8 +7892,8 @@ class PreviewVolumeFilesRequest(_message.Message):
 
     @_builtins.property
     def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Their keys in the file or their Docker names; at most 1,000. The volumes that are replicated
-        together with one of them count too.
+        """The volumes' keys in the file or their Docker names; at most 1,000. The volumes that are
+        replicated together with one of them count too.
         """
 
     def __init__(
@@ -7948,7 +7958,7 @@ class PreviewDrainFilesRequest(_message.Message):
 
     @_builtins.property
     def slots(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.SlotKey]:
-        """Only those of these replicas, which a rebalancing moves; empty: of all."""
+        """Only the containers of these replicas, which a rebalancing moves; empty: all."""
 
     def __init__(
         self,
@@ -8438,7 +8448,7 @@ class StartTakeoverRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def project(self) -> _spec_pb2.ProjectSpec:
@@ -8450,7 +8460,7 @@ class StartTakeoverRequest(_message.Message):
 
     @_builtins.property
     def source(self) -> _spec_pb2.ProjectSource:
-        """Likewise."""
+        """The files that `project` was loaded from, as in `ApplyProjectRequest`."""
 
     @_builtins.property
     def built_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -8561,7 +8571,7 @@ class GetTakeoverResponse(_message.Message):
 
     @_builtins.property
     def takeover(self) -> _takeover_pb2.Takeover:
-        """Absent: it has none."""
+        """The latest takeover. Absent: the project has none."""
 
     def __init__(
         self,
@@ -8597,7 +8607,7 @@ class EndTakeoverRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -8659,7 +8669,7 @@ class OidcRule(_message.Message):
     provider: Global___OidcProvider.ValueType
     """The CI system."""
     repository: _builtins.str
-    """Its full path, such as `acme/shop`; letter case is ignored."""
+    """The repository's full path, such as `acme/shop`; letter case is ignored."""
     allows_pull_requests: _builtins.bool
     """Also allow the jobs of any pull or merge request."""
     issuer: _builtins.str
@@ -8721,15 +8731,15 @@ class DeployKey(_message.Message):
     user: _builtins.str
     """The user that it logs in as."""
     description: _builtins.str
-    """What it is for."""
+    """What the key is for."""
     authority_id: _builtins.str
     """The CA by which its holder verifies the cluster."""
     created_unix_s: _builtins.float
-    """When it was created."""
+    """When the key was created."""
     created_by: _builtins.str
     """The user who created it."""
     used_unix_s: _builtins.float
-    """Its last login, to within a minute; 0: never."""
+    """The key's last login, to within a minute; 0: never."""
     @_builtins.property
     def oidc(self) -> Global___OidcRule:
         """If set, the key works only together with a matching OIDC token, and is no secret."""
@@ -8771,7 +8781,7 @@ class CreateDeployKeyRequest(_message.Message):
     user: _builtins.str
     """The existing user that it logs in as."""
     description: _builtins.str
-    """What it is for; at most 100 characters."""
+    """What the key is for; at most 100 characters."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -8900,7 +8910,7 @@ class RemoveDeployKeyRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     KEY_ID_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
-    """Its id."""
+    """The key's id."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -9031,7 +9041,7 @@ class WebProvider(_message.Message):
     ISSUER_CA_FIELD_NUMBER: _builtins.int
     GROUPS_CLAIM_FIELD_NUMBER: _builtins.int
     issuer: _builtins.str
-    """Its HTTPS URL, exactly as in its tokens. Empty: there is no provider."""
+    """The provider's HTTPS URL, exactly as in its tokens. Empty: there is no provider."""
     client_id: _builtins.str
     """The client's id."""
     issuer_ca: _builtins.bytes
@@ -9100,11 +9110,11 @@ class WebSession(_message.Message):
     user: _builtins.str
     """The user that it acts as."""
     login: _builtins.str
-    """How it logged in: "link from ann", or the account at the provider."""
+    """How the browser logged in: "link from ann", or the account at the provider."""
     created_unix_s: _builtins.float
-    """When it began."""
+    """When the session began."""
     expires_unix_s: _builtins.float
-    """When it expires."""
+    """When the session expires."""
     def __init__(
         self,
         *,
@@ -9132,11 +9142,11 @@ class WebNode(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     IS_LOST_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name."""
+    """The node's name."""
     problem: _builtins.str
-    """Why it does not serve the dashboard; empty: it has confirmed that it does."""
+    """Why the node does not serve the dashboard; empty: it has confirmed that it does."""
     is_lost: _builtins.bool
-    """It is down or unreachable."""
+    """The node is down or unreachable."""
     def __init__(
         self,
         *,
@@ -9280,11 +9290,11 @@ class GetWebResponse(_message.Message):
     SESSIONS_FIELD_NUMBER: _builtins.int
     CERTIFICATE_PROBLEM_FIELD_NUMBER: _builtins.int
     host: _builtins.str
-    """Its host name; empty: it is disabled."""
+    """The dashboard's host name; empty: it is disabled."""
     session_ttl_s: _builtins.float
     """How long new sessions last."""
     certificate_problem: _builtins.str
-    """Why its host name has no certificate; empty: it has one."""
+    """Why the dashboard's host name has no certificate; empty: it has one."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -9341,7 +9351,7 @@ class CreateWebLinkRequest(_message.Message):
     user: _builtins.str
     """The user that it logs in; only admins may name another. Empty: the caller."""
     ttl_s: _builtins.float
-    """How long it can be used, from 1 minute to 7 days; 0: 15 minutes."""
+    """How long the link can be used, from 1 minute to 7 days; 0: 15 minutes."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -9382,7 +9392,7 @@ class CreateWebLinkResponse(_message.Message):
     user: _builtins.str
     """The user that it logs in."""
     expires_unix_s: _builtins.float
-    """When it expires."""
+    """When the link expires."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -9640,7 +9650,7 @@ class RemoveWebSessionsResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     COUNT_FIELD_NUMBER: _builtins.int
     count: _builtins.int
-    """Their number, with the links."""
+    """The number of sessions and login links that were removed."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -9683,11 +9693,11 @@ class JoinToken(_message.Message):
     user: _builtins.str
     """The user that it logs in as; empty for node tokens."""
     created_unix_s: _builtins.float
-    """When it was created."""
+    """When the token was created."""
     expires_unix_s: _builtins.float
-    """When it expires."""
+    """When the token expires."""
     uses_left: _builtins.int
-    """How often it can still be used; absent: unlimited."""
+    """How often the token can still be used; absent: unlimited."""
     created_by: _builtins.str
     """Name of the user who made it."""
     node_id: _builtins.bytes
@@ -9695,7 +9705,7 @@ class JoinToken(_message.Message):
     that have their key.
     """
     is_for_migration: _builtins.bool
-    """It also admits registered nodes without a recorded key, after `dray secure`."""
+    """The token also admits registered nodes without a recorded key, after `dray secure`."""
     def __init__(
         self,
         *,
@@ -9755,7 +9765,7 @@ class JoinRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -9853,7 +9863,7 @@ class ManagerKeys(_message.Message):
     which they cross-sign the current one.
     """
     store_authority_key: _builtins.bytes
-    """Its private key, PEM."""
+    """The private key of etcd's CA, PEM."""
     store_endorsements: _builtins.bytes
     """Certificates, PEM, in which retired CAs cross-sign the current one. A member presents them with
     its own, because a peer that has not restarted may trust only those CAs.
@@ -9961,20 +9971,22 @@ class CreateTokenRequest(_message.Message):
     user: _builtins.str
     """The user that a person becomes; only for TOKEN_KIND_USER. The user must exist."""
     ttl_s: _builtins.float
-    """How long it lasts, 60 s to 30 d. Absent: 24 h."""
+    """How long the token lasts, 60 s to 30 d. Absent: 24 h."""
     uses_max: _builtins.int
-    """How often it can be used, 1 to 1,000. Absent: machines as often as needed, a person once."""
+    """How often the token can be used, 1 to 1,000. Absent: machines as often as needed, a person
+    once.
+    """
     node: _builtins.str
     """Name or id of the only node that it admits, without that node's key; by default once."""
     is_for_migration: _builtins.bool
-    """It also admits registered nodes without a recorded key, after `dray secure`."""
+    """The token also admits registered nodes without a recorded key, after `dray secure`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -10076,7 +10088,7 @@ class ListTokensResponse(_message.Message):
 
     @_builtins.property
     def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___JoinToken]:
-        """Those that still admit somebody, the newest first. At most 100."""
+        """The tokens that still admit somebody, the newest first. At most 100."""
 
     def __init__(
         self,
@@ -10102,14 +10114,14 @@ class RemoveTokenRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     TOKEN_ID_FIELD_NUMBER: _builtins.int
     token_id: _builtins.str
-    """Its id."""
+    """The token's id."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -10166,7 +10178,7 @@ class LoginRenewal(_message.Message):
     authority_id: _builtins.str
     """The CA that signed it."""
     expires_unix_s: _builtins.float
-    """When it expires."""
+    """When the certificate expires."""
     def __init__(
         self,
         *,
@@ -10204,7 +10216,7 @@ class User(_message.Message):
     name: _builtins.str
     """Lower-case letters, digits, ".", "_", "-" and "@"; at most 63."""
     role: Global___Role.ValueType
-    """What they may do."""
+    """The role that determines what the user may do."""
     created_unix_s: _builtins.float
     """When the user was added."""
     valid_from_unix_s: _builtins.float
@@ -10321,7 +10333,7 @@ class SetUserRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` 0: the user must be new."""
+        """The write options. `if_revision` 0: the user must be new."""
 
     @_builtins.property
     def user(self) -> Global___User:
@@ -10471,7 +10483,7 @@ class ProjectPermissions(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     METHODS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its name, as in the request."""
+    """The project's name, as in the request."""
     @_builtins.property
     def methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The allowed ones of the requested RPCs. A call may still be refused for its content."""
@@ -10537,7 +10549,7 @@ class RemoveUserRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -10592,9 +10604,9 @@ class ClusterAuthority(_message.Message):
     authority_id: _builtins.str
     """The beginning of its key's digest, 16 hexadecimal digits."""
     since_unix_s: _builtins.float
-    """Since when it is trusted."""
+    """Since when the CA is trusted."""
     is_signing: _builtins.bool
-    """It signs all certificates."""
+    """The CA signs all certificates."""
     def __init__(
         self,
         *,
@@ -10704,7 +10716,7 @@ class ReplaceAuthorityRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -10775,7 +10787,7 @@ class RetireAuthoritiesRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -10860,9 +10872,9 @@ class SecretsKey(_message.Message):
     number: _builtins.int
     """Names it: the beginning of its digest."""
     created_unix_s: _builtins.float
-    """When it was created; 0: with the cluster."""
+    """When the key was created; 0: with the cluster."""
     is_sealing: _builtins.bool
-    """It is the current key, which encrypts new data."""
+    """The key is the current one, which encrypts new data."""
     def __init__(
         self,
         *,
@@ -10956,7 +10968,7 @@ class RotateSecretsKeyRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -11016,7 +11028,7 @@ class RetireSecretsKeysRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -11252,9 +11264,9 @@ class CertificateStatus(_message.Message):
     next_issuer: _builtins.str
     """Who is asked for the next one."""
     ends_unix_s: _builtins.float
-    """When it expires; 0: there is none."""
+    """When the certificate expires; 0: there is none."""
     is_expiring: _builtins.bool
-    """It has expired, or has less than 14 days and a sixth of its validity left."""
+    """The certificate has expired, or has less than 14 days and a sixth of its validity left."""
     problem: _builtins.str
     """Why the last attempt to obtain one failed; empty: it did not."""
     failures: _builtins.int
@@ -11299,7 +11311,7 @@ class RenewIngressCertificatesRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -11363,7 +11375,7 @@ class RouteStatus(_message.Message):
     Empty: it needs none, or there are no proxies.
     """
     ends_unix_s: _builtins.float
-    """When its certificate expires; 0: there is none."""
+    """When the route's certificate expires; 0: there is none."""
     problem: _builtins.str
     """Why the last attempt to obtain a certificate failed; empty: it did not."""
     @_builtins.property
@@ -11410,7 +11422,7 @@ class RouteTraffic(_message.Message):
     requests_per_s: _builtins.float
     """Requests a second."""
     errors_per_s: _builtins.float
-    """Those a second that were answered with a status of 5xx."""
+    """Requests a second that were answered with a status of 5xx."""
     p95_s: _builtins.float
     """How long 95 % of them took at most, seconds; 0: there were none."""
     def __init__(
@@ -11444,7 +11456,7 @@ class SetBackupTargetRequest(_message.Message):
     CREDENTIALS_FIELD_NUMBER: _builtins.int
     REPLACE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name."""
+    """The backup target's name."""
     replace: _builtins.bool
     """Proceed although a target of this name exists."""
     @_builtins.property
@@ -11453,15 +11465,15 @@ class SetBackupTargetRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def spec(self) -> _backup_pb2.BackupTargetSpec:
-        """Where it is."""
+        """The target's location."""
 
     @_builtins.property
     def credentials(self) -> _backup_pb2.BackupCredentials:
-        """Its secrets."""
+        """The backup target's secrets."""
 
     def __init__(
         self,
@@ -11580,7 +11592,7 @@ class RemoveBackupTargetRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name."""
+    """The backup target's name."""
     force: _builtins.bool
     """Proceed although volumes are backed up to it."""
     @_builtins.property
@@ -11589,7 +11601,7 @@ class RemoveBackupTargetRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -11929,7 +11941,7 @@ class RestoreVolumeRequest(_message.Message):
     project: _builtins.str
     """The project of the volume that is written."""
     volume: _builtins.str
-    """That volume, as `ProtectedVolume.volume`."""
+    """The volume that is written, as `ProtectedVolume.volume`."""
     node: _builtins.str
     """The node, by name or id; empty: the volume's own, or another if that is lost."""
     source_project: _builtins.str
@@ -11944,7 +11956,7 @@ class RestoreVolumeRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def selection(self) -> _backup_pb2.BackupSelection:
@@ -12188,7 +12200,7 @@ class Replica(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     AGE_S_FIELD_NUMBER: _builtins.int
     node: _builtins.str
-    """Its name."""
+    """The node's name."""
     age_s: _builtins.float
     """Age of its newest snapshot. Absent: it has none, or the leader has not heard of one."""
     def __init__(
@@ -12226,9 +12238,9 @@ class ReplicatedVolume(_message.Message):
     IS_PLAIN_FIELD_NUMBER: _builtins.int
     NEEDS_THIRD_NODE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its project."""
+    """The volume's project."""
     volume: _builtins.str
-    """Its key in the Compose file."""
+    """The volume's key in the Compose file."""
     name: _builtins.str
     """Docker's name of it."""
     node: _builtins.str
@@ -12236,19 +12248,19 @@ class ReplicatedVolume(_message.Message):
     copies: _builtins.int
     """How many copies it should have, including that one."""
     is_failover_armed: _builtins.bool
-    """It would fail over by itself if its node were lost now."""
+    """The volume would fail over by itself if its node were lost now."""
     activity: _builtins.str
     """What is being done with it, apart from the regular snapshots; empty: nothing."""
     problem: _builtins.str
-    """Why it is less protected than it should be; empty: it is not."""
+    """Why the volume is less protected than it should be; empty: it is not."""
     failover_obstacle: _builtins.str
-    """Why it would not fail over now, even if only for a moment; empty: it would, or its services
-    have no `volume_loss`.
+    """Why the volume would not fail over now, even if only for a moment; empty: it would, or its
+    services have no `volume_loss`.
     """
     is_plain: _builtins.bool
-    """It is not in its node's storage pool yet, so it moves like a volume without replicas."""
+    """The volume is not in its node's storage pool yet, so it moves like a volume without replicas."""
     needs_third_node: _builtins.bool
-    """It has `volume_loss`, but the cluster is too small for a failover."""
+    """The volume has `volume_loss`, but the cluster is too small for a failover."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Replica]:
         """The others."""
@@ -12303,7 +12315,7 @@ class TransferVolumeRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -12395,9 +12407,9 @@ class CancelVolumeOperationResponse(_message.Message):
     KIND_FIELD_NUMBER: _builtins.int
     HAS_SUCCEEDED_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
-    """What it was, such as "restore"."""
+    """The kind of operation, such as "restore"."""
     has_succeeded: _builtins.bool
-    """It had succeeded before it could be cancelled."""
+    """The operation had succeeded before it could be cancelled."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header; a warning says what state the volume is in."""
@@ -12488,7 +12500,7 @@ class ListReplicatedVolumesRequest(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Only those of this project; empty: all."""
+    """Only the volumes of this project; empty: all."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -12565,7 +12577,7 @@ class PromoteReplicaRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written; a call without a `request_id` cannot be repeated."""
+        """The write options; a call without a `request_id` cannot be repeated."""
 
     def __init__(
         self,
@@ -12604,9 +12616,9 @@ class PromoteReplicaResponse(_message.Message):
     node: _builtins.str
     """Name of the node that has it now."""
     age_s: _builtins.float
-    """Of a recovery: the age of the replica."""
+    """In a recovery: the age of the replica, in seconds."""
     loss_max_s: _builtins.float
-    """Of a recovery: at most this many seconds of writes are lost. Absent: the previous node may
+    """In a recovery: at most this many seconds of writes are lost. Absent: the previous node may
     still be writing.
     """
     @_builtins.property
@@ -12673,7 +12685,7 @@ class ForkVolumeRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written; `if_revision` does not apply."""
+        """The write options; `if_revision` does not apply."""
 
     def __init__(
         self,
@@ -12769,9 +12781,9 @@ class SnapshotProjectResponse(_message.Message):
     SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     snapshot_id: _builtins.str
-    """Its id; empty: none was taken."""
+    """The snapshot's id; empty: none was taken."""
     problem: _builtins.str
-    """Why it failed; empty: it did not."""
+    """Why the snapshot failed; empty: it did not."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -12811,7 +12823,7 @@ class RevertProjectDataRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written. `if_revision` is the project's revision."""
+        """The write options. `if_revision` is the project's revision."""
 
     def __init__(
         self,
@@ -12850,7 +12862,7 @@ class RevertProjectDataResponse(_message.Message):
     snapshot_id: _builtins.str
     """The snapshot."""
     age_s: _builtins.float
-    """Its age."""
+    """The snapshot's age."""
     is_finished: _builtins.bool
     """The volumes have the snapshot's data."""
     @_builtins.property
@@ -12918,7 +12930,7 @@ class DnsName(_message.Message):
     ttl_s: _builtins.int
     """The TTL of its address records; 0: it stays as it is."""
     is_certificate_only: _builtins.bool
-    """Its addresses are left alone; only its wildcard certificate uses the zone."""
+    """The name's addresses are left alone; only its wildcard certificate uses the zone."""
     def __init__(
         self,
         *,
@@ -12950,16 +12962,16 @@ class DnsNamePlan(_message.Message):
     name: _builtins.str
     """The name."""
     old_ttl_s: _builtins.int
-    """Their TTL."""
+    """The TTL of `old_addresses`."""
     ttl_s: _builtins.int
-    """Their TTL."""
+    """The TTL of `addresses`."""
     @_builtins.property
     def old_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its addresses now."""
+        """The name's addresses before the change."""
 
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its addresses afterwards."""
+        """The name's addresses after the change."""
 
     def __init__(
         self,
@@ -12997,20 +13009,20 @@ class DnsNameStatus(_message.Message):
     name: _builtins.str
     """The name."""
     zone: _builtins.str
-    """Its zone."""
+    """The name's zone."""
     provider: _builtins.str
     """Who hosts the zone."""
     is_certificate_only: _builtins.bool
-    """Its addresses are left alone."""
+    """The name's addresses are left alone."""
     ttl_s: _builtins.int
-    """Their TTL."""
+    """The TTL of `addresses`."""
     problem: _builtins.str
-    """Why its records may be wrong; empty: they are not."""
+    """Why the name's records may be wrong; empty: they are not."""
     revision: _builtins.int
-    """That of the zone's settings in the last attempt; 0: there was none yet."""
+    """The revision of the zone's settings in the last attempt; 0: there was none yet."""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its last confirmed addresses."""
+        """The name's last confirmed addresses."""
 
     def __init__(
         self,
@@ -13046,7 +13058,7 @@ class AddDnsNamesRequest(_message.Message):
     SERVER_FIELD_NUMBER: _builtins.int
     CREDENTIALS_FIELD_NUMBER: _builtins.int
     zone: _builtins.str
-    """Their zone; empty: the known one that contains them."""
+    """The zone of the names; empty: the known one that contains them."""
     provider: _builtins.str
     """"cloudflare", "hetzner", "rfc2136" or "route53"."""
     server: _builtins.str
@@ -13059,7 +13071,7 @@ class AddDnsNamesRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def names(self) -> _containers.RepeatedCompositeFieldContainer[Global___DnsName]:
@@ -13094,7 +13106,7 @@ class AddDnsNamesResponse(_message.Message):
     PLANS_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
-    """That of the zone's settings."""
+    """The revision of the zone's settings."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -13133,7 +13145,7 @@ class RemoveDnsNamesRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -13257,7 +13269,7 @@ class NextAction(_message.Message):
     command: _builtins.str
     """The whole command line; empty: no command does it, and `purpose` says what to do."""
     purpose: _builtins.str
-    """What it is for, such as "go back to revision 3"; may be empty."""
+    """What the action is for, such as "go back to revision 3"; may be empty."""
     project: _builtins.str
     """The project that it acts on; empty: none."""
     service: _builtins.str
@@ -13265,9 +13277,9 @@ class NextAction(_message.Message):
     node: _builtins.str
     """Name of the node that it acts on; empty: none."""
     revision: _builtins.int
-    """Of a revert: the revision that it deploys."""
+    """For a revert: the revision that it deploys."""
     replicas: _builtins.int
-    """Of a scale: the number of replicas."""
+    """For a scale action: the number of replicas."""
     def __init__(
         self,
         *,
@@ -13302,7 +13314,7 @@ class RecentChange(_message.Message):
     revision: _builtins.int
     """The service's revision that it made."""
     deployed_unix_s: _builtins.float
-    """When it was accepted."""
+    """When the deployment was accepted."""
     by: _builtins.str
     """The user who made it; empty: unknown."""
     omitted: _builtins.int
@@ -13372,9 +13384,9 @@ class Problem(_message.Message):
     next_step: _builtins.str
     """A command or an action that helps; may be empty."""
     since_unix_s: _builtins.float
-    """When it began."""
+    """When the problem began."""
     ended_unix_s: _builtins.float
-    """When it ended; 0: it lasts."""
+    """When the problem ended; 0: it lasts."""
     is_silenced: _builtins.bool
     """A silence keeps it out of alerts."""
     headline: _builtins.str
@@ -13382,9 +13394,9 @@ class Problem(_message.Message):
     cause: _builtins.str
     """Why, on one line; empty: the headline says all that is known."""
     count: _builtins.int
-    """How often it has happened, such as the number of crashes; 0: it is not counted."""
+    """How often the problem has happened, such as the number of crashes; 0: it is not counted."""
     is_new: _builtins.bool
-    """It has not lasted long enough for an alert."""
+    """The problem has not lasted long enough for an alert."""
     caused_by: _builtins.str
     """The kind and subject of the problem that it follows from, such as "node-down host2". That one
     is in the same list, and has the advice. Empty: it is a problem of its own.
@@ -13507,20 +13519,20 @@ class AlertTarget(_message.Message):
     SENT_UNIX_S_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name."""
+    """The target's name."""
     service_name: _builtins.str
     """The kind of its URL, such as "Slack"."""
     omits_logs: _builtins.bool
-    """Its messages have no log lines."""
+    """The target's messages have no log lines."""
     is_heartbeat: _builtins.bool
-    """It gets no problems, but a request every minute while the cluster has a leader."""
+    """The target gets no problems, but a request every minute while the cluster has a leader."""
     sent_unix_s: _builtins.float
-    """When it last accepted a message; 0: not known."""
+    """When the target last accepted a message; 0: not known."""
     problem: _builtins.str
     """Why the last attempt failed; empty: it did not."""
     @_builtins.property
     def projects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """It gets only the problems of these; empty: all problems."""
+        """The target gets only the problems of these projects; empty: all problems."""
 
     def __init__(
         self,
@@ -13559,7 +13571,7 @@ class Silence(_message.Message):
     node: _builtins.str
     """Name of the node."""
     until_unix_s: _builtins.float
-    """When it expires."""
+    """When the silence expires."""
     by: _builtins.str
     """Who set it; empty: unknown."""
     def __init__(
@@ -13590,7 +13602,7 @@ class ListProblemsRequest(_message.Message):
     WITH_ENDED_FIELD_NUMBER: _builtins.int
     WITH_DIAGNOSIS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Only those of this project; empty: all."""
+    """Only the problems of this project; empty: all."""
     with_ended: _builtins.bool
     """Also those that have ended lately."""
     with_diagnosis: _builtins.bool
@@ -13634,7 +13646,7 @@ class ListProblemsResponse(_message.Message):
 
     @_builtins.property
     def diagnosis(self) -> Global___Diagnosis:
-        """Absent: it was not asked for, or the scheduler is older."""
+        """The diagnosis of the present state. Absent: it was not asked for, or the scheduler is older."""
 
     def __init__(
         self,
@@ -13672,11 +13684,11 @@ class SetAlertTargetRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def target(self) -> Global___AlertTarget:
-        """Its name and options; an empty name is derived from the URL's kind."""
+        """The target's name and options; an empty name is derived from the URL's kind."""
 
     def __init__(
         self,
@@ -13735,14 +13747,14 @@ class RemoveAlertTargetRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name."""
+    """The target's name."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -13792,7 +13804,7 @@ class TestAlertTargetRequest(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name."""
+    """The target's name."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -13914,14 +13926,14 @@ class SetSilenceRequest(_message.Message):
     node: _builtins.str
     """The node."""
     duration_s: _builtins.float
-    """How long it lasts from now; 0 ends it."""
+    """How long the silence lasts from now; 0 ends it."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -13955,7 +13967,7 @@ class SetSilenceResponse(_message.Message):
 
     @_builtins.property
     def silence(self) -> Global___Silence:
-        """Absent: it was ended."""
+        """The silence. Absent: it was ended."""
 
     def __init__(
         self,
@@ -14106,7 +14118,7 @@ class UpgradeBundle(_message.Message):
     architecture: _builtins.str
     """"amd64" or "arm64"."""
     sha256: _builtins.str
-    """Of the archive, in lower-case hexadecimal."""
+    """The SHA-256 of the archive, in lower-case hexadecimal."""
     size_bytes: _builtins.int
     """Size of the archive, at most 1 GiB."""
     @_builtins.property
@@ -14164,29 +14176,29 @@ class Upgrade(_message.Message):
     version: _builtins.str
     """The release that all nodes get."""
     phase: Global___UpgradePhase.ValueType
-    """What it is doing."""
+    """What the upgrade is doing."""
     generation: _builtins.int
     """The cluster's generation when it started."""
     previous_version: _builtins.str
     """The release that a rollback returns to; empty: none."""
     is_rollback: _builtins.bool
-    """It is a rollback, which leaves etcd alone."""
+    """The upgrade is a rollback, which leaves etcd alone."""
     timeout_s: _builtins.float
     """How long a restarted node daemon may take to become ready, seconds."""
     etcd_version: _builtins.str
     """The version that etcd is being upgraded to; empty: none."""
     waiting: _builtins.str
-    """What it waits for, one phrase."""
+    """What the upgrade waits for, one phrase."""
     failure: _builtins.str
-    """Why it has stopped, or why a node could not catch up."""
+    """Why the upgrade has stopped, or why a node could not catch up."""
     log_tail: _builtins.str
     """The last log lines of the release that failed, at most 4,000 characters."""
     backup: _builtins.str
-    """Where its backup is; empty: none was made."""
+    """Where the cluster's backup from before the upgrade is; empty: none was made."""
     by: _builtins.str
     """The user who started it."""
     started_unix_s: _builtins.float
-    """When it started."""
+    """When the upgrade started."""
     extends_leases: _builtins.bool
     """The leader grants singletons extended leases."""
     has_extended_leases: _builtins.bool
@@ -14199,7 +14211,7 @@ class Upgrade(_message.Message):
 
     @_builtins.property
     def previous_bundles(self) -> _containers.RepeatedCompositeFieldContainer[Global___UpgradeBundle]:
-        """Its bundles, if the managers have them."""
+        """The bundles of `previous_version`, if the managers have them."""
 
     @_builtins.property
     def switching(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
@@ -14270,21 +14282,21 @@ class NodeUpgrade(_message.Message):
     IS_LEADER_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name."""
+    """The node's name."""
     state: Global___NodeUpgradeState.ValueType
     """How far it is."""
     version: _builtins.str
     """The version of its daemon; empty: unknown."""
     architecture: _builtins.str
-    """Its architecture; empty: unknown."""
+    """The node's architecture; empty: unknown."""
     address: _builtins.str
-    """Its advertised address; empty: unknown."""
+    """The node's advertised address; empty: unknown."""
     is_manager: _builtins.bool
-    """It is a manager."""
+    """The node is a manager."""
     is_leader: _builtins.bool
     """The leader runs on its host."""
     problem: _builtins.str
-    """Why its last step failed."""
+    """Why the node's last step failed."""
     def __init__(
         self,
         *,
@@ -14402,7 +14414,9 @@ class DownloadBundleRequest(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     ARCHITECTURE_FIELD_NUMBER: _builtins.int
     sha256: _builtins.str
-    """Its SHA-256, as the latest upgrade names it; or empty, to ask by version and architecture."""
+    """The bundle's SHA-256, as the latest upgrade names it; or empty, to ask by version and
+    architecture.
+    """
     version: _builtins.str
     """A version that this manager has installed, or that of the latest upgrade."""
     architecture: _builtins.str
@@ -14481,7 +14495,7 @@ class StartUpgradeRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def bundles(self) -> _containers.RepeatedCompositeFieldContainer[Global___UpgradeBundle]:
@@ -14718,9 +14732,9 @@ class DataProtection(_message.Message):
     HOST_PATH_FIELD_NUMBER: _builtins.int
     IS_HOST_PATH_LIVE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its project."""
+    """The project of the volume or directory."""
     volume: _builtins.str
-    """Its name in commands."""
+    """The name of the volume or directory in commands."""
     name: _builtins.str
     """Docker's name of it, or its path."""
     node: _builtins.str
@@ -14728,21 +14742,23 @@ class DataProtection(_message.Message):
     copies: _builtins.int
     """How many nodes should hold it."""
     volume_loss_max_s: _builtins.float
-    """It fails over if at most this much is lost; 0: never. Infinite if its services accept any loss."""
+    """The data fails over if at most this many seconds of writes are lost; 0: never. Infinite if its
+    services accept any loss.
+    """
     backup_target: _builtins.str
-    """Its backup target; empty: none."""
+    """The data's backup target; empty: none."""
     backup_schedule: _builtins.str
-    """When its backups start."""
+    """The schedule of the data's backups."""
     backup_keep: _builtins.int
-    """How many of them are kept."""
+    """How many of the backups are kept."""
     needs_conversion: _builtins.bool
-    """It has yet to be copied into its node's storage pool, or out of it."""
+    """The data has yet to be copied into its node's storage pool, or out of it."""
     is_changed: _builtins.bool
     """The requested change alters its protection."""
     host_path: _builtins.str
     """The directory or file on its node that became this volume; empty: none."""
     is_host_path_live: _builtins.bool
-    """Its node keeps `host_path` current when the data is copied into the storage pool."""
+    """The data's node keeps `host_path` current when the data is copied into the storage pool."""
     @_builtins.property
     def paused_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The running services that stop meanwhile, as PROJECT/SERVICE."""
@@ -14903,7 +14919,7 @@ class UpdateProtectionResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
-    """Their revision."""
+    """The revision of the stored defaults."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -14949,21 +14965,21 @@ class Reboot(_message.Message):
     python: type=RequestId
     """
     phase: Global___RebootPhase.ValueType
-    """Its step; a reboot that has stopped keeps it."""
+    """The current step; a reboot that has stopped keeps it."""
     boot_id: _builtins.str
     """The current host's boot id before its reboot."""
     has_drained: _builtins.bool
     """This reboot has drained the current node, and activates it again."""
     waiting: _builtins.str
-    """What it waits for."""
+    """What the reboot waits for."""
     failure: _builtins.str
-    """Why it has stopped; empty: it has not."""
+    """Why the reboot has stopped; empty: it has not."""
     timeout_s: _builtins.float
     """How long each step may take, in seconds."""
     by: _builtins.str
     """The user who started it."""
     started_unix_s: _builtins.float
-    """When it started."""
+    """When the reboot started."""
     generation: _builtins.int
     """The cluster's generation then; a restored backup must not reboot hosts."""
     @_builtins.property
@@ -15026,7 +15042,7 @@ class StartRebootRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -15068,7 +15084,7 @@ class StartRebootResponse(_message.Message):
 
     @_builtins.property
     def reboot(self) -> Global___Reboot:
-        """Its record."""
+        """The reboot's record."""
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -15117,7 +15133,7 @@ class UpdateRebootRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written."""
+        """The write options."""
 
     def __init__(
         self,
@@ -15151,7 +15167,7 @@ class UpdateRebootResponse(_message.Message):
 
     @_builtins.property
     def reboot(self) -> Global___Reboot:
-        """Its record."""
+        """The reboot's record."""
 
     def __init__(
         self,
@@ -15410,7 +15426,7 @@ class CheckDrainRequest(_message.Message):
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Their names or ids."""
+        """The nodes' names or ids."""
 
     def __init__(
         self,

@@ -304,7 +304,7 @@ class DirectoryReport(_message.Message):
     recovery_path: _builtins.str
     """The node's directory that keeps the replaced and the removed files for 14 days."""
     ownerless_digest: _builtins.str
-    """Of `LIST_MISSING`: a digest of the version that does not depend on its checkout's owner."""
+    """For `LIST_MISSING`: a digest of the version that does not depend on its checkout's owner."""
     host_path: _builtins.str
     """The path on `node` that is the volume's data; empty: none. The scheduler fills it in."""
     is_outdated: _builtins.bool
@@ -339,19 +339,19 @@ class DirectoryReport(_message.Message):
 
     @_builtins.property
     def replaced(self) -> Global___DirectoryFiles:
-        """Those that get another content."""
+        """The files that get another content."""
 
     @_builtins.property
     def removed(self) -> Global___DirectoryFiles:
-        """Those that are removed."""
+        """The files that are removed."""
 
     @_builtins.property
     def adjusted(self) -> Global___DirectoryFiles:
-        """Those that only get another owner or mode."""
+        """The files that only get another owner or mode."""
 
     @_builtins.property
     def differing(self) -> Global___DirectoryFiles:
-        """Those that stay unlike the local ones, because something else has changed or removed them."""
+        """The files that stay unlike the local ones, because something else has changed or removed them."""
 
     def __init__(
         self,

@@ -99,7 +99,7 @@ class ProjectEntry(_message.Message):
     """The project."""
     @_builtins.property
     def node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Those that run its routed or published services."""
+        """The ids of the entry nodes that run the project's routed or published services."""
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class EntryDecision(_message.Message):
     commanded_node_id: _builtins.bytes
     """The holder for which `on_entry_change` has last succeeded. Empty: none."""
     command_error: _builtins.str
-    """Why its last call failed; empty: it did not."""
+    """Why the last call of `on_entry_change` failed; empty: it did not."""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___EntryNode]:
         """The entry nodes. The first is the holder: it should have the floating addresses."""
@@ -155,7 +155,9 @@ class EntryDecision(_message.Message):
 
     @_builtins.property
     def lost_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those of them that no longer lead to the cluster. DNS records leave them out."""
+        """The addresses among `checked_addresses` that no longer lead to the cluster. DNS records leave
+        them out.
+        """
 
     def __init__(
         self,
@@ -192,15 +194,15 @@ class EntryNodeStatus(_message.Message):
     IS_HOLDER_FIELD_NUMBER: _builtins.int
     HEALTH_PROBLEM_FIELD_NUMBER: _builtins.int
     node: _builtins.str
-    """Its name."""
+    """The node's name."""
     state: _builtins.str
     """"entry", "leaving" or "withdrawn"."""
     reason: _builtins.str
-    """Why it is in that state; empty: it serves."""
+    """Why the node is in its state; empty: it serves."""
     is_holder: _builtins.bool
     """`on_entry_change` has last succeeded for this node."""
     health_problem: _builtins.str
-    """Why it lacks the health URL although it is ready; empty: it does not."""
+    """Why the node lacks the health URL although it is ready; empty: it does not."""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Where visitors reach it."""
@@ -241,7 +243,7 @@ class EntryConfig(_message.Message):
     """The TCP port of its health URL; 0: there is none."""
     @_builtins.property
     def floating(self) -> Global___FloatingConfig:
-        """Its part in the floating addresses. Absent: it has none."""
+        """The node's part in the floating addresses. Absent: it has none."""
 
     def __init__(
         self,
@@ -270,13 +272,13 @@ class EntryReport(_message.Message):
     IS_PASSING_FIELD_NUMBER: _builtins.int
     HEALTH_ERROR_FIELD_NUMBER: _builtins.int
     is_stopping: _builtins.bool
-    """Its host is shutting down, so it asks to be withdrawn."""
+    """The node's host is shutting down, so it asks to be withdrawn."""
     health_port: _builtins.int
     """The port on which its health URL responds; 0: none."""
     is_passing: _builtins.bool
-    """Its health URL reports success."""
+    """The node's health URL reports success."""
     health_error: _builtins.str
-    """Why it has no health URL; empty: it has one, or needs none."""
+    """Why the node has no health URL; empty: it has one, or needs none."""
     def __init__(
         self,
         *,
@@ -328,16 +330,18 @@ class FloatingConfig(_message.Message):
     IS_PREFERRED_FIELD_NUMBER: _builtins.int
     CLAIMED_ADDRESSES_FIELD_NUMBER: _builtins.int
     is_withdrawn: _builtins.bool
-    """It is no entry node, so it has an address only while no entry node can."""
+    """The node is no entry node, so it has an address only while no entry node can."""
     is_preferred: _builtins.bool
-    """It is the first choice when an address has to move."""
+    """The node is the first choice when an address has to move."""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[Global___FloatingAddress]:
         """The addresses."""
 
     @_builtins.property
     def claimed_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those that it takes from a holder which the cluster has lost, but which still sends VRRP."""
+        """The floating addresses that the node takes from a holder which the cluster has lost, but which
+        still sends VRRP.
+        """
 
     def __init__(
         self,
@@ -366,11 +370,11 @@ class FloatingReport(_message.Message):
     PROBLEMS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def held_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those that it has now."""
+        """The floating addresses that the node has now."""
 
     @_builtins.property
     def standby_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those that it could take over."""
+        """The floating addresses that the node could take over."""
 
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___FloatingProblem]:

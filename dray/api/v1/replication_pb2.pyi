@@ -206,7 +206,7 @@ class WitnessAddress(_message.Message):
     node_id: _builtins.bytes
     """The witness."""
     address: _builtins.str
-    """Its IP address."""
+    """The witness's IP address."""
     def __init__(
         self,
         *,
@@ -241,15 +241,15 @@ class LeaseAssignment(_message.Message):
     """
     @_builtins.property
     def held(self) -> _containers.RepeatedCompositeFieldContainer[Global___HeldLeases]:
-        """Those of the volumes that the node writes to."""
+        """The leases of the volumes that the node writes to."""
 
     @_builtins.property
     def witnessed(self) -> _containers.RepeatedCompositeFieldContainer[Global___WriteLease]:
-        """Those that it renews for other nodes."""
+        """The leases that the node renews for other nodes."""
 
     @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[Global___WitnessAddress]:
-        """Of the witnesses of `held`."""
+        """The addresses of the witnesses of `held`."""
 
     @_builtins.property
     def to_revoke(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -319,12 +319,12 @@ class ReplicaVolume(_message.Message):
     SPEC_FIELD_NUMBER: _builtins.int
     LINEAGE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Its project."""
+    """The volume's project."""
     lineage: _builtins.str
     """Identifies its current copy; it changes whenever another copy takes over."""
     @_builtins.property
     def spec(self) -> _spec_pb2.VolumeSpec:
-        """Its name, key and labels."""
+        """The volume's name, key and labels."""
 
     def __init__(
         self,
@@ -441,7 +441,7 @@ class StandingGrant(_message.Message):
 
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaVolume]:
-        """They are snapshotted at one instant."""
+        """The volumes, which are snapshotted at one instant."""
 
     @_builtins.property
     def file_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -505,11 +505,11 @@ class PoolSnapshot(_message.Message):
     LINEAGE_FIELD_NUMBER: _builtins.int
     AGE_S_FIELD_NUMBER: _builtins.int
     snapshot_id: _builtins.str
-    """Its id, which the snapshots of other volumes from the same instant share."""
+    """The snapshot's id, which the snapshots of other volumes from the same instant share."""
     lineage: _builtins.str
-    """That of the copy that it was taken of."""
+    """The lineage of the copy that the snapshot was taken of."""
     age_s: _builtins.float
-    """It was taken at most this long ago."""
+    """The snapshot was taken at most this many seconds ago."""
     def __init__(
         self,
         *,
@@ -539,9 +539,9 @@ class PoolVolume(_message.Message):
     name: _builtins.str
     """Docker's name of the volume."""
     project: _builtins.str
-    """Its project."""
+    """The volume's project."""
     key: _builtins.str
-    """Its key in the Compose file."""
+    """The volume's key in the Compose file."""
     is_writable: _builtins.bool
     """The pool has a writable copy, which containers mount as a Docker volume."""
     @_builtins.property
@@ -589,7 +589,7 @@ class ReplicaReport(_message.Message):
     """INSPECT with a snapshot: the node itself sends changes to that snapshot's holder as they come."""
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PoolVolume]:
-        """Those of the command; all of them if it names none."""
+        """The volumes that the command names; all in the pool if it names none."""
 
     @_builtins.property
     def leases(self) -> _containers.RepeatedCompositeFieldContainer[Global___LeaseState]:

@@ -158,7 +158,7 @@ class _AvailabilityEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Availabi
     AVAILABILITY_UNSPECIFIED: _Availability.ValueType  # 0
     """Absent: what the field says of it."""
     AVAILABILITY_ACTIVE: _Availability.ValueType  # 1
-    """It takes tasks."""
+    """The node takes tasks."""
     AVAILABILITY_PAUSE: _Availability.ValueType  # 2
     """Nothing new; what runs stays."""
     AVAILABILITY_DRAIN: _Availability.ValueType  # 3
@@ -170,7 +170,7 @@ class Availability(_Availability, metaclass=_AvailabilityEnumTypeWrapper):
 AVAILABILITY_UNSPECIFIED: Availability.ValueType  # 0
 """Absent: what the field says of it."""
 AVAILABILITY_ACTIVE: Availability.ValueType  # 1
-"""It takes tasks."""
+"""The node takes tasks."""
 AVAILABILITY_PAUSE: Availability.ValueType  # 2
 """Nothing new; what runs stays."""
 AVAILABILITY_DRAIN: Availability.ValueType  # 3
@@ -186,17 +186,17 @@ class _NodeConditionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NodeCon
     NODE_CONDITION_UNSPECIFIED: _NodeCondition.ValueType  # 0
     """Absent: what the field says of it."""
     NODE_CONDITION_READY: _NodeCondition.ValueType  # 1
-    """Its stream is up and its peers reach it."""
+    """The node's stream is up and its peers reach it."""
     NODE_CONDITION_ISOLATED: _NodeCondition.ValueType  # 2
-    """Its stream is up, its peers cannot reach it."""
+    """The node's stream is up, its peers cannot reach it."""
     NODE_CONDITION_UNREACHABLE: _NodeCondition.ValueType  # 3
-    """Its stream is lost, some peer hears it."""
+    """The node's stream is lost, some peer hears it."""
     NODE_CONDITION_STALLED: _NodeCondition.ValueType  # 4
-    """Its kernel accepts connections, nothing in user space answers."""
+    """The node's kernel accepts connections, nothing in user space answers."""
     NODE_CONDITION_AGENT_DOWN: _NodeCondition.ValueType  # 5
-    """Its kernel refuses connections: the daemon is gone, containers may live."""
+    """The node's kernel refuses connections: the daemon is gone, containers may live."""
     NODE_CONDITION_DOWN: _NodeCondition.ValueType  # 6
-    """Its stream is lost and enough witnesses hear nothing: its slots are planned elsewhere."""
+    """The node's stream is lost and enough witnesses hear nothing: its slots are planned elsewhere."""
     NODE_CONDITION_UNKNOWN: _NodeCondition.ValueType  # 7
     """Nothing can be concluded: judge nothing."""
 
@@ -206,17 +206,17 @@ class NodeCondition(_NodeCondition, metaclass=_NodeConditionEnumTypeWrapper):
 NODE_CONDITION_UNSPECIFIED: NodeCondition.ValueType  # 0
 """Absent: what the field says of it."""
 NODE_CONDITION_READY: NodeCondition.ValueType  # 1
-"""Its stream is up and its peers reach it."""
+"""The node's stream is up and its peers reach it."""
 NODE_CONDITION_ISOLATED: NodeCondition.ValueType  # 2
-"""Its stream is up, its peers cannot reach it."""
+"""The node's stream is up, its peers cannot reach it."""
 NODE_CONDITION_UNREACHABLE: NodeCondition.ValueType  # 3
-"""Its stream is lost, some peer hears it."""
+"""The node's stream is lost, some peer hears it."""
 NODE_CONDITION_STALLED: NodeCondition.ValueType  # 4
-"""Its kernel accepts connections, nothing in user space answers."""
+"""The node's kernel accepts connections, nothing in user space answers."""
 NODE_CONDITION_AGENT_DOWN: NodeCondition.ValueType  # 5
-"""Its kernel refuses connections: the daemon is gone, containers may live."""
+"""The node's kernel refuses connections: the daemon is gone, containers may live."""
 NODE_CONDITION_DOWN: NodeCondition.ValueType  # 6
-"""Its stream is lost and enough witnesses hear nothing: its slots are planned elsewhere."""
+"""The node's stream is lost and enough witnesses hear nothing: its slots are planned elsewhere."""
 NODE_CONDITION_UNKNOWN: NodeCondition.ValueType  # 7
 """Nothing can be concluded: judge nothing."""
 Global___NodeCondition: _TypeAlias = NodeCondition  # noqa: Y015
@@ -234,7 +234,7 @@ class _FaultKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_FaultKind.V
     FAULT_KIND_INODES_LOW: _FaultKind.ValueType  # 2
     """Few inodes are free there."""
     FAULT_KIND_CLOCK_OFF: _FaultKind.ValueType  # 3
-    """Its clock differs from the leader's."""
+    """The node's clock differs from the leader's."""
     FAULT_KIND_DOCKER_AWAY: _FaultKind.ValueType  # 4
     """The Docker Engine does not answer."""
     FAULT_KIND_LIVE_RESTORE_OFF: _FaultKind.ValueType  # 5
@@ -250,7 +250,7 @@ class _FaultKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_FaultKind.V
     FAULT_KIND_DAEMON_LATE: _FaultKind.ValueType  # 10
     """The daemon's loops run late: the machine is starved."""
     FAULT_KIND_CERTIFICATE: _FaultKind.ValueType  # 11
-    """Its certificate ends soon, has ended, or is refused. Since wire minor 3."""
+    """The node's certificate ends soon, has ended, or is refused. Since wire minor 3."""
 
 class FaultKind(_FaultKind, metaclass=_FaultKindEnumTypeWrapper):
     """A flag beside the condition: something is wrong, the node still counts."""
@@ -262,7 +262,7 @@ FAULT_KIND_DISK_FULL: FaultKind.ValueType  # 1
 FAULT_KIND_INODES_LOW: FaultKind.ValueType  # 2
 """Few inodes are free there."""
 FAULT_KIND_CLOCK_OFF: FaultKind.ValueType  # 3
-"""Its clock differs from the leader's."""
+"""The node's clock differs from the leader's."""
 FAULT_KIND_DOCKER_AWAY: FaultKind.ValueType  # 4
 """The Docker Engine does not answer."""
 FAULT_KIND_LIVE_RESTORE_OFF: FaultKind.ValueType  # 5
@@ -278,7 +278,7 @@ FAULT_KIND_CLONE: FaultKind.ValueType  # 9
 FAULT_KIND_DAEMON_LATE: FaultKind.ValueType  # 10
 """The daemon's loops run late: the machine is starved."""
 FAULT_KIND_CERTIFICATE: FaultKind.ValueType  # 11
-"""Its certificate ends soon, has ended, or is refused. Since wire minor 3."""
+"""The node's certificate ends soon, has ended, or is refused. Since wire minor 3."""
 Global___FaultKind: _TypeAlias = FaultKind  # noqa: Y015
 
 class _MemberState:
@@ -290,15 +290,15 @@ class _MemberStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MemberSta
     MEMBER_STATE_UNSPECIFIED: _MemberState.ValueType  # 0
     """Absent: what the field says of it."""
     MEMBER_STATE_ALIVE: _MemberState.ValueType  # 1
-    """It answers."""
+    """The member answers."""
     MEMBER_STATE_SUSPECT: _MemberState.ValueType  # 2
-    """It did not answer some member, and may still refute."""
+    """The member did not answer some member, and may still refute."""
     MEMBER_STATE_STALLED: _MemberState.ValueType  # 3
-    """Its kernel accepts connections, nothing in user space answers."""
+    """The member's kernel accepts connections, nothing in user space answers."""
     MEMBER_STATE_DEAD: _MemberState.ValueType  # 4
-    """It was declared dead."""
+    """The member was declared dead."""
     MEMBER_STATE_LEFT: _MemberState.ValueType  # 5
-    """It said Goodbye."""
+    """The member said Goodbye."""
 
 class MemberState(_MemberState, metaclass=_MemberStateEnumTypeWrapper):
     """What gossip holds a member to be."""
@@ -306,15 +306,15 @@ class MemberState(_MemberState, metaclass=_MemberStateEnumTypeWrapper):
 MEMBER_STATE_UNSPECIFIED: MemberState.ValueType  # 0
 """Absent: what the field says of it."""
 MEMBER_STATE_ALIVE: MemberState.ValueType  # 1
-"""It answers."""
+"""The member answers."""
 MEMBER_STATE_SUSPECT: MemberState.ValueType  # 2
-"""It did not answer some member, and may still refute."""
+"""The member did not answer some member, and may still refute."""
 MEMBER_STATE_STALLED: MemberState.ValueType  # 3
-"""Its kernel accepts connections, nothing in user space answers."""
+"""The member's kernel accepts connections, nothing in user space answers."""
 MEMBER_STATE_DEAD: MemberState.ValueType  # 4
-"""It was declared dead."""
+"""The member was declared dead."""
 MEMBER_STATE_LEFT: MemberState.ValueType  # 5
-"""It said Goodbye."""
+"""The member said Goodbye."""
 Global___MemberState: _TypeAlias = MemberState  # noqa: Y015
 
 class _ReachKind:
@@ -326,13 +326,13 @@ class _ReachKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ReachKind.V
     REACH_KIND_UNSPECIFIED: _ReachKind.ValueType  # 0
     """Absent: what the field says of it."""
     REACH_KIND_ANSWERED: _ReachKind.ValueType  # 1
-    """It answered."""
+    """The peer answered."""
     REACH_KIND_SILENT: _ReachKind.ValueType  # 2
     """Nothing came back."""
     REACH_KIND_REFUSED: _ReachKind.ValueType  # 3
-    """Its kernel refused the TCP connection: no process listens."""
+    """The peer's kernel refused the TCP connection: no process listens."""
     REACH_KIND_ACCEPTED: _ReachKind.ValueType  # 4
-    """Its kernel accepted the TCP connection, no user space answered."""
+    """The peer's kernel accepted the TCP connection, no user space answered."""
 
 class ReachKind(_ReachKind, metaclass=_ReachKindEnumTypeWrapper):
     """What came of a node's own attempts to reach a peer."""
@@ -340,13 +340,13 @@ class ReachKind(_ReachKind, metaclass=_ReachKindEnumTypeWrapper):
 REACH_KIND_UNSPECIFIED: ReachKind.ValueType  # 0
 """Absent: what the field says of it."""
 REACH_KIND_ANSWERED: ReachKind.ValueType  # 1
-"""It answered."""
+"""The peer answered."""
 REACH_KIND_SILENT: ReachKind.ValueType  # 2
 """Nothing came back."""
 REACH_KIND_REFUSED: ReachKind.ValueType  # 3
-"""Its kernel refused the TCP connection: no process listens."""
+"""The peer's kernel refused the TCP connection: no process listens."""
 REACH_KIND_ACCEPTED: ReachKind.ValueType  # 4
-"""Its kernel accepted the TCP connection, no user space answered."""
+"""The peer's kernel accepted the TCP connection, no user space answered."""
 Global___ReachKind: _TypeAlias = ReachKind  # noqa: Y015
 
 class _EncryptionPhase:
@@ -392,11 +392,11 @@ class _RevisionOutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Revis
     REVISION_OUTCOME_UNKNOWN: _RevisionOutcome.ValueType  # 1
     """Not known."""
     REVISION_OUTCOME_SERVED: _RevisionOutcome.ValueType  # 2
-    """It was rolled out, and its tasks ran."""
+    """The revision was rolled out, and its tasks ran."""
     REVISION_OUTCOME_FAILED: _RevisionOutcome.ValueType  # 3
-    """Its tasks, its update or a job that it depends on failed."""
+    """The revision's tasks, its update or a job that it depends on failed."""
     REVISION_OUTCOME_NEVER_SERVED: _RevisionOutcome.ValueType  # 4
-    """It was replaced before it was rolled out."""
+    """The revision was replaced before it was rolled out."""
 
 class RevisionOutcome(_RevisionOutcome, metaclass=_RevisionOutcomeEnumTypeWrapper):
     """Whether a revision of a service served."""
@@ -406,11 +406,11 @@ REVISION_OUTCOME_UNSPECIFIED: RevisionOutcome.ValueType  # 0
 REVISION_OUTCOME_UNKNOWN: RevisionOutcome.ValueType  # 1
 """Not known."""
 REVISION_OUTCOME_SERVED: RevisionOutcome.ValueType  # 2
-"""It was rolled out, and its tasks ran."""
+"""The revision was rolled out, and its tasks ran."""
 REVISION_OUTCOME_FAILED: RevisionOutcome.ValueType  # 3
-"""Its tasks, its update or a job that it depends on failed."""
+"""The revision's tasks, its update or a job that it depends on failed."""
 REVISION_OUTCOME_NEVER_SERVED: RevisionOutcome.ValueType  # 4
-"""It was replaced before it was rolled out."""
+"""The revision was replaced before it was rolled out."""
 Global___RevisionOutcome: _TypeAlias = RevisionOutcome  # noqa: Y015
 
 class _EventLevel:
@@ -615,7 +615,7 @@ class AttemptReport(_message.Message):
     state: Global___AttemptState.ValueType
     """How far it has come. Refused when absent."""
     health: Global___Health.ValueType
-    """What its check says. Absent: NONE."""
+    """What the container's health check says. Absent: NONE."""
     container_id: _builtins.str
     """Docker's id; empty before CREATING is done."""
     address: _builtins.str
@@ -625,10 +625,10 @@ class AttemptReport(_message.Message):
     exit_code: _builtins.int
     """Exit status. Absent until it ended by itself."""
     reason: _builtins.str
-    """Why it is in this state, for people; empty when there is nothing to say."""
+    """Why the attempt is in this state, for people; empty when there is nothing to say."""
     since_unix_s: _builtins.float
-    """When it entered the state, seconds since 1970. This and the times below are by the clock of
-    whoever tells it: the node's in what a node says, the leader's in replies to users.
+    """When the attempt entered the state, seconds since 1970. This and the times below are by the
+    clock of whoever tells it: the node's in what a node says, the leader's in replies to users.
     """
     started_unix_s: _builtins.float
     """When the container started; 0 before that."""
@@ -643,21 +643,23 @@ class AttemptReport(_message.Message):
     older nodes.
     """
     interruption: _builtins.str
-    """Why its last container was ended by dray or a reboot. Such a task restarts at once, so no
-    report may show that end. Empty: it ended by itself, or that is unknown.
+    """Why the task's last container was ended by dray or a reboot. Such a task restarts at once, so
+    no report may show that end. Empty: it ended by itself, or that is unknown.
     """
     awaits_successor: _builtins.bool
-    """Whether its node has not begun an ordered stop, because the successor may be lost."""
+    """Whether the task's node has not begun an ordered stop, because the successor may be lost."""
     is_rebooted: _builtins.bool
-    """Whether its container ended in a reboot, which the engine has yet to confirm. False from older
-    nodes.
+    """Whether the task's container ended in a reboot, which the engine has yet to confirm. False from
+    older nodes.
     """
     has_hook_failed: _builtins.bool
-    """Whether it was stopped although a pre_stop hook failed, as `reason` says. False from older nodes."""
+    """Whether the container was stopped although a pre_stop hook failed, as `reason` says. False from
+    older nodes.
+    """
     container_number: _builtins.int
     """The number in the name, the labels and the log lines of its container; 0: that of the attempt."""
     has_run_well: _builtins.bool
-    """Its container has been started again after a run that went well."""
+    """The task's container has been started again after a run that went well."""
     @_builtins.property
     def short_runs_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """How many seconds its last containers ran that ended early one after another, oldest first; at
@@ -666,7 +668,7 @@ class AttemptReport(_message.Message):
 
     @_builtins.property
     def ports(self) -> Global___TaskPorts:
-        """Absent: it does not run, or its ports are not measured."""
+        """The container's TCP ports. Absent: it does not run, or its ports are not measured."""
 
     def __init__(
         self,
@@ -720,7 +722,9 @@ class TaskPorts(_message.Message):
     UNANSWERED_FIELD_NUMBER: _builtins.int
     QUEUED_FIELD_NUMBER: _builtins.int
     is_server: _builtins.bool
-    """Whether it listens on a port of its routes, its file or its image, and none is missing."""
+    """Whether the container listens on a port of its routes, its file or its image, and none is
+    missing.
+    """
     startup_s: _builtins.float
     """How long after its start it became a server, seconds."""
     stalled_after_s: _builtins.float
@@ -742,7 +746,7 @@ class TaskPorts(_message.Message):
 
     @_builtins.property
     def used(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Those of `listening` that had connections lately; measured only if there are several."""
+        """The ports among `listening` that had connections lately; measured only if there are several."""
 
     def __init__(
         self,
@@ -795,7 +799,7 @@ class ExpectedPorts(_message.Message):
 
     @_builtins.property
     def used(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Those of `listening` that had connections lately, ascending; at most 64."""
+        """The ports among `listening` that had connections lately, ascending; at most 64."""
 
     def __init__(
         self,
@@ -862,7 +866,7 @@ class TaskUsage(_message.Message):
     has_listening_ports: _builtins.bool
     """Whether `listening_ports` was measured."""
     has_replied: _builtins.bool
-    """It has sent data in an interval in which it accepted a TCP connection."""
+    """The task has sent data in an interval in which it accepted a TCP connection."""
     cache_bytes: _builtins.int
     """The part of `memory_bytes` that the kernel can reclaim: recently used files, and its own caches."""
     @_builtins.property
@@ -925,7 +929,7 @@ class TaskAssignment(_message.Message):
     """
     @_builtins.property
     def slot(self) -> Global___SlotKey:
-        """Its slot."""
+        """The task's slot."""
 
     @_builtins.property
     def epoch(self) -> Global___Epoch:
@@ -988,13 +992,13 @@ class TaskSpecEntry(_message.Message):
     service_revision: _builtins.int
     """Number of the revision, from 1."""
     is_job: _builtins.bool
-    """Its tasks end by themselves: never started from disk, never after a success."""
+    """The service's tasks end by themselves: never started from disk, never after a success."""
     singleton: _builtins.bool
     """At most one copy at any time: never started from disk."""
     client_ip_affinity: _builtins.bool
     """Connections of one client address through the service's own address go to one replica."""
     is_global: _builtins.bool
-    """It has one task a node."""
+    """The service has one task on each node."""
     sleeps: _builtins.bool
     """While nobody connects to its first task, the node ends the container, and starts the next one
     with the next connection.
@@ -1008,7 +1012,9 @@ class TaskSpecEntry(_message.Message):
     has_ingress: _builtins.bool
     """The cluster's proxies send it requests."""
     is_attached: _builtins.bool
-    """Its container starts once a client has attached. Nodes before wire_minor 15 get no such tasks."""
+    """The task's container starts once a client has attached. Nodes before wire_minor 15 get no such
+    tasks.
+    """
     keeps_container: _builtins.bool
     """A task starts its container again, rather than a new one. From `wire_minor` 19 on."""
     @_builtins.property
@@ -1033,7 +1039,7 @@ class TaskSpecEntry(_message.Message):
 
     @_builtins.property
     def confinement(self) -> Global___Confinement:
-        """Absent: its project is not a tenant's."""
+        """The restrictions of a tenant's revision. Absent: the project is not a tenant's."""
 
     @_builtins.property
     def route_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -1041,7 +1047,7 @@ class TaskSpecEntry(_message.Message):
 
     @_builtins.property
     def expected_ports(self) -> Global___ExpectedPorts:
-        """Absent: its ports are not checked."""
+        """The ports that the tasks are expected to listen on. Absent: their ports are not checked."""
 
     @_builtins.property
     def files(self) -> _containers.RepeatedCompositeFieldContainer[Global___ContentRef]:
@@ -1099,7 +1105,9 @@ class Confinement(_message.Message):
     is_by_tenant: _builtins.bool
     """A tenant chose its task spec."""
     has_project_image: _builtins.bool
-    """Its image must be one that the project has uploaded, or pulled with its own credentials."""
+    """The revision's image must be one that the project has uploaded, or pulled with its own
+    credentials.
+    """
     @_builtins.property
     def default_limits(self) -> Global___ContainerLimits:
         """For the limits that its task spec leaves open. Absent: there are none."""
@@ -1421,7 +1429,7 @@ class ContentRef(_message.Message):
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     TEMPLATE_DRIVER_FIELD_NUMBER: _builtins.int
     kind: Global___ContentKind.ValueType
-    """What it is for."""
+    """What the content is for."""
     key: _builtins.str
     """Key under the project's `configs:` or `secrets:`, or the registry's host."""
     name: _builtins.str
@@ -1508,7 +1516,7 @@ class Endpoint(_message.Message):
     address6: _builtins.str
     """IPv6 address; empty without one."""
     health: Global___Health.ValueType
-    """What its check says. Absent: NONE."""
+    """What the container's health check says. Absent: NONE."""
     draining: _builtins.bool
     """Still running, takes no new connections."""
     share: _builtins.int
@@ -1517,7 +1525,7 @@ class Endpoint(_message.Message):
     """
     @_builtins.property
     def slot(self) -> Global___SlotKey:
-        """Its slot."""
+        """The task's slot."""
 
     @_builtins.property
     def epoch(self) -> Global___Epoch:
@@ -1525,7 +1533,7 @@ class Endpoint(_message.Message):
 
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___EndpointPort]:
-        """Its ports."""
+        """The task's ports."""
 
     @_builtins.property
     def networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1579,7 +1587,7 @@ class Fault(_message.Message):
     message: _builtins.str
     """A sentence for people with the next step."""
     is_only_unpublished: _builtins.bool
-    """Whether it is about nothing but those ports."""
+    """Whether the fault is about nothing but those ports."""
     @_builtins.property
     def unpublished(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The services, as PROJECT/SERVICE, whose ports it keeps from being published; at most 32. Empty
@@ -1655,11 +1663,11 @@ class Taint(_message.Message):
     VALUE_FIELD_NUMBER: _builtins.int
     EFFECT_FIELD_NUMBER: _builtins.int
     key: _builtins.str
-    """Its key."""
+    """The taint's key."""
     value: _builtins.str
-    """Its value; may be empty."""
+    """The taint's value; may be empty."""
     effect: _spec_pb2.TaintEffect.ValueType
-    """What it keeps away. Absent: NO_SCHEDULE."""
+    """What the taint keeps away. Absent: NO_SCHEDULE."""
     def __init__(
         self,
         *,
@@ -1706,7 +1714,7 @@ class NodeInfo(_message.Message):
     node_id: _builtins.bytes
     """Permanent id, made at the node's first start."""
     name: _builtins.str
-    """Its name: a DNS label, unique in the cluster."""
+    """The node's name: a DNS label, unique in the cluster."""
     life: _builtins.int
     """Boot number of the daemon: max(persisted + 1, unix seconds)."""
     boot_id: _builtins.str
@@ -1726,26 +1734,26 @@ class NodeInfo(_message.Message):
     wire_minor: _builtins.int
     """Minor version of the wire that it speaks: filled in by the scheduler."""
     awaits_last_snapshots: _builtins.bool
-    """Its host shuts down, its containers have stopped, and it waits for its volumes to be
+    """The node's host shuts down, its containers have stopped, and it waits for its volumes to be
     replicated.
     """
     sends_directly: _builtins.bool
-    """It takes a `TransferGrant`; older releases do not."""
+    """The node takes a `TransferGrant`; older releases do not."""
     inspects_layers: _builtins.bool
-    """It responds to a `LayerQuery`; older releases do not."""
+    """The node responds to a `LayerQuery`; older releases do not."""
     is_shutting_down: _builtins.bool
-    """Its host shuts down, and it asks for its replicated volumes to be handed over."""
+    """The node's host shuts down, and it asks for its replicated volumes to be handed over."""
     lacks_return_path: _builtins.bool
-    """Its kernel cannot keep the address of a client that another node forwards."""
+    """The node's kernel cannot keep the address of a client that another node forwards."""
     has_public_ipv6: _builtins.bool
-    """It has a public IPv6 address."""
+    """The node has a public IPv6 address."""
     @_builtins.property
     def platform(self) -> Global___Platform:
-        """Its platform."""
+        """The node's platform."""
 
     @_builtins.property
     def capacity(self) -> _spec_pb2.NodeCapacity:
-        """What it has for tasks."""
+        """The node's capacity for tasks."""
 
     @_builtins.property
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
@@ -1822,13 +1830,13 @@ class NodeRecord(_message.Message):
     KEY_SHA256_FIELD_NUMBER: _builtins.int
     MESH_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
-    """Its id."""
+    """The node's id."""
     cluster_id: _builtins.bytes
     """Whose node it is."""
     name: _builtins.str
-    """Its name."""
+    """The node's name."""
     subnet: _builtins.str
-    """Its share of the cluster's range, CIDR."""
+    """The node's share of the cluster's range, CIDR."""
     subnet6: _builtins.str
     """Always empty: its IPv6 share follows from `subnet`."""
     availability: Global___Availability.ValueType
@@ -1836,11 +1844,11 @@ class NodeRecord(_message.Message):
     certificate_sha256: _builtins.str
     """Fingerprint of its certificate; empty without TLS."""
     created_unix_s: _builtins.float
-    """When it was registered."""
+    """When the node was registered."""
     by: _builtins.str
     """The user who changed it last; empty: it is not known."""
     is_manager: _builtins.bool
-    """Its role is manager: its machine runs a scheduler, or did lately."""
+    """The node's role is manager: its machine runs a scheduler, or did lately."""
     key_sha256: _builtins.str
     """SHA-256 of the public key that was last certified for it; empty: unknown."""
     @_builtins.property
@@ -1853,7 +1861,7 @@ class NodeRecord(_message.Message):
 
     @_builtins.property
     def mesh(self) -> Global___MeshEntry:
-        """Its address and keys. Absent: no node needs them from the leader."""
+        """The node's address and keys. Absent: no node needs them from the leader."""
 
     def __init__(
         self,
@@ -1919,7 +1927,7 @@ class MeshEntry(_message.Message):
     """The node's advertised address."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___WireGuardKey]:
-        """Its keys, at most 2."""
+        """The node's keys, at most 2."""
 
     def __init__(
         self,
@@ -1947,14 +1955,14 @@ class MeshPeer(_message.Message):
     IS_RELAY_FIELD_NUMBER: _builtins.int
     HOSTS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
-    """Its id."""
+    """The node's id."""
     subnet: _builtins.str
-    """Its share of the cluster's range, CIDR."""
+    """The node's share of the cluster's range, CIDR."""
     is_relay: _builtins.bool
-    """It is a manager, and forwards packets between nodes that cannot reach each other."""
+    """The node is a manager, and forwards packets between nodes that cannot reach each other."""
     @_builtins.property
     def entry(self) -> Global___MeshEntry:
-        """Its address and keys."""
+        """The node's address and keys."""
 
     @_builtins.property
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2272,7 +2280,7 @@ class ClusterRecord(_message.Message):
     min_version: _builtins.str
     """Oldest version of dray that may connect; empty: any."""
     created_unix_s: _builtins.float
-    """When it was made."""
+    """When the cluster was made."""
     failover_delay_s: _builtins.float
     """How long a node must be down before its tasks are replaced, unless their service has a delay."""
     zone_failover_delay_s: _builtins.float
@@ -2384,7 +2392,7 @@ class NetworkEncryption(_message.Message):
 
     @_builtins.property
     def next_plain_zones(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The same for `next_key_number`."""
+        """Like `plain_zones`, but for `next_key_number`."""
 
     def __init__(
         self,
@@ -2497,9 +2505,9 @@ class ServiceRecord(_message.Message):
     project: _builtins.str
     """The project."""
     revision: _builtins.int
-    """Its number."""
+    """The revision's number."""
     created_unix_s: _builtins.float
-    """When it was accepted."""
+    """When the revision was accepted."""
     request_id: _builtins.bytes
     """The call that made it."""
     vip: _builtins.str
@@ -2509,9 +2517,9 @@ class ServiceRecord(_message.Message):
     by: _builtins.str
     """The user who made it; empty: it is not known."""
     is_restart: _builtins.bool
-    """It has the content of the one before, and replaces its tasks."""
+    """The revision has the content of the one before, and replaces its tasks."""
     outcome: Global___RevisionOutcome.ValueType
-    """Whether it served, recorded when the next revision replaced it. Absent: not known."""
+    """Whether the revision served, recorded when the next revision replaced it. Absent: not known."""
     git_commit: _builtins.str
     """The commit that a sync deployed it from; empty: no sync created it."""
     stopped_replicas: _builtins.int
@@ -2528,11 +2536,15 @@ class ServiceRecord(_message.Message):
 
     @_builtins.property
     def socket_users(self) -> _containers.RepeatedCompositeFieldContainer[Global___SocketUser]:
-        """Its tasks use Docker's socket with the rights that all of these have; at most 100. Empty: `by`."""
+        """The revision's tasks use Docker's socket with the rights that all of these have; at most 100.
+        Empty: `by`.
+        """
 
     @_builtins.property
     def confinement(self) -> Global___Confinement:
-        """Absent: its project was not a tenant's when it was made."""
+        """The restrictions of a tenant's revision. Absent: the project was not a tenant's when the
+        revision was made.
+        """
 
     @_builtins.property
     def changed_contents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2595,7 +2607,7 @@ class Event(_message.Message):
     unix_s: _builtins.float
     """When."""
     kind: Global___EventKind.ValueType
-    """What it is about. Refused when absent."""
+    """What the event is about. Refused when absent."""
     level: Global___EventLevel.ValueType
     """How grave. Refused when absent."""
     subject: _builtins.str

@@ -145,7 +145,7 @@ class LogQuery(_message.Message):
     matching lines. Empty: all.
     """
     removed_since_unix_s: _builtins.float
-    """Of removed containers, only those that were removed at or after this time. 0: all."""
+    """Include a removed container only if it was removed at or after this time. 0: all."""
     hides_secrets: _builtins.bool
     """Set by schedulers for nodes: the lines are quoted in a diagnosis or an alert, so the secrets and
     passwords of the services' tasks on that node are hidden.
@@ -273,7 +273,7 @@ class LogLine(_message.Message):
     unix_ns: _builtins.int
     """When, by the node's clock, nanoseconds since 1970. Lines of one attempt never go back."""
     stream: Global___LogStream.ValueType
-    """Where it was written; absent: not known."""
+    """The stream that the line was written to; absent: not known."""
     line: _builtins.bytes
     """The line without its end, at most 64 KiB; longer ones come in parts. Any bytes, not always
     UTF-8.
@@ -282,7 +282,7 @@ class LogLine(_message.Message):
     """More parts of this line follow."""
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
-        """Its slot."""
+        """The task's slot."""
 
     def __init__(
         self,
@@ -757,7 +757,7 @@ class ImageLookup(_message.Message):
     WITH_PLATFORM_CHECK_FIELD_NUMBER: _builtins.int
     WITH_LAYERS_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
-    """Its reference."""
+    """The image's reference."""
     image_id: _builtins.str
     """Id of a local image of that repository, which is meant instead; empty: none."""
     platform: _builtins.str
@@ -848,14 +848,16 @@ class ImageInfo(_message.Message):
     problem: _builtins.str
     """Why the registry gave no digest, or why the platform check failed; empty: neither applies."""
     size_bytes: _builtins.int
-    """Its size in the engine; 0: as for `layers`."""
+    """The image's size in the engine; 0: as for `layers`."""
     @_builtins.property
     def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its digests in its repository; none: it was built or loaded, or there is a problem."""
+        """The image's digests in its repository; none: it was built or loaded, or there is a problem."""
 
     @_builtins.property
     def config(self) -> Global___ImageConfig:
-        """Absent: it was not asked for, the node lacks the image, or the node is older."""
+        """The image's configuration. Absent: it was not asked for, the node lacks the image, or the node
+        is older.
+        """
 
     @_builtins.property
     def layers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -922,7 +924,7 @@ class ImageFetch(_message.Message):
     PLATFORM_FIELD_NUMBER: _builtins.int
     AUTH_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
-    """Its reference, as tasks name it."""
+    """The image's reference, as tasks name it."""
     platform: _builtins.str
     """"linux/arm64"; empty: the node's own."""
     auth: _builtins.bytes

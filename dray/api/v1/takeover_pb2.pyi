@@ -34,7 +34,7 @@ class _TakeoverPhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Takeove
     TAKEOVER_PHASE_STOPPING: _TakeoverPhase.ValueType  # 1
     """Compose's containers are being stopped; the project's tasks wait."""
     TAKEOVER_PHASE_STARTING: _TakeoverPhase.ValueType  # 2
-    """They have stopped, and the tasks are starting on their node."""
+    """Compose's containers have stopped, and the tasks are starting on their node."""
     TAKEOVER_PHASE_DONE: _TakeoverPhase.ValueType  # 3
     """The tasks have served. Compose's containers are kept, so it can be undone."""
     TAKEOVER_PHASE_RETURNING: _TakeoverPhase.ValueType  # 4
@@ -44,7 +44,7 @@ class _TakeoverPhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Takeove
     TAKEOVER_PHASE_CLOSING: _TakeoverPhase.ValueType  # 6
     """Compose's stopped containers are being removed."""
     TAKEOVER_PHASE_CLOSED: _TakeoverPhase.ValueType  # 7
-    """They are gone."""
+    """Compose's containers have been removed."""
 
 class TakeoverPhase(_TakeoverPhase, metaclass=_TakeoverPhaseEnumTypeWrapper):
     """python module: dray.views.takeovers
@@ -58,7 +58,7 @@ TAKEOVER_PHASE_UNSPECIFIED: TakeoverPhase.ValueType  # 0
 TAKEOVER_PHASE_STOPPING: TakeoverPhase.ValueType  # 1
 """Compose's containers are being stopped; the project's tasks wait."""
 TAKEOVER_PHASE_STARTING: TakeoverPhase.ValueType  # 2
-"""They have stopped, and the tasks are starting on their node."""
+"""Compose's containers have stopped, and the tasks are starting on their node."""
 TAKEOVER_PHASE_DONE: TakeoverPhase.ValueType  # 3
 """The tasks have served. Compose's containers are kept, so it can be undone."""
 TAKEOVER_PHASE_RETURNING: TakeoverPhase.ValueType  # 4
@@ -68,7 +68,7 @@ TAKEOVER_PHASE_RETURNED: TakeoverPhase.ValueType  # 5
 TAKEOVER_PHASE_CLOSING: TakeoverPhase.ValueType  # 6
 """Compose's stopped containers are being removed."""
 TAKEOVER_PHASE_CLOSED: TakeoverPhase.ValueType  # 7
-"""They are gone."""
+"""Compose's containers have been removed."""
 Global___TakeoverPhase: _TypeAlias = TakeoverPhase  # noqa: Y015
 
 class _ComposeAction:
@@ -145,11 +145,11 @@ class Takeover(_message.Message):
     node_id: _builtins.bytes
     """The node of Compose's containers."""
     node: _builtins.str
-    """Its name."""
+    """The name of the node of Compose's containers."""
     phase: Global___TakeoverPhase.ValueType
     """The current step."""
     started_unix_s: _builtins.float
-    """When it began."""
+    """When the takeover began."""
     by: _builtins.str
     """The user who began it; empty: unknown."""
     timeout_s: _builtins.float
@@ -159,7 +159,7 @@ class Takeover(_message.Message):
     problem: _builtins.str
     """What keeps the current step from ending, or why the return is incomplete; empty: nothing."""
     closing_reason: _builtins.str
-    """Why it can no longer be undone; empty: it can."""
+    """Why the takeover can no longer be undone; empty: it can."""
     has_compose_names: _builtins.bool
     """The project's containers get Compose's names. From `wire_minor` 20 on, like the next field."""
     has_plugin: _builtins.bool
@@ -236,19 +236,19 @@ class ComposeContainer(_message.Message):
     STOP_GRACE_S_FIELD_NUMBER: _builtins.int
     ADOPTED_VOLUMES_FIELD_NUMBER: _builtins.int
     container_id: _builtins.str
-    """Its id."""
+    """The container's id."""
     name: _builtins.str
-    """Its name."""
+    """The container's name."""
     service: _builtins.str
-    """Its service; empty: it is from `docker compose run`."""
+    """The container's service; empty: it is from `docker compose run`."""
     number: _builtins.int
-    """Its number within the service, from 1."""
+    """The container's number within the service, from 1."""
     is_running: _builtins.bool
-    """It runs, is paused, or is being restarted."""
+    """The container runs, is paused, or is being restarted."""
     is_serving: _builtins.bool
-    """It runs, and is neither paused, being restarted nor unhealthy."""
+    """The container runs, and is neither paused, being restarted nor unhealthy."""
     has_completed: _builtins.bool
-    """It has run, and its exit code was 0."""
+    """The container has run, and its exit code was 0."""
     restart_policy: _builtins.str
     """As `docker update --restart` takes it: "always", "on-failure:3"."""
     stage: _builtins.int
@@ -265,7 +265,7 @@ class ComposeContainer(_message.Message):
 
     @_builtins.property
     def setup(self) -> Global___ComposeSetup:
-        """Absent: it was not asked for."""
+        """What the container was created with. Absent: it was not asked for."""
 
     @_builtins.property
     def adopted_volumes(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
@@ -329,34 +329,34 @@ class ComposeSetup(_message.Message):
     content_digest: _builtins.str
     """The digest by which `dray up` would name that image after a build."""
     hostname: _builtins.str
-    """Its host name; empty: it has that of its host or of another container. From `wire_minor` 18 on,
-    like the fields below.
+    """The container's host name; empty: it has that of its host or of another container. From
+    `wire_minor` 18 on, like the fields below.
     """
     is_image_lost: _builtins.bool
     """The engine no longer has its image. The fields above describe the image that has that name now;
     `image_id` is empty if there is none.
     """
     inspection_error: _builtins.str
-    """Why it is unknown whether it has such databases; empty: it is known."""
+    """Why it is unknown whether the container has `unmounted_databases`; empty: it is known."""
     @_builtins.property
     def image_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The paths that the image declares with `VOLUME`."""
 
     @_builtins.property
     def process(self) -> Global___ComposeProcess:
-        """Its effective variables, entrypoint, command and user.
+        """The container's effective variables, entrypoint, command and user.
         python: default=empty
         """
 
     @_builtins.property
     def image_process(self) -> Global___ComposeProcess:
-        """Those of the image.
+        """The image's variables, entrypoint, command and user.
         python: default=empty
         """
 
     @_builtins.property
     def mounts(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.Mount]:
-        """Its volumes by Docker's names, and its bind mounts."""
+        """The container's volumes by Docker's names, and its bind mounts."""
 
     @_builtins.property
     def file_digests(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
@@ -372,7 +372,7 @@ class ComposeSetup(_message.Message):
 
     @_builtins.property
     def changed_files(self) -> _types_pb2.ChangedFiles:
-        """What it has changed outside its mounts. Absent: the node is of an older release."""
+        """What the container has changed outside its mounts. Absent: the node is of an older release."""
 
     def __init__(
         self,
@@ -425,7 +425,7 @@ class ComposeProcess(_message.Message):
 
     @_builtins.property
     def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its arguments."""
+        """The command, which gives the entrypoint its arguments."""
 
     def __init__(
         self,
@@ -459,7 +459,7 @@ class ComposeProject(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     RUNNING_COUNT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name."""
+    """The project's name."""
     node: _builtins.str
     """The node; the scheduler fills it in."""
     directory: _builtins.str
@@ -468,7 +468,7 @@ class ComposeProject(_message.Message):
     """How many of its containers run."""
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its Compose files there."""
+        """The project's Compose files on the host where Compose ran."""
 
     @_builtins.property
     def env_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -512,7 +512,7 @@ class ServiceTakeover(_message.Message):
     DATA_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
     service: _builtins.str
-    """Its name."""
+    """The service's name."""
     outcome: _builtins.str
     """What becomes of it, for users: "1 replica", "stays stopped"."""
     image: _builtins.str
@@ -527,7 +527,7 @@ class ServiceTakeover(_message.Message):
 
     @_builtins.property
     def ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its published ports."""
+        """The service's published ports."""
 
     def __init__(
         self,
@@ -577,7 +577,7 @@ class ComposeCommand(_message.Message):
     """With STOP: add the project to Docker's CLI plugin. Otherwise STOP and RESUME remove it there."""
     @_builtins.property
     def containers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ComposeContainer]:
-        """Those of a `Takeover`."""
+        """The containers of a `Takeover`."""
 
     @_builtins.property
     def image_tags(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
@@ -655,9 +655,9 @@ class PluginReport(_message.Message):
     OBSTACLE_FIELD_NUMBER: _builtins.int
     UNCOVERED_PROGRAMS_FIELD_NUMBER: _builtins.int
     path: _builtins.str
-    """Where it is installed."""
+    """Where the plugin is installed."""
     obstacle: _builtins.str
-    """Why it cannot be; empty: it can."""
+    """Why the plugin cannot be installed; empty: it can."""
     @_builtins.property
     def uncovered_programs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The programs that run Compose without it, at most 10."""
@@ -693,20 +693,20 @@ class HostFile(_message.Message):
     IS_LINK_FIELD_NUMBER: _builtins.int
     MOUNT_FIELD_NUMBER: _builtins.int
     mode: _builtins.int
-    """Its type and permissions, as `stat` has them."""
+    """The file's type and permissions, as `stat` has them."""
     uid: _builtins.int
-    """Its owner."""
+    """The file's owner."""
     gid: _builtins.int
-    """Its group."""
+    """The file's group."""
     size_bytes: _builtins.int
-    """Its size."""
+    """The file's size."""
     content: _builtins.bytes
     """The first bytes of a regular file."""
     is_link: _builtins.bool
     """The path itself is a symbolic link."""
     @_builtins.property
     def mount(self) -> Global___HostMount:
-        """Absent: it was not asked for."""
+        """The path as the source of a bind mount. Absent: it was not asked for."""
 
     def __init__(
         self,
@@ -739,16 +739,16 @@ class HostMount(_message.Message):
     CAN_BE_LINKED_FIELD_NUMBER: _builtins.int
     HAS_OUTSIDE_LINKS_FIELD_NUMBER: _builtins.int
     not_copyable_reason: _builtins.str
-    """Why it is not, as the end of a sentence that begins with its path."""
+    """Why the path cannot be copied, as the end of a sentence that begins with its path."""
     is_empty: _builtins.bool
-    """It is a directory with nothing but placeholders such as `.gitkeep`."""
+    """The path is a directory with nothing but placeholders such as `.gitkeep`."""
     can_be_linked: _builtins.bool
     """A volume can hold a hard link to it."""
     has_outside_links: _builtins.bool
-    """It is a small directory, and only its links keep it from being copied."""
+    """The path is a small directory, and only its links keep it from being copied."""
     @_builtins.property
     def files(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostMountFile]:
-        """Its files, if it is small enough to be copied."""
+        """The path's files, if it is small enough to be copied."""
 
     def __init__(
         self,
@@ -781,15 +781,15 @@ class HostMountFile(_message.Message):
     UID_FIELD_NUMBER: _builtins.int
     GID_FIELD_NUMBER: _builtins.int
     path: _builtins.str
-    """Its relative path; empty: it is the source itself."""
+    """The file's relative path; empty: it is the source itself."""
     content: _builtins.bytes
-    """Its content."""
+    """The file's content."""
     mode: _builtins.int
     """The permissions of its copy."""
     uid: _builtins.int
-    """Its owner."""
+    """The file's owner."""
     gid: _builtins.int
-    """Its group."""
+    """The file's group."""
     def __init__(
         self,
         *,

@@ -194,8 +194,8 @@ class ResponseHeader(_message.Message):
     cluster_id: _builtins.bytes
     """The cluster that answered."""
     generation: _builtins.int
-    """How often it was restored from a backup, from 1. Store revisions of different generations do
-    not compare.
+    """The cluster's generation: it starts at 1, and each restore from a backup raises it. Store
+    revisions of different generations do not compare.
     """
     store_revision: _builtins.int
     """Store revision as of which the reply holds. A client drops what it remembers when this is
@@ -356,7 +356,7 @@ class ErrorDetail(_message.Message):
     hint: _builtins.str
     """The next step; empty: none is known."""
     retryable: _builtins.bool
-    """The same call may succeed later without anybody changing anything."""
+    """A retry of the call may succeed later without anybody changing anything."""
     @_builtins.property
     def context(self) -> _containers.RepeatedCompositeFieldContainer[Global___StringPair]:
         """Further facts by name: "field" (path of a bad field), "leader" (its address), "revision" …;

@@ -93,7 +93,7 @@ def unpack_identity(data: bytes) -> Identity:
     """Decode the node's identity.
 
     Raises:
-        FailedPrecondition: It is malformed, or of a newer version.
+        FailedPrecondition: The data is malformed, or of a newer version.
     """
     with _decode_versioned_json(data, "the node's identity") as fields:
         epoch = fields["epoch"]
@@ -124,7 +124,7 @@ def unpack_config(data: bytes) -> NodeConfig:
     """Decode the node's configuration.
 
     Raises:
-        FailedPrecondition: It is malformed, or of a newer version.
+        FailedPrecondition: The data is malformed, or of a newer version.
     """
     with _decode_versioned_json(data, "the node's configuration") as fields:
         return NodeConfig(
@@ -157,7 +157,7 @@ def unpack_network(data: bytes) -> NetworkConfig:
     """Decode the node's network configuration.
 
     Raises:
-        FailedPrecondition: It is malformed, or of a newer version.
+        FailedPrecondition: The data is malformed, or of a newer version.
     """
     with _decode_versioned_json(data, "the network's configuration") as fields:
         del fields["format"]
@@ -184,7 +184,7 @@ def unpack_assignment(data: bytes) -> AssignedTasks:
     """Decode the assigned tasks.
 
     Raises:
-        FailedPrecondition: It is malformed, or of a newer version.
+        FailedPrecondition: The data is malformed, or of a newer version.
     """
     with _decode_versioned_json(data, "the node's assignment") as fields:
         parts = [_unpack_value(text, ProjectParts) for text in fields["projects"]]
@@ -214,7 +214,7 @@ def unpack_tasks(data: bytes) -> StoredTasks:
     """Decode all tasks.
 
     Raises:
-        FailedPrecondition: They are malformed, or of a newer version.
+        FailedPrecondition: The data is malformed, or of a newer version.
     """
     with _decode_versioned_json(data, "the node's tasks") as fields:
         return StoredTasks(
