@@ -25,6 +25,7 @@ from dray.docker_api.engine import EngineProxy
 from dray.docker_api.events import EventsHandler
 from dray.docker_api.gate import AccessGate, GuardedEngine
 from dray.docker_api.logs import LogHandlers
+from dray.docker_api.named_containers import NamedContainerHandlers
 from dray.docker_api.reads import ReadHandlers
 from dray.docker_api.wire import (
     CHUNK_BYTES,
@@ -75,6 +76,7 @@ class DockerApi:
         self._scope = scope
         self._mirror = ContainerMirror(cluster, clock, mirror_path)
         self._discovery = DiscoveryHandlers(self._mirror, self._engine, clock)
+        self._named = NamedContainerHandlers(cluster, self._mirror, self._engine)
         self._events = EventsHandler(cluster, self._engine, clock)
         reads = ReadHandlers(cluster, self._engine, clock)
         logs = LogHandlers(cluster, reads, clock)
@@ -212,6 +214,12 @@ class DockerApi:
                 raise PermissionDenied("this socket is read-only")
             if response := await self._discover(target, request, reader, writer):
                 return await send_response(response, request, reader, writer)
+            is_root = self._get_engine_access() is EngineAccess.FULL
+            if (
+                is_root
+                and (may_go_on := await self._named.serve(request, reader, writer)) is not None
+            ):
+                return may_go_on
             if target.endpoint is None and not target.unsupported_hint:
                 request.change_uri(add_dray_name_filters(request.uri))
                 if self._engine.is_hidden or not may_list_keepers(request.method, request.uri):

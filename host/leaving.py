@@ -20,6 +20,7 @@ from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition
 from dray.host.core.units import VPN_DROP_IN
 from dray.host.layout import HostLayout
 from dray.host.supervision.services import has_custom_docker_api_unit
+from dray.machine.compose_plugin import ComposePlugin
 from dray.views.text import join_truncated, pluralize
 
 POLL_INTERVAL_S: Final = 1.0
@@ -320,6 +321,7 @@ def remove_dray_files(layout: HostLayout, data: Path, kept: Path | None) -> None
     Raises:
         OSError: Something cannot be removed.
     """
+    ComposePlugin(layout.root).remove()
     if kept is not None and layout.data_directory.exists():
         layout.data_directory.rename(kept)
     if kept is None:

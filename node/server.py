@@ -131,7 +131,7 @@ async def _run_features(node: Node) -> None:
         declare_images(),
         declare_reboots(),
         declare_support(),
-        declare_takeovers(),
+        declare_takeovers(node),
         declare_upgrades(node, upgrader),
     )
     await node.run(features, partial(shut_down, node, upgrader.is_switching, entry.withdraw))

@@ -51,6 +51,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         raise FailedPrecondition("run this as root on the server that has the project's data")
     from dray.host.export.project import export_project
     from dray.host.layout import HostLayout
+    from dray.machine.compose_plugin import ComposePlugin
     from dray.node.runtime.docker.adapter import DockerRuntime
 
     layout = HostLayout()
@@ -71,7 +72,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         finally:
             await runtime.close()
 
-    report(f"start the project with: {_format_compose_command(args, asyncio.run(export()))}")
+    files = asyncio.run(export())
+    ComposePlugin().remove()  # this host is no node, so no project is dray's
+    report(f"start the project with: {_format_compose_command(args, files)}")
     return ExitCode.CONVERGED
 
 

@@ -177,6 +177,7 @@ class Container:
         requested_address: The IPv4 address that it was created with; empty: none.
         mount_sources: The volume or the path of the node behind each mount, by target.
         joined_ids: The containers whose network, PID or IPC namespace it shares.
+        chosen_name: Its service's `container_name`, to which the node may rename it.
     """
 
     container_id: str
@@ -205,6 +206,7 @@ class Container:
     mount_sources: StringMap = ()
     joined_ids: frozenset[str] = frozenset()
     stop_signal: str = "SIGTERM"
+    chosen_name: str = ""
 
     @property
     def is_alive(self) -> bool:

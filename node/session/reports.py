@@ -225,7 +225,8 @@ class StatusReporter:
         faults, damaged = self._faults, self._agent.damaged
         while True:
             versions = faults.changed.version, damaged.changed.version
-            await send(FaultReport(tuple(faults.list_faults()), damaged.reported))
+            conflicts = faults.list_conflicts()
+            await send(FaultReport(tuple(faults.list_faults()), damaged.reported, conflicts))
             await wait_for_first(
                 faults.changed.wait(versions[0]), damaged.changed.wait(versions[1])
             )

@@ -7,11 +7,13 @@ from collections.abc import Iterable
 from typing import Final
 
 from dray.clock import Clock
+from dray.cluster.node_messages import ContainerConflict
 from dray.daemon.log import Logger
 from dray.model import Fault, FaultKind
 from dray.node.system.signals import ChangeSignal
 
 MESSAGE_CHARS_MAX: Final = 2_000  # of one fault
+CONFLICTS_MAX: Final = 100
 
 
 class FaultRegistry:
@@ -21,6 +23,7 @@ class FaultRegistry:
         self._clock = clock
         self._log = log
         self._faults_by_component: dict[str, dict[FaultKind, Fault]] = {}
+        self._conflicts_by_component: dict[str, frozenset[ContainerConflict]] = {}
         self.changed = ChangeSignal()
         self.late_at_s = math.inf
         """The monotonic time after which the next check of the event loop will find it late."""
@@ -38,6 +41,18 @@ class FaultRegistry:
             for kind, fault in faults.items():
                 by_kind.setdefault(kind, fault)
         return tuple(by_kind[kind] for kind in sorted(by_kind, key=lambda kind: kind.value))
+
+    def list_conflicts(self) -> tuple[ContainerConflict, ...]:
+        """Return the conflicts with containers that are no tasks."""
+        conflicts = frozenset[ContainerConflict]().union(*self._conflicts_by_component.values())
+        return tuple(sorted(conflicts, key=repr)[:CONFLICTS_MAX])
+
+    def replace_conflicts(self, component: str, conflicts: Iterable[ContainerConflict]) -> None:
+        """Replace the conflicts that one component has found."""
+        after = frozenset(conflicts)
+        if after != self._conflicts_by_component.get(component, frozenset()):
+            self._conflicts_by_component[component] = after
+            self.changed.notify()
 
     def set_fault_messages(self, component: str, messages: dict[FaultKind, str]) -> None:
         """Replace the faults of one component; new ones start now."""

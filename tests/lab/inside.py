@@ -42,7 +42,7 @@ ENGINE_ENDED = "engine-ended"  # in the host's directory, written when its engin
 # Directories of the machine that a host sees through a layer of its own, kept on the host's disk.
 LAYERED = ("/etc", "/var/lib", "/var/log")
 # Likewise where dray installs itself. The whole root of a host of another release is a layer.
-INSTALL_DIRECTORIES = ("/opt", "/usr/local/bin")
+INSTALL_DIRECTORIES = ("/opt", "/usr/local/bin", "/usr/local/lib")
 # Directories of which a host sees nothing of the machine's. Docker's overlay2 cannot stack on a
 # layer, and an engine with the machine's /etc/docker/key.json has the id of the machine's engine.
 OWN_DISK = ("/etc/docker", "/var/lib/docker", "/var/lib/containerd")

@@ -43,7 +43,7 @@ PIP_PACKAGES: Final = (
     *BASE_PACKAGES,
     *("docker.io", "docker-cli", "apparmor", "ufw", "iputils-ping", "procps", "ca-certificates"),
     *("python3-venv", "etcd-server", "etcd-client"),
-    *("nftables", "iptables", "iproute2", "wireguard-tools"),
+    *("nftables", "iptables", "iproute2", "wireguard-tools", "cron"),
 )
 # In the local apt source: what dray installs, then what tests/upstream and the stories do.
 AVAILABLE_PACKAGES: Final = (

@@ -71,8 +71,13 @@ def describe_way_back(takeover: Takeover) -> list[str]:
     )
     if takeover.closing_reason:
         way_back = f"Compose's containers are not kept for a way back: {takeover.closing_reason}"
-    return [
-        way_back,
-        f"do not run `docker compose up`, `start` or `restart` for {project} on {node} any more, "
-        "also not from cron or systemd: a second database server would corrupt the data",
-    ]
+    scripts = (
+        f"on {node}, `docker compose` now runs `dray compose` for {project}; each user who runs "
+        "it there, also from cron or systemd, needs a `dray login`"
+    )
+    if not takeover.has_plugin:
+        scripts = (
+            f"use `dray compose` in place of `docker compose` for {project} on {node}, also in "
+            "cron jobs and systemd units: a second database server would corrupt the data"
+        )
+    return [way_back, scripts]

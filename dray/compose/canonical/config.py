@@ -146,6 +146,17 @@ def read_project(
     return ReadResult(canonical, session.problems, session.redactor)
 
 
+def read_project_name(request: LoadRequest, files: FileSystem) -> str:
+    """Return a project's name without loading the project; empty: it cannot be read."""
+    session = LoadSession(request, files, None)
+    directory = request.project_directory or posixpath.dirname(request.files[0])
+    try:
+        name = _resolve_project_name(session, directory, _load_environment(session, directory))
+    except LoadAborted:
+        return ""
+    return "" if session.problems else name
+
+
 def _build_canonical_config(session: LoadSession) -> CanonicalProject:
     request, problems = session.request, session.problems
     if not request.files:

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.compose_names import format_compose_name
 from dray.model import AttemptState, Health
 from dray.names import TaskId, is_id
 from dray.node.agent.core.container_request import format_attempt_container_name
@@ -48,7 +49,8 @@ def explain_foreign_container(container: Container, known: Collection[str]) -> s
     if max(identity.attempt, identity.slot.slot) > LABEL_NUMBER_MAX:
         return "the attempt or slot in its labels is out of range"
     name = format_attempt_container_name(identity.task_id, identity.slot, identity.attempt)
-    if container.name != name and container.container_id not in known:
+    names = (name, format_compose_name(identity.slot), container.chosen_name)
+    if container.name not in names and container.container_id not in known:
         return "it has the labels of a task's container, but a different name"
     return ""
 

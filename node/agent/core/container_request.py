@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.cluster.compose_names import LABEL_CHOSEN_NAME
 from dray.cluster.docker_sockets import reaches_docker
 from dray.model import (
     NO_EPOCH,
@@ -192,6 +193,9 @@ def build_container_request(
     keeps_id = reaches_docker(template.container)
     default_hostname = f"{dns_label(slot.service)}-{slot.slot}"[-63:].lstrip("-")
     hostname = work.project_parts.get_imported_hostname(slot.service, slot.slot) or default_hostname
+    labels = _build_swarm_labels(work) | dict(template.container.labels)
+    if template.container_name:
+        labels[LABEL_CHOSEN_NAME] = template.container_name
     return ContainerRequest(
         name=format_container_name(work),
         identity=work.identity,
@@ -200,7 +204,7 @@ def build_container_request(
             mounts=mounts,
             security=security,
             limits=_apply_default_limits(work.spec_entry),
-            labels=string_map(_build_swarm_labels(work) | dict(template.container.labels)),
+            labels=string_map(labels),
         ),
         network=network,
         devices=build_device_requests(template.reservations.devices, work.task.gpu_ids),

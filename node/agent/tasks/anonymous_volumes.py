@@ -121,9 +121,14 @@ class AnonymousVolumeManager:
             text = "waits for the previous container to stop, to inherit its anonymous volumes"
             return Refused(RefusalKind.OTHER, text, retryable=True)
         for state in others:  # an ended task may not have been cleaned up yet
-            for attempt in range(max(1, state.container_number - 2), state.container_number + 1):
-                name = format_attempt_container_name(state.task_id, state.slot, attempt)
-                if (container := await self._inspect(name)) is not None:
+            attempts = range(max(1, state.container_number - 2), state.container_number + 1)
+            references = [
+                format_attempt_container_name(state.task_id, state.slot, n) for n in attempts
+            ]
+            if work.project_parts.has_compose_names and state.container_id:  # it may be renamed
+                references.append(state.container_id)
+            for reference in references:
+                if (container := await self._inspect(reference)) is not None:
                     await self._label_volumes(container)
         volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, work.cluster_id))
         names, remark, pinned = {}, "", list_pinned_volumes(work)

@@ -29,6 +29,7 @@ from dray.model import (
 from dray.names import ClusterId, TaskId
 from dray.node.agent.core.adoption import explain_foreign_container, make_exit_event
 from dray.node.agent.core.anonymous_volumes import list_pinned_volumes, substitute_anonymous_volumes
+from dray.node.agent.core.compose_names import is_referred_to
 from dray.node.agent.core.container_request import (
     AttemptSpec,
     build_container_request,
@@ -349,7 +350,7 @@ class TaskStepExecutor:
             if (container := await self._runtime.inspect(reference)) is not None:
                 return container
         listed = await self._list_containers(work.cluster_id, work.task.task_id)
-        return next((item for item in listed if reference in (item.container_id, item.name)), None)
+        return next((item for item in listed if is_referred_to(item, reference, work)), None)
 
     async def _list_containers(self, cluster_id: ClusterId, task_id: TaskId) -> Sequence[Container]:
         abandoned_ids = self._damaged.abandoned_ids
@@ -929,7 +930,7 @@ class TaskStepExecutor:
         await self._wait_for_removals(state.task_id)
         # Quick crashes and daemon restarts can leave containers of any earlier attempt.
         for container in await self._list_containers(work.cluster_id, state.task_id):
-            if not explain_foreign_container(container, known=()):
+            if not explain_foreign_container(container, known=(state.container_id,)):
                 await self._remove_container(container)
         self._start_refusals.pop(state.task_id, None)
         self._anonymous_volumes.forget_task(state.task_id)

@@ -1,21 +1,93 @@
-"""Serves the leader's commands for the containers of `docker compose`."""
+"""Takes projects over from `docker compose`, and stands in for it afterwards."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import weakref
+from collections.abc import Callable
 from functools import partial
-from typing import assert_never
+from typing import TYPE_CHECKING, assert_never
 
+from dray.daemon.failures import log_failure
+from dray.errors import DrayError, FailedPrecondition
+from dray.machine.compose_plugin import ComposePlugin, ImportedProject
+from dray.model import ProjectParts
 from dray.node.daemon.node import Feature, Node
 from dray.node.session.relays import Relay
-from dray.views import ComposeAction, ComposeCommand, ComposeReport
+from dray.views import ComposeAction, ComposeCommand, ComposeReport, PluginReport
+
+if TYPE_CHECKING:
+    from dray.node.runtime.docker.compose import ComposeEngine
 
 
-def declare_takeovers() -> Feature:
+def declare_takeovers(node: Node) -> Feature:
     """Return what the feature contributes to the daemon."""
-    return Feature(relays={"compose": partial(_serve, weakref.WeakValueDictionary())})
+
+    def refresh_plugin() -> None:
+        with log_failure(node.log, "plugin not updated", OSError, DrayError):
+            ComposePlugin().refresh()
+
+    return Feature(
+        loops={"compose names": partial(_name, node), "compose guard": partial(_guard, node)},
+        relays={"compose": partial(_serve, weakref.WeakValueDictionary())},
+        start=refresh_plugin,
+    )
+
+
+async def _name(node: Node) -> None:
+    await _wait_for_project(node, lambda parts: parts.has_compose_names)
+    from dray.node.features.takeovers.names import ContainerNamer
+    from dray.node.runtime.docker.compose import ComposeEngine
+
+    with contextlib.closing(ComposeEngine(node.settings.engine_socket)) as engine:
+        await ContainerNamer(node, engine).run()
+
+
+async def _guard(node: Node) -> None:
+    await _wait_for_project(node, lambda parts: parts.import_node_id == node.identity.node_id)
+    from dray.node.features.takeovers.guard import ComposeGuard
+    from dray.node.runtime.docker.compose import ComposeEngine
+
+    with contextlib.closing(ComposeEngine(node.settings.engine_socket)) as engine:
+        await ComposeGuard(node, engine).run()
+
+
+async def _wait_for_project(node: Node, is_wanted: Callable[[ProjectParts], bool]) -> None:
+    """Wait until the node has such a project; most never do, and need none of the code."""
+    agent, version = node.agent, -1
+    while True:
+        version = await agent.tasks.changed.wait(version)
+        projects = agent.assigned.projects.values() if agent.assigned else ()
+        if any(map(is_wanted, projects)):
+            return
+
+
+async def _change_plugin(change: Callable[[], None]) -> None:
+    try:
+        await asyncio.to_thread(change)
+    except (OSError, DrayError) as error:
+        raise FailedPrecondition(f"cannot change {ComposePlugin().path}: {error}") from None
+
+
+def _inspect_plugin() -> ComposeReport:
+    plugin = ComposePlugin()
+    return ComposeReport(
+        plugin=PluginReport(
+            str(plugin.path), plugin.find_obstacle(), tuple(plugin.list_uncovered_programs())
+        )
+    )
+
+
+async def _update_plugin(node: Node, engine: ComposeEngine, command: ComposeCommand) -> None:
+    """Add the project to the plugin, or remove what an earlier import of it has added."""
+    plugin, name = ComposePlugin(), command.project
+    if not command.installs_plugin:
+        await _change_plugin(partial(plugin.remove_project, name))
+        return
+    directory = next((project.directory for project in await engine.list_projects(name)), "")
+    record = ImportedProject(name, node.cluster_id, directory, str(node.settings.engine_socket))
+    await _change_plugin(partial(plugin.add_project, record))
 
 
 async def _serve(
@@ -46,13 +118,19 @@ async def _serve(
                 case ComposeAction.INSPECT:
                     for container in await inspect_containers(node, engine, command.project):
                         await relay.send(ComposeReport(containers=(container,)))
+                    await relay.send(await asyncio.to_thread(_inspect_plugin))
                 case ComposeAction.TAG:
                     for reference, image_id in command.image_tags:
                         await node.runtime.tag_image(image_id, reference)
                 case ComposeAction.STOP:
+                    await _update_plugin(node, engine, command)
                     await handover.stop()
                 case ComposeAction.RESUME:
-                    await handover.resume()
+                    await handover.check_no_task_runs()
+                    try:  # first, because the advice after a failure needs the real Compose
+                        await _update_plugin(node, engine, command)
+                    finally:
+                        await handover.resume()
                 case ComposeAction.REMOVE:
                     await handover.remove()
                 case _:

@@ -19,6 +19,7 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.model import PortProtocol, PublishedPort
 from dray.node.daemon.node import Node
 from dray.node.features.takeovers.inspection import read_listening_ports
+from dray.node.features.takeovers.names import give_name
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_LAST_USED,
     build_adoption_labels,
@@ -74,8 +75,8 @@ class Handover:
         await self._for_journals(self._node.journals.recover)
 
     async def resume(self) -> None:
-        """Give the containers their restart policies, and start those that ran."""
-        await self._check_no_task_runs()
+        """Give the containers their restart policies and names, and start those that ran."""
+        await self.check_no_task_runs()
         await self._node.journals.prepare_restart([c.container_id for c in self._containers])
         problems = []
         for container in self._containers:
@@ -85,6 +86,7 @@ class Handover:
                 )
             except EngineApiError as error:
                 problems.append(f"{container.name} lacks its restart policy: {error.message}")
+            problems += await self._restore_name(container)
         for stage in _group_by_stage([c for c in self._containers if c.is_running]):
             problems += filter(None, await _run_all(stage, self._start))
         for container in self._containers:
@@ -96,6 +98,16 @@ class Handover:
         """Remove the containers; the engine refuses one that runs."""
         for container in self._containers:
             await self._engine.remove(container.container_id)
+
+    async def _restore_name(self, container: ComposeContainer) -> list[str]:
+        """Take a container's name back from its task; return the problem, if there is one."""
+        name, key = container.name, container.container_id
+        try:
+            if await give_name(self._engine, key, name, self._project):
+                return []
+        except EngineApiError as error:
+            return [f"{name} lacks its name: {error.message}"]
+        return [f"{name} lacks its name: another container has it"]
 
     async def _for_journals(self, step: Callable[[str], Awaitable[None]]) -> None:
         """Take a step for each container; a failure returns the project, which may be down."""
@@ -145,7 +157,7 @@ class Handover:
                     await self._node.runtime.label_volume(name, ())
                     self._node.agent.volumes_changed.notify()
 
-    async def _check_no_task_runs(self) -> None:
+    async def check_no_task_runs(self) -> None:
         """Refuse while the project has a task here: the leader may have given this node up."""
         node = self._node
         is_busy = not node.agent.has_adopted_containers or any(

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import math
+from collections.abc import AsyncGenerator
 from pathlib import Path
 from typing import Any, Final
 
@@ -62,6 +63,24 @@ class ComposeEngine:
             await self._call("POST", container_id, "/stop", client, query=query)
         finally:
             client.close()
+
+    async def kill(self, container_id: str) -> None:
+        """End a container at once; that also suspends its restart policy."""
+        await self._call("POST", container_id, "/kill")
+
+    async def rename(self, container_id: str, name: str) -> None:
+        """Give a container a name that no other one has."""
+        await self._call("POST", container_id, "/rename", query={"name": name})
+
+    async def follow_starts(self) -> AsyncGenerator[None, None]:
+        """Yield once the stream is open, and whenever a container with Compose's label starts."""
+        filters = {"type": ["container"], "event": ["start"], "label": [LABEL_COMPOSE_PROJECT]}
+        async with self._client.stream(
+            "GET", "/events", query={"filters": json.dumps(filters)}
+        ) as events:
+            yield
+            while await events.read_line():
+                yield
 
     async def start(self, container_id: str) -> None:
         """Start a container, unless it runs."""

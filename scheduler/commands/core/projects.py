@@ -46,6 +46,7 @@ from dray.scheduler.commands.core.rules.checks import (
     check_project,
     check_replica_capacity,
 )
+from dray.scheduler.commands.core.rules.compose_names import choose_source
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
 from dray.scheduler.commands.core.rules.deployed_litter import keep_deployed_litter
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
@@ -184,7 +185,7 @@ def apply_project(
         record or ProjectRecord(spec),
         spec=merged,
         contents=_merged_contents(record, merged, wanted.contents),
-        source=wanted.source or (record.source if record else None),
+        source=choose_source(snapshot, project, wanted.source),
     )
     undo = None
     if wanted.reverted_from is not None:

@@ -25,6 +25,7 @@ from dray.scheduler.features.projects.writes import ProjectWriteHandlers
 from dray.scheduler.features.takeovers.core.plan import TakeoverPlan, plan_takeover
 from dray.scheduler.features.takeovers.core.progress import (
     find_closing_reason,
+    list_conflict_symptoms,
     list_takeover_symptoms,
 )
 from dray.scheduler.features.takeovers.core.writes import (
@@ -44,6 +45,7 @@ from dray.views import (
     DirectoryClaim,
     GetTakeoverResponse,
     ListComposeProjectsResponse,
+    PluginReport,
     ReadComposeFileResponse,
     StartTakeoverResponse,
     Takeover,
@@ -135,7 +137,7 @@ class TakeoverHandlers(Handlers):
             replace(from_proto(claim, DirectoryClaim), nodes=(node.name,), is_required=True)
             for claim in request.directories
         )
-        plan = await self._plan(request, spec, node, claims)
+        plan, plugin = await self._plan(request, spec, node, claims)
         await self._claim_directories(request, spec.name, claims, is_dry_run=True)
         takeover = Takeover(
             spec.name,
@@ -147,6 +149,8 @@ class TakeoverHandlers(Handlers):
             completed_jobs=tuple(plan.completed_jobs),
             directories=claims,
             hostnames=string_map(plan.hostnames),
+            has_compose_names=True,
+            has_plugin=bool(plugin and not plugin.obstacle and not request.omits_plugin),
         )
         result = await self._apply(request, plan, takeover, intent, is_dry_run=True)
         await self._check_placement(result.state.snapshot, takeover)
@@ -157,6 +161,7 @@ class TakeoverHandlers(Handlers):
                 slots = join_truncated(kept, _SHOWN_MAX)
                 warnings.append(f"note: these replicas keep their host names: {slots}")
             warnings += describe_discarded_files(plan.changed_files.items())
+            warnings += _describe_plugin(takeover, None if request.omits_plugin else plugin)
             if reason := find_closing_reason(result.state.snapshot, takeover):
                 warnings.append(f"`--undo` will not be possible: {reason}")
             result = replace(result, warnings=tuple(warnings))
@@ -176,7 +181,7 @@ class TakeoverHandlers(Handlers):
         spec: ProjectSpec,
         node: NodeRecord,
         claims: Sequence[DirectoryClaim],
-    ) -> TakeoverPlan:
+    ) -> tuple[TakeoverPlan, PluginReport | None]:
         """Return the plan for the containers as they are now, unless it must be refused."""
         await asyncio.to_thread(check_project, spec)
         self._check_node_release(node)
@@ -201,7 +206,7 @@ class TakeoverHandlers(Handlers):
                 _list_reasons(f"{spec.name} would not run as it does now", plan.differences),
                 hint="run `docker compose up -d` first, or accept that with --force",
             )
-        return plan
+        return plan, next((report.plugin for report in reports if report.plugin), None)
 
     def _check_node_release(self, node: NodeRecord) -> None:
         leader = self._states.current().leader_state
@@ -246,6 +251,7 @@ class TakeoverHandlers(Handlers):
             source=request.source if request.HasField("source") else None,
             resolves_directories=True,
         )
+        apply.source.has_compose_names = True
         apply.project.name, apply.write.dry_run = takeover.project, is_dry_run
         return await self._app.get(ProjectWriteHandlers).apply_spec(
             apply, plan.project, intent, partial(begin_takeover, takeover)
@@ -301,6 +307,22 @@ class TakeoverHandlers(Handlers):
         )
 
 
+def _describe_plugin(takeover: Takeover, plugin: PluginReport | None) -> list[str]:
+    """Return what the plan says about scripts; `plugin` is None if none is installed."""
+    project, node = takeover.project, takeover.node
+    if plugin is None or plugin.obstacle:
+        text = f"`docker compose` on {node} will not reach dray, so scripts need `dray compose`"
+        return [f"{text}: {plugin.obstacle}" if plugin else f"note: {text}"]
+    note = (
+        f"note: the plugin {plugin.path} on {node} will run `dray compose` for {project}, and "
+        "Compose for other projects; --no-plugin omits it"
+    )
+    if not plugin.uncovered_programs:
+        return [note]
+    programs = ", ".join(plugin.uncovered_programs)
+    return [note, f"the plugin cannot cover {programs}: use `dray compose` in scripts that run it"]
+
+
 def _list_reasons(title: str, reasons: Sequence[str]) -> str:
     return f"{title}: {'; '.join(reasons[:_SHOWN_MAX])}" + "; …" * (len(reasons) > _SHOWN_MAX)
 
@@ -312,5 +334,8 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
 TAKEOVERS: Final = Feature(
     handlers=(TakeoverHandlers,),
     leader_loops=_list_leader_loops,
-    checks=lambda state, _: {"imports": partial(list_takeover_symptoms, state.snapshot)},
+    checks=lambda state, _: {
+        "imports": partial(list_takeover_symptoms, state.snapshot),
+        "conflicts": partial(list_conflict_symptoms, state),
+    },
 )

@@ -88,9 +88,10 @@ class TakeoverLoop:
         age_s = self._environment.clock.unix_s() - takeover.started_unix_s
         if takeover.project in snapshot.projects or age_s <= RETENTION_S:
             return False
-        # The data of a removed project may still be stored under its host names.
+        # A removed project may return to its data, and then needs its names and its guard again.
         pins = (pin for pin in snapshot.volume_pins.values() if not pin.is_removed)
-        return not (takeover.hostnames and any(pin.project == takeover.project for pin in pins))
+        is_needed = takeover.hostnames or not takeover.is_given_back
+        return not (is_needed and any(pin.project == takeover.project for pin in pins))
 
     async def _drive(self, project: str) -> None:
         environment = self._environment
@@ -239,7 +240,10 @@ class TakeoverLoop:
         await self._store(takeover, returned, problem)
 
     async def _send(self, takeover: Takeover, action: ComposeAction) -> None:
-        command = ComposeCommand(action, takeover.project, takeover.containers)
+        installs_plugin = takeover.has_plugin and action is ComposeAction.STOP
+        command = ComposeCommand(
+            action, takeover.project, takeover.containers, installs_plugin=installs_plugin
+        )
         await send_command(self._environment.relays, takeover.node_id, command, None)
 
     async def _store(self, before: Takeover, after: Takeover, event: str = "") -> None:

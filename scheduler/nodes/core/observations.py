@@ -20,6 +20,7 @@ from dray.cluster.mesh import is_mesh_address
 from dray.cluster.node_messages import (
     AssignmentResult,
     AttemptReports,
+    ContainerConflict,
     DamagedObject,
     EncryptionReport,
     EvidenceReport,
@@ -128,6 +129,7 @@ class _NodeState:
     task_usage: dict[TaskId, TaskUsage] = field(default_factory=dict)
     faults: tuple[Fault, ...] = ()
     damaged_objects: tuple[DamagedObject, ...] = ()
+    conflicts: tuple[ContainerConflict, ...] = ()
     overloaded_until_s: float = -math.inf  # infinite while it reports that fault
     clone_fault: Fault | None = None
     encryption: EncryptionReport | None = None
@@ -195,6 +197,7 @@ class _NodeState:
                 service_ports=self.service_ports,
                 busy_ports=self.busy_ports,
                 damaged_objects=self.damaged_objects,
+                conflicts=self.conflicts,
                 entry=self.entry,
                 floating=self.floating,
                 unreadable_report_error=self.decode_error,
@@ -737,8 +740,9 @@ class Observations:
     def _apply_faults(
         self, node: _NodeState, message: FaultReport, now_s: float, now_unix_s: PlannerTime
     ) -> bool:
-        has_changed = FaultReport(node.faults, node.damaged_objects) != message
+        has_changed = FaultReport(node.faults, node.damaged_objects, node.conflicts) != message
         node.faults, node.damaged_objects = message.faults, message.damaged_objects
+        node.conflicts = message.conflicts
         kinds = {fault.kind for fault in message.faults}
         since_unix_s = node.engine_down_since_unix_s or now_unix_s
         node.engine_down_since_unix_s = since_unix_s if FaultKind.DOCKER_AWAY in kinds else NO_TIME

@@ -8,6 +8,7 @@ from typing import Final
 
 import pytest
 
+from dray.machine.compose_plugin import ComposePlugin
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.e2e.docker_compose import ComposeProject
 from tests.lab.etcd import EtcdCluster
@@ -105,9 +106,10 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         assert {change["change"] for change in changes} == {"unchanged"}, changes
 
         cluster.dray("exec", "site/db", "sh", "-c", "echo later >/anonymous/log")
-        task = host.exec(["docker", "ps", "-qf", "name=dray-site-db"]).stdout.strip()
-        _commit_to_journal(site, task, tmp_path / "task.db")
+        _commit_to_journal(site, "the-db", tmp_path / "task.db")
+        _check_old_scripts(cluster, site)
         cluster.dray(*command, "--undo", limit_s=120.0)
+        assert host.exec(["test", "-e", str(ComposePlugin().path)], check=False).returncode
         assert site.list_states() == UNDER_COMPOSE
         assert _is_served(cluster, host)
         log = host.exec(["docker", "exec", "the-db", "cat", "/anonymous/log"]).stdout
@@ -121,6 +123,18 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         site.compose("--profile", "front", "down", "--volumes", check=False)
         assert (site.list_states(), _list_volumes(site)) == ({}, volumes)
         assert _is_served(cluster, host)
+
+
+def _check_old_scripts(cluster: Cluster, site: ComposeProject) -> None:
+    """The name leads to the task, the plugin to dray, and Compose's container cannot run."""
+    host = site.host
+    assert host.exec(["docker", "exec", "the-db", "printenv", "DRAY_SERVICE"]).stdout == "db\n"
+    refused = host.exec(["docker", "compose", "-p", "site", "start"], check=False)
+    assert "dray login" in refused.stderr
+    old = host.exec(["docker", "ps", "-aqf", "label=com.docker.compose.service=report"]).stdout
+    host.exec(["docker", "start", old.strip()])
+    cluster.wait(lambda: "beside dray's" in cluster.try_dray("status")[1], "it is reported")
+    assert site.list_states()["report"] == ("exited", "no")
 
 
 def _import_with_interruptions(cluster: Cluster, site: ComposeProject, command) -> None:

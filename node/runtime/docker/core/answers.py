@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final, TypeAlias
 
+from dray.cluster.compose_names import LABEL_CHOSEN_NAME
 from dray.cluster.node_attributes import architecture_of
 from dray.model import Health, Healthcheck, HealthcheckKind, ResourceLimits, StringMap, string_map
 from dray.node.runtime.core.exits import describe_check_failure
@@ -113,6 +114,7 @@ def container_from_inspect(data: EngineJson) -> Container:
         mount_sources=_parse_mount_sources(data),
         joined_ids=_parse_joined_ids(data.get("HostConfig") or {}),
         stop_signal=str(data["Config"].get("StopSignal") or "SIGTERM"),
+        chosen_name=labels.get(LABEL_CHOSEN_NAME, ""),
     )
 
 
@@ -137,6 +139,7 @@ def container_from_list_entry(entry: EngineJson, damage: str) -> Container:
         ipv4_address=_parse_address(entry),
         damage=damage,
         mount_sources=_parse_mount_sources(entry),
+        chosen_name=(entry.get("Labels") or {}).get(LABEL_CHOSEN_NAME, ""),
     )
 
 

@@ -13,9 +13,9 @@ from dray.node.runtime.docker.core.create_request import LABEL_CLUSTER_ID
 from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT, parse_setup
 from dray.views import ComposeContainer, ComposeProcess, ComposeProject, ComposeSetup
 
-_LABEL_SERVICE: Final = "com.docker.compose.service"
+LABEL_SERVICE: Final = "com.docker.compose.service"
 _LABEL_NUMBER: Final = "com.docker.compose.container-number"
-_LABEL_ONE_OFF: Final = "com.docker.compose.oneoff"
+LABEL_ONE_OFF: Final = "com.docker.compose.oneoff"
 _SHARED_NETWORKS: Final = frozenset({"bridge", "host", "none"})  # these resolve no names
 _NEIGHBOURS_MAX: Final = 10
 
@@ -26,7 +26,7 @@ def get_project_name(entry: EngineJson) -> str:
     An image that Compose has built passes the project's label on to every container.
     """
     labels = entry.get("Labels") or {}
-    is_composed = _LABEL_ONE_OFF in labels and LABEL_CLUSTER_ID not in labels
+    is_composed = LABEL_ONE_OFF in labels and LABEL_CLUSTER_ID not in labels
     return str(labels.get(LABEL_COMPOSE_PROJECT, "")) if is_composed else ""
 
 
@@ -45,7 +45,7 @@ def summarize_projects(entries: Iterable[EngineJson]) -> list[ComposeProject]:
 
 
 def _summarize_project(name: str, entries: list[EngineJson]) -> ComposeProject:
-    regular = [entry for entry in entries if entry["Labels"][_LABEL_ONE_OFF] != "True"]
+    regular = [entry for entry in entries if entry["Labels"][LABEL_ONE_OFF] != "True"]
     # Compose leaves unchanged containers alone, so the newest one has the latest files.
     labels = max(regular or entries, key=lambda entry: entry.get("Created", 0))["Labels"]
     directory = labels.get(f"{LABEL_COMPOSE_PROJECT}.working_dir", "")
@@ -59,7 +59,7 @@ def _summarize_project(name: str, entries: list[EngineJson]) -> ComposeProject:
         directory=directory,
         files=list_paths("config_files"),
         env_files=list_paths("environment_file"),
-        services=tuple(sorted({entry["Labels"].get(_LABEL_SERVICE, "") for entry in regular})),
+        services=tuple(sorted({entry["Labels"].get(LABEL_SERVICE, "") for entry in regular})),
         running_count=sum(map(is_listed_as_running, entries)),
     )
 

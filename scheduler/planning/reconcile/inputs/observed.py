@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from dray.cluster.node_messages import (
+    ContainerConflict,
     DamagedObject,
     KeptVolumeReport,
     LoadedRoutes,
@@ -129,6 +130,7 @@ class NodeObservation:
     entry: EntryReport | None = None
     floating: FloatingReport | None = None
     damaged_objects: tuple[DamagedObject, ...] = ()
+    conflicts: tuple[ContainerConflict, ...] = ()
 
     @property
     def is_shutting_down(self) -> bool:

@@ -82,6 +82,7 @@ class Server:
         is_running = self.runtime.containers[name].state is ContainerState.RUNNING
         return {
             "Id": name,
+            "Name": f"/{name}",
             "Image": "sha256:old",
             "State": {"Running": is_running, "Health": {"Status": self.health}},
             "Config": {"Image": "app", "Labels": LABELS, "Hostname": "0123456789ab"},

@@ -1,0 +1,185 @@
+"""Runs `docker compose` on an imported server: with dray for its projects, else with Compose.
+
+The plugin's script starts this module with the host's root, the path of the real Compose, and
+Docker's own arguments. The choice needs only local files, so an outage of the cluster cannot make
+Compose start a project that dray runs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import hashlib
+import json
+import os
+import shutil
+import stat
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from dray.machine.compose_plugin import ComposePlugin, ImportedProject
+from dray.utils.memory_files import open_memory_file
+
+_LOCAL_SOCKETS: Final = ("/run/docker.sock", "/run/dray/docker.sock")
+_LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
+# The flags with values that can come before the command, and that do not affect the choice.
+_OTHER_DOCKER_FLAGS: Final = ("-l", "--log-level", "--tlscacert", "--tlscert", "--tlskey")
+_OTHER_COMPOSE_FLAGS: Final = ("--profile", "--ansi", "--progress", "--parallel")
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the command in this process, or replace the process with Compose."""
+    from dray.contexts.settings import read_process_environment
+
+    root, real, *words = arguments
+    environment = read_process_environment()
+    docker = _parse_docker_flags(words)
+    command = docker.rest[1:] if docker.rest[:1] == ["compose"] else docker.rest
+    project = find_project(ComposePlugin(Path(root)).list_projects(), command, environment)
+    if project is None or not _is_engine_of(project, find_docker_host(docker, environment)):
+        if not real:
+            sys.stderr.write("dray: this project was not imported, and Compose is not installed\n")
+            return 1
+        os.execv(real, [real, *words])  # noqa: S606 - the user's own command
+    return _run_dray(project, command, environment)
+
+
+def _parse_docker_flags(words: Sequence[str]) -> argparse.Namespace:
+    """Return the flags that Docker passes on from before `compose`, and the remaining words."""
+    if "compose" not in words:  # the script was started by its path
+        return argparse.Namespace(host="", context="", config="", rest=list(words))
+    parser = _build_parser(("-H", "--host"), ("-c", "--context"), ("--config",))
+    for flag in _OTHER_DOCKER_FLAGS:
+        parser.add_argument(flag, dest="ignored", nargs="?")
+    parser.add_argument("rest", nargs=argparse.REMAINDER)
+    flags = parser.parse_known_args(words)[0]
+    if flags.rest[:1] != ["compose"]:  # `compose` was only the value of another flag
+        flags.rest = list(words)
+    return flags
+
+
+def _build_parser(*options: tuple[str, ...]) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="docker compose", add_help=False, allow_abbrev=False)
+    for names in options:
+        parser.add_argument(*names, default="", nargs="?")
+    return parser
+
+
+def find_project(
+    projects: Sequence[ImportedProject], command: Sequence[str], environment: Mapping[str, str]
+) -> ImportedProject | None:
+    """Return the imported project that a command of Compose is for; None: it is another one."""
+    parser = _build_parser(("-p", "--project-name"), ("--project-directory", "--workdir"))
+    parser.add_argument("-f", "--file", action="append", default=[])
+    parser.add_argument("--env-file", action="append", default=[])
+    for flag in _OTHER_COMPOSE_FLAGS:
+        parser.add_argument(flag, dest="ignored", nargs="?")
+    parser.add_argument("rest", nargs=argparse.REMAINDER)
+    flags = parser.parse_known_args(command)[0]
+    name = flags.project_name or environment.get("COMPOSE_PROJECT_NAME", "")
+    directory = ""
+    if not name:
+        name, directory = _read_project(flags, environment)
+    if name:
+        return next((project for project in projects if project.name == name), None)
+    # dray cannot read the name, but Compose might. So the directory decides.
+    here = os.path.realpath(directory or os.getcwd())
+    return next(
+        (p for p in projects if p.directory and os.path.realpath(p.directory) == here), None
+    )
+
+
+def _read_project(flags: argparse.Namespace, environment: Mapping[str, str]) -> tuple[str, str]:
+    """Return the project's name and directory; each is empty if it is unknown."""
+    from dray.compose.canonical.config import read_project_name
+    from dray.deploy.files import FileSelection, build_load_request
+    from dray.errors import DrayError
+    from dray.files import DiskFiles
+
+    for path in (*flags.file, *flags.env_file):
+        _make_rereadable(path)
+    files = DiskFiles()
+    selection = FileSelection(flags.file, None, flags.project_directory or None, flags.env_file)
+    try:
+        request = build_load_request(selection, environment, os.getcwd(), files)
+    except DrayError:  # the program that gets the command reports it
+        return "", flags.project_directory or os.path.dirname(next(iter(flags.file), ""))
+    directory = request.project_directory or os.path.dirname(request.files[0])
+    return read_project_name(request, files), directory
+
+
+def _make_rereadable(path: str) -> None:
+    """Put the content of standard input or of `<(command)` into a file with the same number."""
+    number = "0" if path in ("-", "/dev/stdin") else path.removeprefix("/dev/fd/")
+    number = number.removeprefix("/proc/self/fd/")
+    if number == path or not number.isdecimal():
+        return
+    with contextlib.suppress(OSError):  # the program that gets the command reports it
+        if not stat.S_ISREG(os.fstat(int(number)).st_mode):
+            with open(int(number), "rb", closefd=False) as pipe, open_memory_file() as copy:
+                shutil.copyfileobj(pipe, copy)
+                copy.seek(0)
+                os.dup2(copy.fileno(), int(number))
+
+
+def find_docker_host(flags: argparse.Namespace, environment: Mapping[str, str]) -> str:
+    """Return the address of the engine that Docker would use; empty: this host's, or unknown."""
+    if flags.host or (environment.get("DOCKER_HOST") and not flags.context):
+        return str(flags.host or environment["DOCKER_HOST"])
+    default = environment.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker")
+    config = Path(flags.config or default)
+    try:
+        name = flags.context or environment.get("DOCKER_CONTEXT")
+        name = name or json.loads((config / "config.json").read_bytes())["currentContext"]
+        path = config / "contexts/meta" / hashlib.sha256(name.encode()).hexdigest() / "meta.json"
+        return str(json.loads(path.read_bytes())["Endpoints"]["docker"]["Host"])
+    except (OSError, ValueError, KeyError, TypeError, AttributeError):  # the default context
+        return ""
+
+
+def _is_engine_of(project: ImportedProject, host: str) -> bool:
+    """Return whether an address leads to the engine of a project; others may have a namesake."""
+    if not host.startswith("unix://"):
+        return not host or urlsplit(host if "://" in host else f"//{host}").hostname in _LOCAL_HOSTS
+    sockets = map(os.path.realpath, (project.engine_socket, *_LOCAL_SOCKETS))
+    return os.path.realpath(host.removeprefix("unix://")) in sockets
+
+
+def _run_dray(
+    project: ImportedProject, command: Sequence[str], environment: Mapping[str, str]
+) -> int:
+    """Run `dray compose` with the user's login for the project's cluster."""
+    from dray.cli.__main__ import main as run_command
+
+    context = _find_context(project, environment)
+    if context is None:
+        sys.stderr.write(
+            f"dray: {project.name} was imported into a dray cluster, for which you have no login; "
+            "an admin runs `dray user add NAME`, which prints your `dray login` command\n"
+        )
+        return 1
+    sys.argv = ["dray", *(("--context", context) if context else ()), "compose", *command]
+    return run_command()
+
+
+def _find_context(project: ImportedProject, environment: Mapping[str, str]) -> str | None:
+    """Return the user's context of the project's cluster; empty: variables name a login."""
+    from dray.contexts.store import ContextStore, config_directory
+    from dray.errors import DrayError
+
+    if any(environment.get(name) for name in ("DRAY_CONTEXT", "DRAY_DEPLOY_KEY", "DRAY_TLS_KEY")):
+        return ""
+    contexts = ContextStore(config_directory(environment))
+    for name in filter(None, (contexts.current_name(), *contexts.list_names())):
+        with contextlib.suppress(DrayError):  # a damaged context is no login
+            cluster_id = contexts.read(name).cluster_id
+            if cluster_id == project.cluster_id or not (cluster_id and project.cluster_id):
+                return name
+    return None
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,16 @@
+"""Says what `docker compose` would call a replica's container. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dray.model import SlotKey
+
+# By this, a node that has lost its records still knows a task's container after a renaming.
+LABEL_CHOSEN_NAME: Final = "dray.container-name"
+
+
+def format_compose_name(slot: SlotKey, container_name: str = "") -> str:
+    """Return the service's `container_name` for its first replica, else a name like shop-db-1."""
+    number = max(slot.slot, 1)
+    return (number == 1 and container_name) or f"{slot.project}-{slot.service}-{number}"

@@ -1,0 +1,102 @@
+"""On an imported server, `docker compose` reaches dray for its projects, and Compose for others."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import subprocess
+
+import pytest
+
+from dray.cli.workflows.takeover import plugin
+from dray.machine.compose_plugin import ComposePlugin, ImportedProject
+from tests.support.local_directories import read, write
+
+REAL = '#!/bin/sh\necho "real $*"; cat'
+
+
+@pytest.fixture
+def installed(tmp_path, monkeypatch):
+    """A host whose Compose was where the plugin is now, in the directory of its project shop."""
+    installed = ComposePlugin(tmp_path)
+    write(tmp_path, {str(installed.path): REAL, "shop/compose.yaml": "services: {}"})
+    installed.path.chmod(0o755)
+    installed.add_project(ImportedProject("shop", "c1", f"{tmp_path}/shop", "/run/engine.sock"))
+    monkeypatch.chdir(tmp_path / "shop")
+    return installed
+
+
+@pytest.mark.parametrize(
+    ("command", "files", "is_imported"),
+    [
+        ("up -d", {}, True),
+        ("--profile a --ansi=never --dry-run run -p 80:80 web", {}, True),
+        ("-p staging up", {}, False),
+        ("-pshop -f /missing.yaml up", {}, True),
+        ("up", {".env": "COMPOSE_PROJECT_NAME=staging"}, False),
+        ("--env-file a.env -f compose.yaml up", {"a.env": "COMPOSE_PROJECT_NAME=staging"}, False),
+        ("up", {"compose.override.yaml": "name: staging"}, False),
+        ("-f ../other/c.yaml up", {"../other/c.yaml": "services: {a: {unknown: '${X:?}'}}"}, False),
+        ("-f ../new/c.yaml up", {"../new/c.yaml": "name: ${N}", "../new/.env": "N=shop"}, True),
+        ("--project-directory ../other -f compose.yaml up", {}, False),
+        ("up", {"compose.yaml": "a: [unreadable"}, True),
+        ("-f ../other/c.yaml up", {"../other/c.yaml": "a: [unreadable"}, False),
+    ],
+)
+def test_the_project_is_chosen_as_compose_chooses_it(installed, command, files, is_imported):
+    """If dray cannot read the name, the directory decides."""
+    write(installed.root / "shop", files)
+    found = plugin.find_project(installed.list_projects(), command.split(), {})
+    assert bool(found) is is_imported
+
+
+def run(installed, *words, text="", **variables):
+    """Start the plugin as Docker does, for a user without a login."""
+    environment = {"HOME": str(installed.root), "PATH": "/usr/bin:/bin", **variables}
+    return subprocess.run(
+        [installed.path, *words],
+        input=text,
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+@pytest.mark.slow
+def test_compose_gets_other_projects_and_engines_with_their_arguments_and_input(installed):
+    """The imported project never falls back to it, not even without a login."""
+    assert json.loads(run(installed, "docker-cli-plugin-metadata").stdout)["SchemaVersion"]
+    refused = run(
+        installed, "--log-level", "info", "compose", "up", DOCKER_HOST="unix:///run/engine.sock"
+    )
+    assert (refused.returncode, refused.stdout, "`dray login`" in refused.stderr) == (1, "", True)
+    assert run(installed, "compose", "-f", "-", "up", text="name: shop").returncode == 1
+    piped = run(installed, "compose", "-f", "-", "up", text="name: wiki")
+    assert piped.stdout == "real compose -f - up\nname: wiki"
+    assert run(installed, "-H", "ssh://b", "compose", "up").stdout == "real -H ssh://b compose up\n"
+    meta = f".docker/contexts/meta/{hashlib.sha256(b'b').hexdigest()}/meta.json"
+    host = json.dumps({"Endpoints": {"docker": {"Host": "tcp://b:2376"}}})
+    write(installed.root, {".docker/config.json": '{"currentContext": "b"}', meta: host})
+    assert run(installed, "compose", "up").stdout == "real compose up\n"
+
+
+def test_the_last_project_takes_the_plugin_with_it_and_compose_returns(installed):
+    """A damaged record still counts, and a Compose that was installed over the plugin is kept."""
+    write(installed.root, {"var/lib/dray-compose/wiki.json": "{", str(installed.path): "newer"})
+    installed.refresh()
+    installed.remove_project("shop")
+    assert [project.name for project in installed.list_projects()] == ["wiki"]
+    assert installed.path.read_text() != "newer"
+    installed.remove_project("wiki")
+    assert read(installed.root / "usr") == {"local/lib/docker/cli-plugins/docker-compose": "newer"}
+    assert not list((installed.root / "var/lib").iterdir())
+
+
+def test_programs_that_bypass_the_plugin_are_named(installed):
+    """A link to the plugin's own path does not."""
+    own = "home/ci/.docker/cli-plugins/docker-compose"
+    write(installed.root, {"usr/bin/docker-compose": "", own: "", "usr/local/bin/a": ""})
+    (installed.root / "usr/local/bin/docker-compose").symlink_to(installed.path)
+    expected = [f"{installed.root}/{path}" for path in ("usr/bin/docker-compose", own)]
+    assert installed.list_uncovered_programs() == expected
